@@ -8,19 +8,19 @@ from typing import Final, NamedTuple
 SMALL_HOST_CPUS: Final = 3
 """The daemon and md's sync use about one CPU together, so a host with more CPUs is not watched."""
 SAMPLE_S: Final = 1.0
-NEGLIGIBLE: Final = 0.1
+NEGLIGIBLE_CPU_SHARE: Final = 0.1
 
 
 class CpuTicks(NamedTuple):
-    """Ticks of all CPUs since boot. `others` is the user time of every program but the daemon."""
+    """Ticks of all CPUs since boot. `other_programs` is the user time of every program but the daemon."""
 
     total: float
     idle: float
-    others: float
+    other_programs: float
 
     def was_scarce_since(self, before: "CpuTicks") -> bool:
-        least = NEGLIGIBLE * (self.total - before.total)
-        return self.idle - before.idle < least < self.others - before.others
+        least = NEGLIGIBLE_CPU_SHARE * (self.total - before.total)
+        return self.idle - before.idle < least < self.other_programs - before.other_programs
 
 
 def read_ticks() -> CpuTicks:

@@ -19,18 +19,18 @@ from mdcluster.blockdev import SYS, attribute
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog import WatchdogDevice
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel._abandon import Abandonment, gates_of, holds_io
-from mdcluster.md.kernel.array import KIND
-from mdcluster.md.kernel.sysfs import ArrayDir, external_arrays
+from mdcluster.md.kernel._abandon import ForcedIoFailure, blocks_io, gates_of
+from mdcluster.md.kernel.array import METADATA_TYPE
+from mdcluster.md.kernel.linux.sysfs import ArrayDir, external_arrays
 
 log = logging.getLogger("mdcluster.daemon")
 
-PATIENCE_S: Final = 30.0
+BLOCKED_IO_TIMEOUT_S: Final = 30.0
 """How long a shutdown waits for the storage or the quorum to return."""
-STUCK_S: Final = 10.0
-TERMINATE_S: Final = 15.0
+STUCK_TASK_TIMEOUT_S: Final = 10.0
+KILL_DELAY_S: Final = 15.0
 """The delay between SIGTERM and SIGKILL."""
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 KERNEL_SERVERS: Final = ("nfsd", "ksmbd", "target_core_mod", "nvmet")
 """Kernel modules that serve network clients without a process that the guard could kill."""
 _PROC: Final = Path("/proc")
@@ -38,7 +38,7 @@ _PF_KTHREAD: Final = 0x00200000
 _IFF_UP: Final = 1
 
 
-class Durations:
+class PresenceTimer:
     """Measures how long items have been present in consecutive samples."""
 
     def __init__(self) -> None:
@@ -58,9 +58,9 @@ def guard_shutdown(watchdog: Path | None) -> None:
     last_call = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: last_call.set())
     if _is_stuck(last_call):
-        _end_programs()
-        _abandon_arrays(watchdog, last_call)
-    for array in external_arrays(KIND):
+        _kill_programs()
+        _fail_all_io(watchdog, last_call)
+    for array in external_arrays(METADATA_TYPE):
         with suppress(DriverError):
             for gate in gates_of(array):
                 gate.end_standby()  # systemd would hang flushing the gate's suspended park device.
@@ -77,13 +77,17 @@ def _system_state() -> str:
 def _is_stuck(last_call: threading.Event) -> bool:
     """Wait, and return whether blocked array I/O stalls the shutdown. Blocked I/O counts only while
     some task is in uninterruptible sleep, or after SIGTERM, when the kernel would wait next."""
-    held, sleeping = Durations(), Durations()
-    while arrays := [array for array in external_arrays(KIND) if _runs(array)]:
-        is_last = last_call.wait(LOOK_S)
-        names = [array.name for array in arrays if _holds_io(array)]
+    held, sleeping = PresenceTimer(), PresenceTimer()
+    while arrays := [array for array in external_arrays(METADATA_TYPE) if _is_running(array)]:
+        is_last = last_call.wait(POLL_S)
+        names = [array.name for array in arrays if _blocks_io(array)]
         held_s = held.longest_s(names, time.monotonic())
-        sleeping_s = sleeping.longest_s([*_sleepers()] if names else (), time.monotonic())
-        if names and (is_last or (held_s >= PATIENCE_S and sleeping_s >= STUCK_S)):
+        sleeping_s = sleeping.longest_s(
+            [*_uninterruptible_tasks()] if names else (), time.monotonic()
+        )
+        if names and (
+            is_last or (held_s >= BLOCKED_IO_TIMEOUT_S and sleeping_s >= STUCK_TASK_TIMEOUT_S)
+        ):
             log.error(
                 "the shutdown is waiting for I/O of %s; ending all programs, and failing the I/O "
                 "of all cluster arrays",
@@ -95,13 +99,13 @@ def _is_stuck(last_call: threading.Event) -> bool:
     return False
 
 
-def _runs(array: ArrayDir) -> bool:
+def _is_running(array: ArrayDir) -> bool:
     return attribute(array.path, "array_state") not in ("", "clear", "inactive")
 
 
-def _holds_io(array: ArrayDir) -> bool:
+def _blocks_io(array: ArrayDir) -> bool:
     try:
-        return holds_io(array)
+        return blocks_io(array)
     except DriverError:  # The array is being stopped.
         return False
 
@@ -111,13 +115,13 @@ def _stat(task: Path) -> list[str]:
     return attribute(task, "stat").rpartition(")")[2].split()
 
 
-def _sleepers() -> Iterator[Path]:
+def _uninterruptible_tasks() -> Iterator[Path]:
     for process in _PROC.glob("[0-9]*"):
         with suppress(OSError):
             yield from (task for task in (process / "task").iterdir() if _stat(task)[:1] == ["D"])
 
 
-def _programs() -> Iterator[Path]:
+def _killable_processes() -> Iterator[Path]:
     """Yield the processes to end. The daemon is spared so that it keeps feeding the watchdog."""
     for process in _PROC.glob("[0-9]*"):
         fields = _stat(process)
@@ -127,15 +131,15 @@ def _programs() -> Iterator[Path]:
             yield process
 
 
-def _end_programs() -> None:
+def _kill_programs() -> None:
     """Kill all programs, so that none of them sees the I/O errors that the guard causes next."""
-    programs, end_s = [*_programs()], time.monotonic() + TERMINATE_S
+    programs, end_s = [*_killable_processes()], time.monotonic() + KILL_DELAY_S
     for process in programs:
         with suppress(ProcessLookupError):
             os.kill(int(process.name), signal.SIGTERM)
     while time.monotonic() < end_s:
-        time.sleep(LOOK_S)
-        stuck = {task.parent.parent for task in _sleepers()}
+        time.sleep(POLL_S)
+        stuck = {task.parent.parent for task in _uninterruptible_tasks()}
         if all(one in stuck or _stat(one)[:1] in ([], ["Z"]) for one in programs):
             break
     with suppress(ProcessLookupError):
@@ -146,14 +150,14 @@ def _end_programs() -> None:
                 link.write_text(hex(int(link.read_text(), 16) & ~_IFF_UP))
 
 
-def _abandon_arrays(watchdog: Path | None, last_call: threading.Event) -> None:
+def _fail_all_io(watchdog: Path | None, last_call: threading.Event) -> None:
     """Fail all array I/O repeatedly, since later writes (an unmount's) can block md again."""
-    abandonment, looks_left = Abandonment(external_arrays(KIND)), 3
+    failure, looks_left = ForcedIoFailure(external_arrays(METADATA_TYPE)), 3
     while looks_left:
-        if abandonment.advance() and watchdog is not None:
+        if failure.advance() and watchdog is not None:
             # No write can reach a member now, and a reset would turn a power-off into a reboot.
             with suppress(MdclusterError, OSError):  # The daemon may still have the watchdog open.
                 WatchdogDevice(watchdog, 0).close(stop=True)
                 watchdog = None
         looks_left -= last_call.is_set()
-        time.sleep(LOOK_S / 2)
+        time.sleep(POLL_S / 2)

@@ -9,37 +9,37 @@ from mdcluster.config.address import Address
 from mdcluster.config.settings import Settings
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.events import Event, FenceStarted, Preempted
-from mdcluster.core.model import Claim
+from mdcluster.core.liveness.reservations import to_preempt, to_refresh, to_reserve, users_of
+from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.node import Node
-from mdcluster.core.reservations import to_preempt, to_refresh, to_reserve, users_of
 from mdcluster.daemon.timings import with_live_timing
 from mdcluster.fence.agent import AgentFence
-from mdcluster.fence.build import providers
+from mdcluster.fence.agent_metadata import AgentMetadata
+from mdcluster.fence.build import build_providers
 from mdcluster.fence.chain import FenceChain
-from mdcluster.fence.hosts import host_answers
-from mdcluster.fence.metadata import Metadata
-from mdcluster.fence.provider import Observer
+from mdcluster.fence.host_probe import host_answers
+from mdcluster.fence.provider import FenceObserver
 from mdcluster.fence.registrations import Registrations, listed_devices
 from mdcluster.fence.reservation import ReservationFence
 from mdcluster.fence.stall import longest_stall_ms
 from mdcluster.md.driver import MdDriver
+from mdcluster.members.discovery.device_scan import identity_of
+from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.errors import MembersError
-from mdcluster.members.look import identity_of
-from mdcluster.members.registry import Registry
 from mdcluster.runtime import observe
-from mdcluster.runtime.reserving import POLL_S, Reserving
+from mdcluster.runtime.effects.reservations import POLL_S, MemberReservations
 
 
-class _Observer(Observer):
+class _FenceObserver(FenceObserver):
     def __init__(self, feed: Callable[[Event], None]) -> None:
         self._feed = feed
 
-    def started(self, ask: Fence, what: str) -> None:
-        self._feed(FenceStarted(ask.life, what))
+    def action_started(self, ask: Fence, what: str) -> None:
+        self._feed(FenceStarted(ask.incarnation, what))
 
-    def ran(self, name: str, provider: str, action: str, result: str) -> None:
-        facts: observe.Facts = {"provider": provider, "action": action, "result": result}
-        observe.tell("fence_run", {"node": name, **facts})
+    def command_finished(self, name: str, provider: str, action: str, result: str) -> None:
+        facts: observe.EventFields = {"provider": provider, "action": action, "result": result}
+        observe.notify("fence_run", {"node": name, **facts})
 
 
 class ReloadableChain(FenceChain):
@@ -48,7 +48,7 @@ class ReloadableChain(FenceChain):
     def __init__(
         self,
         node: Node,
-        observer: Observer,
+        observer: FenceObserver,
         reservation: ReservationFence | None,
         registrations: Registrations | None,
     ) -> None:
@@ -70,19 +70,21 @@ class ReloadableChain(FenceChain):
         if before is not None and (before.agent, before.order) == (fence.agent, fence.order):
             return
         self.close()
-        chain = providers(settings, self._observer, self._reservation)
+        chain = build_providers(settings, self._observer, self._reservation)
         old, self._agent = self._agent, next((p for p in chain if isinstance(p, AgentFence)), None)
         if self._agent is not None:
             if old is not None:
                 self._agent.inherit(old)
             node = self._node
-            monitor = self._agent.monitor(partial(_connected, node), lambda: node.ledger.term)
+            monitor = self._agent.monitor(
+                partial(_connected_names, node), lambda: node.stable_state.term
+            )
             self._monitor = asyncio.create_task(monitor)
-        self.use(chain)
+        self.set_providers(chain)
 
     def stall_ms(self) -> int | None:
         """Return the longest time that fencing a dead node can take, or None without fencing."""
-        return longest_stall_ms(self._settings, Metadata()) if self._settings else None
+        return longest_stall_ms(self._settings, AgentMetadata()) if self._settings else None
 
     def close(self) -> None:
         if self._monitor is not None:
@@ -94,13 +96,13 @@ async def start_fencing(
     settings: Settings,
     node: Node,
     driver: MdDriver,
-    registry: Registry,
+    registry: DeviceRegistry,
     feed: Callable[[Event], None],
     addresses: Callable[[str], Iterable[Address]] = lambda _: (),
-) -> tuple[ReloadableChain, Reserving | None]:
+) -> tuple[ReloadableChain, MemberReservations | None]:
     """Set up fencing. Call this before the mesh starts. Closing `owned` cancels its tasks."""
-    observer = _Observer(feed)
-    reserving = reservation = None
+    observer = _FenceObserver(feed)
+    reservations = reservation = None
     registrations: Registrations | None = None
     if settings.fence.reservations:
 
@@ -114,9 +116,9 @@ async def start_fencing(
             settings.timing,
             None if node.election.spectator else settings.paths.run_dir / "registered",
             in_use=in_use,
-            admitted=lambda: node.election.is_writer or node.known_writer() is not None,
+            knows_writer=lambda: node.election.is_writer or node.known_writer() is not None,
         )
-        reserving = Reserving(registrations, registry)
+        reservations = MemberReservations(registrations, registry)
         reservation = ReservationFence(
             registrations,
             partial(to_preempt, node),
@@ -125,14 +127,16 @@ async def start_fencing(
             observer,
             host_up=lambda name: host_answers(addresses(name)),
             abort=settings.fence.preempt_abort,
-            rebooted=lambda life: node.membership.request_for(life).succeeded_ms != NEVER,
+            rebooted=lambda incarnation: (
+                node.membership.fence_request(incarnation).successor_seen_ms != NEVER
+            ),
         )
         # Keys are normally registered in a prepare round, which already running arrays do not get.
         if driver.in_use:
             await registry.scan(in_use())
-        claims = [Claim(device, "", b"") for device in driver.in_use]
-        node.registers = not await reserving.register(claims, running=True)
-        keeping = reserving.keep_reserved(
+        claims = [DeviceClaim(device, "", b"") for device in driver.in_use]
+        node.uses_reservations = not await reservations.register(claims, running=True)
+        keeping = reservations.keep_reserved(
             partial(to_reserve, node),
             partial(users_of, node),
             # `mdcadm --release` stops md and clears the keys before this node applies the commit,
@@ -140,23 +144,25 @@ async def start_fencing(
             lambda: driver.in_use.keys() & to_refresh(node),
         )
         owned.callback(asyncio.create_task(keeping).cancel)
-        owned.callback(asyncio.create_task(_report_lockout(node, reserving, feed)).cancel)
+        owned.callback(asyncio.create_task(_report_lockout(node, reservations, feed)).cancel)
     chain = ReloadableChain(node, observer, reservation, registrations)
     chain.configure(settings)
     owned.callback(chain.close)
-    return chain, reserving
+    return chain, reservations
 
 
-async def _report_lockout(node: Node, reserving: Reserving, feed: Callable[[Event], None]) -> None:
+async def _report_lockout(
+    node: Node, reservations: MemberReservations, feed: Callable[[Event], None]
+) -> None:
     """Poll for a preempted key, since an idle or suspended node has no I/O that could fail."""
-    while not (node.membership.hung or node.election.spectator):
+    while not (node.membership.reboot_reason or node.election.spectator):
         await asyncio.sleep(POLL_S)
-        in_doubt = node.membership.holding_all or reserving.problems
-        if in_doubt and (path := await reserving.lockout()):
+        in_doubt = node.membership.all_suspended or reservations.problems
+        if in_doubt and (path := await reservations.preempted_path()):
             feed(Preempted(path))
 
 
-def _connected(node: Node) -> set[str]:
+def _connected_names(node: Node) -> set[str]:
     return {node.env.name_of(peer) for peer in node.membership.up - node.membership.suspects}
 
 

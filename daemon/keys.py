@@ -8,7 +8,7 @@ from pathlib import Path
 from mdcluster.config.clusterips import ClusterFile, NodeLine
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.keystore import keygen
-from mdcluster.mesh.roster import Line, Roster
+from mdcluster.mesh.roster import PeerSpec, Roster
 
 
 def print_key(state_dir: Path, *, rotate: bool, as_json: bool) -> None:
@@ -21,7 +21,7 @@ def is_one_machine(file: ClusterFile) -> bool:
 
 
 def plain_text_warnings(file: ClusterFile) -> Iterator[str]:
-    if not file.keyed and not is_one_machine(file):
+    if not file.uses_keys and not is_one_machine(file):
         yield (
             "clusterips has no keys, so the mesh is neither authenticated nor encrypted; run "
             "mdclusterd --keygen on each node and append the output to its line (SECURITY.md)"
@@ -30,7 +30,9 @@ def plain_text_warnings(file: ClusterFile) -> Iterator[str]:
 
 def key_change_warnings(roster: Roster) -> Iterator[str]:
     """Yield a warning for each link that still uses an old key or plain text."""
-    outdated = {s.link.peer.line.name: s.keys for s in roster.sessions() if roster.outdated(s)}
+    outdated = {
+        s.link.peer.spec.name: s.keys for s in roster.sessions() if roster.has_outdated_keys(s)
+    }
     for name, keys in outdated.items():
         yield (
             f"the link to {name} still uses {'an old key' if keys.own else 'plain text'}; install "
@@ -38,25 +40,25 @@ def key_change_warnings(roster: Roster) -> Iterator[str]:
         )
 
 
-def departure_warnings(departing: Iterable[Line]) -> Iterator[str]:
-    for line in departing:
-        if line.keys:
+def departure_warnings(departing: Iterable[PeerSpec]) -> Iterator[str]:
+    for spec in departing:
+        if spec.keys:
             yield (
-                f"the key of {line.name} stays valid until it has left the cluster; to cut it off "
+                f"the key of {spec.name} stays valid until it has left the cluster; to cut it off "
                 "now, restore its line with key=revoked"
             )
 
 
 def check_reload(roster: Roster, new: ClusterFile, me: NodeLine, path: Path) -> None:
     """Raise ConfigError if `new` would turn keys off or accidentally cut off a connected node."""
-    if roster.key is not None and not new.keyed:
+    if roster.key is not None and not new.uses_keys:
         raise ConfigError(
             f"{path}:{me.line}: the keys are missing, and a reload does not switch them off; "
             "restore them, or stop all daemons and start them with this file"
         )
     lines = {node.name: node for node in new.nodes}
     for session in roster.sessions():
-        name = session.link.peer.line.name
+        name = session.link.peer.spec.name
         peer = lines.get(name)
         if not session.keys.own or (peer is not None and peer.revoked):
             continue

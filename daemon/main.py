@@ -25,18 +25,18 @@ from mdcluster.config.localhost import local_hosts
 from mdcluster.config.settings import SETTINGS_FILE, Settings, load_settings
 from mdcluster.control import checkup
 from mdcluster.control.checkup import Topic
-from mdcluster.control.shape import plain
-from mdcluster.daemon.errors import exit_code
-from mdcluster.daemon.findings import configuration_findings, witness_findings
+from mdcluster.control.json_records import to_json
+from mdcluster.daemon.checks.config import configuration_findings, witness_findings
+from mdcluster.daemon.exit_codes import exit_code
 from mdcluster.daemon.keys import print_key
-from mdcluster.daemon.resources import take_resources
+from mdcluster.daemon.resources import tune_process
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.build import check_names, described
-from mdcluster.fence.watchdog import WatchdogError, watchdog_of
+from mdcluster.fence.build import check_names, describe_fencing
+from mdcluster.fence.watchdog import WatchdogError, configured_watchdog
 from mdcluster.mesh.errors import MeshError
-from mdcluster.mesh.resolve import own_address, resolve
-from mdcluster.mesh.tcp import absent_of
+from mdcluster.mesh.resolve import listen_address, resolve
+from mdcluster.mesh.tcp import missing_address_warnings
 from mdcluster.runtime.observe import log_to_stderr
 from mdcluster.version import VERSION
 
@@ -126,15 +126,17 @@ def main(argv: list[str] | None = None) -> int:
     if args.rotate and not args.keygen:
         parser().error("--rotate needs --keygen")
     if (machine := os.uname().machine).startswith(_OTHER_IOCTL_ENCODING):
-        return _fail(ConfigError(f"{machine} is not supported; use an x86_64 or aarch64 host"))
+        return _report_error(
+            ConfigError(f"{machine} is not supported; use an x86_64 or aarch64 host")
+        )
     if args.guard_shutdown:
         return _guard_shutdown(args)
     if args.self_test:
         return _self_test(in_json=args.json)
-    return _provision(args) if args.provision else _node(args)
+    return _provision(args) if args.provision else _run_node(args)
 
 
-def _node(args: argparse.Namespace) -> int:
+def _run_node(args: argparse.Namespace) -> int:
     """Run `--keygen`, `--check` or the daemon, which all need this node's configuration."""
     read_settings = partial(
         load_settings, args.config or SETTINGS_FILE, required=args.config is not None
@@ -150,15 +152,15 @@ def _node(args: argparse.Namespace) -> int:
         line = find_self(file, args.name, local_hosts(hosts) if args.name is None else ())
         load_key_pair(settings.paths.state_dir, line, args.clusterips)  # Report a bad key early.
     except MdclusterError as error:
-        return _fail(error)
+        return _report_error(error)
     if args.check:
         return _check(settings, file, line, args)
-    take_resources()
+    tune_process()
     # This import is slow, so it comes after configuration errors have been reported.
-    from mdcluster.daemon.service import Place, Service  # noqa: PLC0415
+    from mdcluster.daemon.service import DaemonConfig, Service  # noqa: PLC0415
 
     log_to_stderr(line.name, args.log_format or settings.log.format, settings.log.level)
-    place = Place(
+    config = DaemonConfig(
         settings,
         Path(args.clusterips),
         file,
@@ -168,19 +170,19 @@ def _node(args: argparse.Namespace) -> int:
         Path(args.config or SETTINGS_FILE),
     )
     try:
-        return asyncio.run(_serve(Service(place, SystemdNotifier())))
+        return asyncio.run(_serve(Service(config, SystemdNotifier())))
     except Exception as error:  # An uncaught bug would exit with 1, which means bad configuration.
         trace = None if isinstance(error, MdclusterError) else error
         log = logging.getLogger("mdcluster.daemon")
         log.critical("cannot start: %s", error, exc_info=trace)
-        return _code(error)
+        return _exit_code(error)
 
 
 def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.Namespace) -> int:
     """Run `--check`. Return the exit code that a real start would give, so 0 despite warnings."""
-    doubts, errors = asyncio.run(_addresses(file, me))
+    doubts, errors = asyncio.run(_check_addresses(file, me))
     try:
-        watchdog_of(settings.fence.watchdog, settings.timing)
+        configured_watchdog(settings.fence.watchdog, settings.timing)
     except WatchdogError as error:
         errors.insert(0, error)  # A real start fails on the watchdog before it binds addresses.
     paths = Path(args.config or SETTINGS_FILE), Path(args.clusterips)
@@ -191,13 +193,13 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.N
         verdict += f"; {len(found)} warning{'s' * (len(found) > 1)} to act on"
     if args.json:
         found += checkup.errors(Topic.HOST, *map(str, errors))
-        print(json.dumps(plain({"verdict": verdict, "examined": [me.name], "findings": found})))
-        return _code(errors[0]) if errors else 0
-    rows = [f"this node: {me.name}", "nodes:", *_node_rows(file), *described(settings)]
+        print(json.dumps(to_json({"verdict": verdict, "examined": [me.name], "findings": found})))
+        return _exit_code(errors[0]) if errors else 0
+    rows = [f"this node: {me.name}", "nodes:", *_node_rows(file), *describe_fencing(settings)]
     print("\n".join(rows), flush=True)
     for finding in found:
         print(f"mdclusterd: warning: {finding.text}", file=sys.stderr)
-    codes = [_fail(error) for error in errors]
+    codes = [_report_error(error) for error in errors]
     print(f"Verdict: {verdict}.")
     return codes[0] if codes else 0
 
@@ -214,14 +216,16 @@ def _node_rows(file: ClusterFile) -> list[str]:
     return rows
 
 
-async def _addresses(file: ClusterFile, me: NodeLine) -> tuple[list[str], list[MdclusterError]]:
+async def _check_addresses(
+    file: ClusterFile, me: NodeLine
+) -> tuple[list[str], list[MdclusterError]]:
     """Resolve all node addresses and return (warnings, errors). An unusable own address is an
     error. A shared address only warns, as does a peer's unresolved name, which a daemon retries."""
     named = [(node, address) for node in file.nodes for address in node.addresses]
     others = [address.host for node, address in named if node != me]
 
     async def look(node: NodeLine, host: str) -> tuple[str, ...]:
-        return (await own_address(host, others),) if node == me else await resolve(host)
+        return (await listen_address(host, others),) if node == me else await resolve(host)
 
     looks = (look(node, address.host) for node, address in named)
     warnings, errors, own = list[str](), list[MdclusterError](), list[str]()
@@ -241,7 +245,7 @@ async def _addresses(file: ClusterFile, me: NodeLine) -> tuple[list[str], list[M
                 both = f"{owner} and {node.name} both have the address {host} on this host"
                 warnings.append(both)
     try:
-        warnings += absent_of(me.name, own)
+        warnings += missing_address_warnings(me.name, own)
     except MeshError as error:
         errors.append(error)
     return warnings, errors
@@ -249,22 +253,22 @@ async def _addresses(file: ClusterFile, me: NodeLine) -> tuple[list[str], list[M
 
 async def _serve(service: "Service") -> int:
     loop = asyncio.get_running_loop()
-    loop.add_signal_handler(signal.SIGTERM, service.ask_stop)
-    loop.add_signal_handler(signal.SIGINT, service.ask_restart)
-    loop.add_signal_handler(signal.SIGHUP, service.hang_up)
+    loop.add_signal_handler(signal.SIGTERM, service.request_stop)
+    loop.add_signal_handler(signal.SIGINT, service.request_restart)
+    loop.add_signal_handler(signal.SIGHUP, service.request_reload)
     fault: BaseException | None = await service.run()
     if fault is None:
         return 0
-    return _code(fault)
+    return _exit_code(fault)
 
 
 def _sandbox(directory: str, *, sites: bool) -> int:
-    from mdcluster.daemon.sandbox import run_sandbox  # noqa: PLC0415
+    from mdcluster.daemon.sandbox.supervisor import run_sandbox  # noqa: PLC0415
 
     try:
         run_sandbox(directory, sites=sites)
     except MdclusterError as error:
-        return _fail(error)
+        return _report_error(error)
     return 0
 
 
@@ -277,7 +281,7 @@ def _guard_shutdown(args: argparse.Namespace) -> int:
     try:
         guard_shutdown(watchdog)
     except MdclusterError as error:
-        return _fail(error)
+        return _report_error(error)
     return 0
 
 
@@ -301,13 +305,13 @@ def _self_test(*, in_json: bool) -> int:
     return 0 if passed(outcomes) else 1
 
 
-def _fail(error: MdclusterError) -> int:
+def _report_error(error: MdclusterError) -> int:
     for text in str(error).splitlines():
         print(f"mdclusterd: {text}", file=sys.stderr)
-    return _code(error)
+    return _exit_code(error)
 
 
-def _code(error: BaseException) -> int:
+def _exit_code(error: BaseException) -> int:
     code: int = exit_code(error)
     return code
 

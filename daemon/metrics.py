@@ -9,14 +9,14 @@ from prometheus_client import Metric, ProcessCollector
 from mdcluster.config.address import Address
 from mdcluster.core.node import Node
 from mdcluster.daemon.node_verbs import member_counters
+from mdcluster.handlers.handler import Handler
 from mdcluster.md.driver import MdDriver
 from mdcluster.metrics.recorder import Recorder
 from mdcluster.metrics.server import MetricsServer
 from mdcluster.metrics.snapshot import families
-from mdcluster.runtime.handler import Handler
-from mdcluster.runtime.latency import TimedJournal
 from mdcluster.runtime.loop import Runtime
-from mdcluster.runtime.observe import observed
+from mdcluster.runtime.observe import notifications
+from mdcluster.runtime.timed_journal import TimedJournal
 
 
 def start_metrics(
@@ -32,12 +32,12 @@ def start_metrics(
     ProcessCollector(registry=recorder.registry)
     runtime.on_effects = recorder.on_effects
     journal.on_written = recorder.journal_fsync.observe
-    observed.connect(recorder.on_event)
+    notifications.connect(recorder.on_event)
 
     def collect() -> Iterator[Metric]:
-        suspended_s = recorder.suspended_ages_s(node.holds.reports())
+        suspended_s = recorder.suspended_ages_s(node.suspensions.reports())
         counters = member_counters(driver) if driver else ()
-        yield from families(*handler.snapshot(), suspended_s, counters)
+        yield from families(*handler.metrics_snapshot(), suspended_s, counters)
         yield from recorder.registry.collect()
 
     serving = asyncio.create_task(MetricsServer(listen.host, listen.port, collect).run())

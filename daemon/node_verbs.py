@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable
 
 from mdcluster.config.settings import SPEED_KIB_MAX
+from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.member_io import MemberCounters, NodeCounters
-from mdcluster.control.plan import ChangePlan, NodePlan, PlanData
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import (
     Args,
@@ -15,24 +15,25 @@ from mdcluster.control.verbs import (
     NodeArgs,
     SyncSpeedArgs,
 )
-from mdcluster.core.model import NodeId
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
-from mdcluster.daemon.bundle import Bundle
-from mdcluster.daemon.checkup import DEADLINE_MS, Examiner
+from mdcluster.daemon.checks.bundle import SupportBundle
+from mdcluster.daemon.checks.checkup import DEADLINE_MS, NodeChecker
 from mdcluster.errors import MdclusterError
+from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.md.driver import MdDriver
 from mdcluster.md.io_counters import CountingDriver
-from mdcluster.requests import RequestError, views
+from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_nodes
-from mdcluster.runtime.drill import Drill
 from mdcluster.runtime.remote import CallRequest, RemoteCalls
+from mdcluster.status import views
 
-CHECKUP_S = 2 * DEADLINE_MS / 1000 + 10
+CHECKUP_TIMEOUT_S = 2 * DEADLINE_MS / 1000 + 10
 """Twice a checkup's deadline plus a margin, because it may queue behind another checkup."""
-FILE_S = 30.0
-CALL_S = 5.0
-COUNTERS_S = 0.5
+FILE_TIMEOUT_S = 30.0
+CALL_TIMEOUT_S = 5.0
+COUNTERS_TIMEOUT_S = 0.5
 
 
 def member_counters(driver: MdDriver) -> tuple[MemberCounters, ...]:
@@ -51,9 +52,9 @@ class NodeVerbs:
         self,
         remote: RemoteCalls,
         view: Callable[[], NodeView],
-        examiner: Examiner,
-        bundle: Bundle,
-        drill: Drill,
+        checker: NodeChecker,
+        bundle: SupportBundle,
+        drill: FenceDrill,
         driver: MdDriver,
         set_speed: Callable[[int | None], None],
     ) -> None:
@@ -63,7 +64,7 @@ class NodeVerbs:
         self._driver = driver
         self._set_speed = set_speed
         remote.methods |= {
-            "checkup": lambda _caller, _argument: examiner.examine(),
+            "checkup": lambda _caller, _argument: checker.check(),
             "diagnostics": lambda _caller, name: bundle.file(name),
             "member_io": self._on_member_io,
             "sync_speed": self._on_sync_speed,
@@ -71,26 +72,35 @@ class NodeVerbs:
 
     async def answer(self, args: Args, sink: ReplySink) -> None:
         if isinstance(args, CheckupArgs):
-            sink.done("", await self._remote.call(self._find(args.node), "checkup", "", CHECKUP_S))
+            sink.done(
+                "",
+                await self._remote.call(
+                    self._connected_node(args.node), "checkup", "", CHECKUP_TIMEOUT_S
+                ),
+            )
         elif isinstance(args, DiagnosticsArgs):
-            node = self._find(args.node)
-            sink.done("", await self._remote.call(node, "diagnostics", args.file[:60], FILE_S))
+            node = self._connected_node(args.node)
+            sink.done(
+                "", await self._remote.call(node, "diagnostics", args.file[:60], FILE_TIMEOUT_S)
+            )
         elif isinstance(args, NoArgs):
             sink.done("", await self._member_io())
         elif isinstance(args, SyncSpeedArgs):
             sink.done(await self._sync_speed(args))
         else:
             assert isinstance(args, NodeArgs)
-            sink.done(await self._drill.run(self._find(args.node), sink.waiting))
+            sink.done(await self._drill.run(self._connected_node(args.node), sink.waiting))
 
-    def plan(self, args: Args) -> PlanData:
+    def plan(self, args: Args) -> DryRunData:
         if isinstance(args, NodeArgs):
-            return self._drill.plan(self._find(args.node))
+            return self._drill.plan(self._connected_node(args.node))
         assert isinstance(args, SyncSpeedArgs)
-        nodes = tuple(NodePlan(name, ("applies the limit",)) for name in self._voters(args))
-        return PlanData(self._view().name, (ChangePlan("SyncSpeed", nodes=nodes),))
+        nodes = tuple(
+            NodePlan(name, ("applies the limit",)) for name in self._connected_voters(args)
+        )
+        return DryRunData(self._view().name, (ChangePlan("SyncSpeed", nodes=nodes),))
 
-    def _find(self, word: str) -> NodeId:
+    def _connected_node(self, word: str) -> NodeId:
         view = self._view()
         names = views.names_of(view)
         node = next((x for x in find_nodes(names, word) if x in views.alive(view)), None)
@@ -103,14 +113,14 @@ class NodeVerbs:
     async def _member_io(self) -> dict[str, object]:
         view = self._view()
         nodes = views.alive(view) - view.suspects
-        calls = (self._remote.call(node, "member_io", "", COUNTERS_S) for node in nodes)
+        calls = (self._remote.call(node, "member_io", "", COUNTERS_TIMEOUT_S) for node in nodes)
         results = await asyncio.gather(*calls, return_exceptions=True)
         return {"nodes": [one for one in results if isinstance(one, dict)]}
 
     async def _on_member_io(self, _caller: NodeId, _argument: str) -> NodeCounters:
         return NodeCounters(self._view().name, member_counters(self._driver))
 
-    def _voters(self, args: SyncSpeedArgs) -> dict[str, NodeId]:
+    def _connected_voters(self, args: SyncSpeedArgs) -> dict[str, NodeId]:
         """Validate the request, and return the connected voters by name."""
         if not 0 <= (args.speed_max_kib or 0) <= SPEED_KIB_MAX:
             raise RequestError(Reason(Code.INVALID, f"the limit is 0 to {SPEED_KIB_MAX} KiB/s"))
@@ -118,13 +128,15 @@ class NodeVerbs:
         if view.cluster.voter(view.me.node) is None:
             raise RequestError(Reason(Code.CONFLICT, "this node has no vote", "use a voter"))
         voters = (voter for voter in view.cluster.voters if voter.node in views.alive(view))
-        return {voter.name: self._find(str(voter.node)) for voter in voters}
+        return {voter.name: self._connected_node(str(voter.node)) for voter in voters}
 
     async def _sync_speed(self, args: SyncSpeedArgs) -> str:
         """Set the limit on all connected voters: the writer copies, and any may become writer."""
-        voters = self._voters(args)
+        voters = self._connected_voters(args)
         speed = "" if args.speed_max_kib is None else str(args.speed_max_kib)
-        calls = (self._remote.call(node, "sync_speed", speed, CALL_S) for node in voters.values())
+        calls = (
+            self._remote.call(node, "sync_speed", speed, CALL_TIMEOUT_S) for node in voters.values()
+        )
         results = dict(
             zip(voters, await asyncio.gather(*calls, return_exceptions=True), strict=True)
         )

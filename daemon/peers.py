@@ -15,16 +15,17 @@ from mdcluster.config.clusterips import ClusterFile, NodeLine
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.keystore import KeyPair
 from mdcluster.control.status import ClusterStatus, RefusalCount
-from mdcluster.core.model import ArrayState, NodeId
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import NodeId
 from mdcluster.core.view import NodeView
 from mdcluster.daemon import keys
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.hello import Hello
 from mdcluster.mesh.mesh import Mesh
-from mdcluster.mesh.roster import Line, LinkState
+from mdcluster.mesh.roster import LinkState, PeerSpec
 from mdcluster.runtime.loop import Runtime
 
-LOOK_S = 2.0
+DEPARTURE_POLL_S = 2.0
 """The interval between checks of whether a departing node still votes or runs an array."""
 
 
@@ -38,57 +39,57 @@ class Peers:
         me: NodeLine,
         runtime: Runtime,
         view: Callable[[], NodeView],
-        met: Callable[[NodeId, str], None],
+        on_peer_up: Callable[[NodeId, str], None],
         key: KeyPair | None = None,
     ) -> None:
-        """`met` is called with the ID and name of each peer that connects."""
+        """`on_peer_up` is called with the ID and name of each peer that connects."""
         self._hello = hello
         self._runtime = runtime
         self._view = view
-        self._met = met
+        self._on_peer_up = on_peer_up
         self._file = file
-        self._wanted = lines_of(file, me)
-        self._departing: dict[str, Line] = {}
+        self._listed = peer_specs(file, me)
+        self._departing: dict[str, PeerSpec] = {}
         self._timer: asyncio.TimerHandle | None = None
         self.mesh = Mesh(
             hello,
-            line_of(me),
-            self._wanted,
+            peer_spec(me),
+            self._listed,
             on_message=runtime.message,
-            on_up=self._up,
+            on_up=self._handle_peer_up,
             on_down=lambda node, _reason: runtime.peer_down(node),
-            owner=self._owner,
+            committed_name=self._voter_name,
             key=key,
         )
-        runtime.on_formed = self._say_formed
+        runtime.on_bootstrapped = self._announce_formed
 
-    def _up(self, peer: Hello) -> None:
-        self._met(NodeId(peer.node), peer.name)
+    def _handle_peer_up(self, peer: Hello) -> None:
+        self._on_peer_up(NodeId(peer.node), peer.name)
         self._runtime.peer_up(peer.node, peer.boot_id, peer.name, peer.boot_count, peer.versions[1])
 
-    def _owner(self, node: str) -> str:
+    def _voter_name(self, node: str) -> str:
         """Return the name of the voter with this node UUID, or '' if there is none."""
         voter = self._view().cluster.voter(NodeId(node))
         return voter.name if voter is not None else ""
 
-    def _say_formed(self) -> None:
-        self._say(dataclasses.replace(self._hello, formed=self._runtime.formed))
+    def _announce_formed(self) -> None:
+        self._set_hello(dataclasses.replace(self._hello, cluster_uuid=self._runtime.cluster_uuid))
 
-    def amend(self, change: Callable[[Hello], Hello]) -> None:
+    def update_hello(self, change: Callable[[Hello], Hello]) -> None:
         """Change the HELLO message that is sent on new connections."""
-        self._say(change(self._hello))
+        self._set_hello(change(self._hello))
 
-    def _say(self, hello: Hello) -> None:
+    def _set_hello(self, hello: Hello) -> None:
         self._hello = hello
-        self.mesh.update(hello)
+        self.mesh.update_hello(hello)
 
     def cut_off_by(self, file: ClusterFile, me: NodeLine) -> list[str]:
         """Return the names of connected nodes that `file` renames or moves to other addresses."""
         up = {link.name for link in self.mesh.links() if link.state is LinkState.UP}
-        return [name for name in cut_off(self._wanted, lines_of(file, me)) if name in up]
+        return [name for name in renamed_or_moved(self._listed, peer_specs(file, me)) if name in up]
 
     def set_key(self, file: ClusterFile, me: NodeLine, path: Path, key: KeyPair | None) -> None:
-        """Install the key. This is a reload's last step that can fail, so call `change` next."""
+        """Install the key. This is a reload's last step that can fail, so call `reload` next."""
         keys.check_reload(self.mesh.roster, file, me, path)
         if key is not None:
             try:
@@ -96,7 +97,7 @@ class Peers:
             except MeshError as error:
                 raise ConfigError(str(error)) from None
 
-    def with_mesh(self, status: ClusterStatus) -> ClusterStatus:
+    def add_mesh_status(self, status: ClusterStatus) -> ClusterStatus:
         """Return `status` with the mesh's refusal counts and security warnings added."""
         counts, latest = sorted(self.mesh.refusals.items()), self.mesh.latest_refusals
         return status._replace(
@@ -113,76 +114,78 @@ class Peers:
     def departure_warnings(self) -> list[str]:
         return [*keys.departure_warnings(self._departing.values())]
 
-    def change(self, file: ClusterFile, me: NodeLine) -> None:
+    def reload(self, file: ClusterFile, me: NodeLine) -> None:
         """Apply a reloaded clusterips. Peers whose lines were removed become departing nodes."""
-        new = lines_of(file, me)
-        names = {line.name for line in new}
-        self._departing.update({x.name: x for x in self._wanted if x.name not in names})
-        self._file, self._wanted = file, new
-        self._tell()
-        self._say(dataclasses.replace(self._hello, voters_digest=file.digest()))
+        new = peer_specs(file, me)
+        names = {spec.name for spec in new}
+        self._departing.update({x.name: x for x in self._listed if x.name not in names})
+        self._file, self._listed = file, new
+        self._update_mesh()
+        self._set_hello(dataclasses.replace(self._hello, voters_digest=file.digest()))
 
     def refused_by(self, file: ClusterFile) -> set[str]:
         """Return the peers whose keys a daemon started with `file` would reject."""
         keys = {node.name: set(node.keys) for node in file.nodes}
-        peers = (*self._wanted, *self._departing.values())
+        peers = (*self._listed, *self._departing.values())
         return {x.name for x in peers if x.keys and keys.get(x.name, set()).isdisjoint(x.keys)}
 
     def revoke(self, names: set[str]) -> None:
         """Disconnect the named peers at once, as `key=revoked` in clusterips does."""
         self._departing = {name: x for name, x in self._departing.items() if name not in names}
-        self._wanted = [x for x in self._wanted if x.name not in names]
-        self._tell()
+        self._listed = [x for x in self._listed if x.name not in names]
+        self._update_mesh()
 
     async def stop(self) -> None:
-        self._cancel()
+        self._cancel_timer()
         await self.mesh.stop()
 
-    def _cancel(self) -> None:
+    def _cancel_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _tell(self) -> None:
-        self._cancel()
-        needed = still_needed(self._view())
-        taken = {a for line in self._wanted for a in line.addresses}
-        names = {line.name for line in self._wanted}
+    def _update_mesh(self) -> None:
+        self._cancel_timer()
+        needed = active_node_names(self._view())
+        taken = {a for spec in self._listed for a in spec.addresses}
+        names = {spec.name for spec in self._listed}
         self._departing = {
-            name: line
-            for name, line in self._departing.items()
-            if name in needed and name not in names and not taken & set(line.addresses)
+            name: spec
+            for name, spec in self._departing.items()
+            if name in needed and name not in names and not taken & set(spec.addresses)
         }
-        self.mesh.reload([*self._wanted, *self._departing.values()])
+        self.mesh.reload([*self._listed, *self._departing.values()])
         if self._departing:
-            self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._tell)
+            self._timer = asyncio.get_running_loop().call_later(DEPARTURE_POLL_S, self._update_mesh)
 
 
-def still_needed(view: NodeView) -> set[str]:
+def active_node_names(view: NodeView) -> set[str]:
     """Return the names of the nodes that vote or run an array, as far as this node knows."""
     nodes = {voter.node for voter in view.cluster.voters}
     for entry in view.entries:
         if isinstance(entry.state, ArrayState):
-            nodes.update(life.node for life in entry.state.running)
+            nodes.update(incarnation.node for incarnation in entry.state.running)
     return {name for node, name in view.names if node in nodes}
 
 
-def cut_off(old: Iterable[Line], new: Iterable[Line]) -> list[str]:
+def renamed_or_moved(old: Iterable[PeerSpec], new: Iterable[PeerSpec]) -> list[str]:
     """Return the names in `old` that `new` renames or moves to other addresses. A removed node is
     included only if another node takes its address, since otherwise it can leave cleanly."""
-    lines = {line.name: set(line.addresses) for line in new}
+    lines = {spec.name: set(spec.addresses) for spec in new}
     taken = {address for addresses in lines.values() for address in addresses}
 
-    def is_kept(line: Line) -> bool:
-        own = set(line.addresses)
-        return bool(own & lines[line.name]) if line.name in lines else not own & taken
+    def is_kept(spec: PeerSpec) -> bool:
+        own = set(spec.addresses)
+        return bool(own & lines[spec.name]) if spec.name in lines else not own & taken
 
-    return [line.name for line in old if not is_kept(line)]
-
-
-def lines_of(file: ClusterFile, me: NodeLine) -> list[Line]:
-    return [line_of(node) for node in file.nodes if node.name != me.name]
+    return [spec.name for spec in old if not is_kept(spec)]
 
 
-def line_of(node: NodeLine) -> Line:
-    """Convert a clusterips line to the mesh's `Line` type."""
-    return Line(node.name, tuple((a.host, a.port) for a in node.addresses), node.keys, node.revoked)
+def peer_specs(file: ClusterFile, me: NodeLine) -> list[PeerSpec]:
+    return [peer_spec(node) for node in file.nodes if node.name != me.name]
+
+
+def peer_spec(node: NodeLine) -> PeerSpec:
+    """Convert a clusterips line to the mesh's `PeerSpec` type."""
+    return PeerSpec(
+        node.name, tuple((a.host, a.port) for a in node.addresses), node.keys, node.revoked
+    )

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from mdcluster.config.fencing import Fencing
+from mdcluster.config.fencing import FenceSettings
 from mdcluster.config.settings import Settings
 from mdcluster.daemon.timings import READ_AT_START
 
@@ -21,7 +21,7 @@ def reloadable_part(running: Settings, new: Settings) -> Settings:
     )
 
 
-def _fencing(running: Settings, new: Settings) -> Fencing:
+def _fencing(running: Settings, new: Settings) -> FenceSettings:
     """Keep the old `[fence]` if the watchdog, the driver or the use of reservations has changed,
     because running arrays depend on all three."""
     old, fence = running.fence, new.fence

@@ -10,26 +10,26 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-DESCRIPTORS: Final = 65_536
+DESCRIPTOR_LIMIT: Final = 65_536
 """32 nodes with 8 links each exceed the usual limit of 1024, and ZeroMQ aborts if it runs out."""
 MCL_ALL: Final = 1 | 2 | 4  # MCL_CURRENT, MCL_FUTURE, MCL_ONFAULT: asm-generic/mman.h
 M_ARENA_MAX: Final = -8  # mallopt(3)
 _PR_SET_IO_FLUSHER: Final = 57
-PRIORITY: Final = 2
+REALTIME_PRIORITY: Final = 2
 """The daemon's real-time priority. Its own background work runs one level lower."""
 
 
-def take_resources() -> None:
+def tune_process() -> None:
     """Set up the process. Call this before any thread starts, so all threads inherit the setup."""
-    _allow_descriptors()
+    _raise_descriptor_limit()
     _limit_arenas()
-    _stay_in_memory()
+    _lock_memory()
     _allocate_without_io()
-    _go_first()
+    _use_realtime_scheduling()
 
 
 @contextmanager
-def in_background() -> Iterator[None]:
+def lower_priority() -> Iterator[None]:
     """Lower this thread's priority, so that its computing does not delay each system call of the
     other threads by a time slice. The thread stays real-time because it holds the GIL."""
     before = os.sched_getparam(0)
@@ -42,9 +42,9 @@ def in_background() -> Iterator[None]:
             os.sched_setparam(0, before)
 
 
-def _allow_descriptors() -> None:
+def _raise_descriptor_limit() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, DESCRIPTORS)
+    most = DESCRIPTOR_LIMIT if hard == resource.RLIM_INFINITY else min(hard, DESCRIPTOR_LIMIT)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, most), hard))
 
 
@@ -54,7 +54,7 @@ def _limit_arenas() -> None:
         ctypes.CDLL(None).mallopt(M_ARENA_MAX, 2)
 
 
-def _stay_in_memory() -> None:
+def _lock_memory() -> None:
     """Lock the daemon in memory, as mdmon does. Writes that wait for the daemon can exhaust memory,
     and a page fault in the daemon would then deadlock."""
     ctypes.CDLL(None).mlockall(MCL_ALL)
@@ -65,9 +65,9 @@ def _allocate_without_io() -> None:
     ctypes.CDLL(None).prctl(_PR_SET_IO_FLUSHER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
-def _go_first() -> None:
+def _use_realtime_scheduling() -> None:
     """Switch to real-time scheduling, as corosync does. On a busy host the threads could otherwise
     wait for a CPU, and for each other, until the leases expire and the host is fenced."""
-    for priority in (1, PRIORITY):  # RLIMIT_RTPRIO may allow only priority 1.
+    for priority in (1, REALTIME_PRIORITY):  # RLIMIT_RTPRIO may allow only priority 1.
         with suppress(PermissionError):
             os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(priority))

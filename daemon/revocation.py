@@ -2,7 +2,7 @@
 
 The revoked node sees only a lost link and assumes that this node has failed. If it is or can become
 the writer, it will fence this node. So the writer role moves to a trusted node first, then the link
-is cut, and last the core removes the revoked node's vote (`core/rules/revocation.py`).
+is cut, and last the core removes the revoked node's vote (`core/rules/cluster/revocation.py`).
 """
 
 import asyncio
@@ -15,22 +15,23 @@ from pathlib import Path
 
 from mdcluster.config.clusterips import ClusterFile, load_cluster_file
 from mdcluster.config.errors import ConfigError
-from mdcluster.core.events import Asked, Event, KeysRevoked
-from mdcluster.core.model import HandOver, Life, NodeId
-from mdcluster.core.rules.revocation import electable, have_quorum
-from mdcluster.core.rules.witness import next_step
+from mdcluster.core.events import ChangeRequested, Event, KeysRevoked
+from mdcluster.core.model.changes import TransferWriter
+from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.rules.cluster.revocation import electable_revoked, have_quorum
+from mdcluster.core.rules.cluster.witness_votes import next_step
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.peers import Peers
 from mdcluster.errors import MdclusterError
 from mdcluster.files import read_bounded, sync_dir
 from mdcluster.md.driver import MdDriver
-from mdcluster.requests.views import names_of
+from mdcluster.status.views import names_of
 
 log = logging.getLogger(__name__)
 
-TRANSFER_S = 10.0
+TRANSFER_TIMEOUT_S = 10.0
 """The time limit for moving the writer role. It allows for an election if the writer just died."""
-UNBIND_S = 5.0
+VOTE_REMOVAL_TIMEOUT_S = 5.0
 POLL_S = 0.1
 NAMES_FILE = "revoked.json"
 """Names of revoked nodes, which fencing needs after the journal has dropped them with the vote."""
@@ -48,9 +49,13 @@ class Revocations:
         self._revoked: frozenset[str] = frozenset()
         self._names = _load_names(self._path)
 
-    def listed_names(self, runners: Iterable[Life]) -> dict[NodeId, str]:
+    def unfenced_names(self, running_nodes: Iterable[Incarnation]) -> dict[NodeId, str]:
         """Return the names of the revoked nodes that still run an array and must be fenced."""
-        return {life.node: self._names[life.node] for life in runners if life.node in self._names}
+        return {
+            incarnation.node: self._names[incarnation.node]
+            for incarnation in running_nodes
+            if incarnation.node in self._names
+        }
 
     def revoke(self, names: set[str]) -> None:
         """Record that these peers were cut off. Each counts as revoked until it connects again."""
@@ -63,7 +68,7 @@ class Revocations:
             _save_names(self._path, nodes)
         self._feed(KeysRevoked(self._revoked))
 
-    def connected(self, name: str) -> None:
+    def on_connected(self, name: str) -> None:
         if name in self._revoked:
             self._revoked -= {name}
             self._feed(KeysRevoked(self._revoked))
@@ -76,49 +81,49 @@ class Revocations:
             f"the key of {voter.name} is revoked, but it still has a vote: with the witness it can "
             f"be the writer and fence this node; power {voter.name} off, or withdraw its access to "
             "the witness"
-            for voter in electable(view.cluster, self._revoked)
+            for voter in electable_revoked(view.cluster, self._revoked)
         ]
 
-    def _threatens(self, names: set[str]) -> bool:
+    def _could_be_elected(self, names: set[str]) -> bool:
         """Return whether `names` includes a voter that could be elected without this node."""
         view = self._view()
         others = {v.name for v in view.cluster.voters if v.node not in (None, view.me.node)}
         return bool(others & names) and have_quorum(view.cluster, others)
 
-    async def make_safe(self, names: Callable[[], set[str]]) -> None:
+    async def wait_until_safe(self, names: Callable[[], set[str]]) -> None:
         """Wait until the named peers can be cut off safely. Raise ConfigError on a timeout."""
         loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + TRANSFER_S
-        while self._threatens(revoked := names()):
+        deadline_s = loop.time() + TRANSFER_TIMEOUT_S
+        while self._could_be_elected(revoked := names()):
             view = self._view()
-            if not (problem := _problem(view, revoked)):
+            if not (problem := _why_unsafe(view, revoked)):
                 return
             if loop.time() > deadline_s:
                 raise ConfigError(problem)
             if _writer_name(view) in revoked and view.cluster.voter(view.me.node):
                 # The ID is constant within a term, so repeated proposals count as retries.
                 proposal = f"revoke/{view.me.boot_id}/{view.term}"
-                self._feed(Asked(proposal, HandOver(view.me.node)))
+                self._feed(ChangeRequested(proposal, TransferWriter(view.me.node)))
             await asyncio.sleep(POLL_S)
 
     async def before_stop(self, clusterips: Path, peers: Peers, driver: MdDriver) -> None:
         """Revoke the peers that the next daemon will reject, while the writer role can still move.
         The next daemon will have no link over which to ask a revoked writer for the role."""
         names = await _refused_at_start(clusterips, peers, driver)
-        if self._threatens(names):
+        if self._could_be_elected(names):
             log.warning("revoking the key of %s before the stop", ", ".join(sorted(names)))
             try:
-                await self.make_safe(lambda: names)
+                await self.wait_until_safe(lambda: names)
             except ConfigError as error:
                 log.error("stopping without that: %s", error)
                 return
             peers.revoke(names)
             self.revoke(names)
-        await self._until_unbound()
+        await self._wait_for_vote_removal()
 
-    async def _until_unbound(self) -> None:
+    async def _wait_for_vote_removal(self) -> None:
         loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + UNBIND_S
+        deadline_s = loop.time() + VOTE_REMOVAL_TIMEOUT_S
         while loop.time() < deadline_s:
             view = self._view()
             witness = view.cluster.witness
@@ -126,7 +131,7 @@ class Revocations:
                 return
             # The witness's vote count is adjusted only after it has stored the voter's removal.
             adjusted = next_step(view.cluster, witness) == witness
-            if adjusted and not electable(view.cluster, self._revoked):
+            if adjusted and not electable_revoked(view.cluster, self._revoked):
                 return
             await asyncio.sleep(POLL_S)
 
@@ -151,7 +156,7 @@ async def _refused_at_start(clusterips: Path, peers: Peers, driver: MdDriver) ->
         file = load_cluster_file(clusterips)
     except ConfigError:
         return set()
-    refused = peers.refused_by(file) if file.keyed else set()
+    refused = peers.refused_by(file) if file.uses_keys else set()
     if refused - revoked_in(file) and await _leaves_arrays_running(driver):
         return refused
     return refused & revoked_in(file)
@@ -169,7 +174,7 @@ def _writer_name(view: NodeView) -> str:
     return names_of(view).get(view.writer, "") if view.writer else ""
 
 
-def _problem(view: NodeView, revoked: set[str]) -> str:
+def _why_unsafe(view: NodeView, revoked: set[str]) -> str:
     """Return why cutting off the `revoked` nodes now could get this node fenced, or '' if safe."""
     linked = {name for node, name in view.names if node in view.up}
     if not linked & revoked:
@@ -180,7 +185,7 @@ def _problem(view: NodeView, revoked: set[str]) -> str:
         step = "run mdcadm --transfer with the name of a trusted node"
     elif not writer or (view.role == "writer" and not view.ready):
         cause, step = "there is no writer", "wait until mdcadm --cluster shows a trusted writer"
-    elif electable(view.cluster, revoked) and not view.witness_usable:
+    elif electable_revoked(view.cluster, revoked) and not view.witness_usable:
         cause, step = "this node cannot use the witness", "repair its access to the witness"
     else:
         return ""

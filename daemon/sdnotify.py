@@ -15,7 +15,7 @@ class SystemdNotifier:
         meant = pid in ("", str(os.getpid()))
         self.watchdog_s = int(usec) / 1_000_000 if usec.isdecimal() and meant else 0.0
 
-    def tell(self, *states: str) -> None:
+    def notify(self, *states: str) -> None:
         """Send states such as `READY=1`. This call never blocks or raises."""
         if not self._path:
             return

@@ -20,92 +20,86 @@ from pathlib import Path
 from mdcluster.config.address import Address
 from mdcluster.config.clusterips import ClusterFile, NodeLine, find_self, load_cluster_file
 from mdcluster.config.errors import ConfigError, IdentityError
-from mdcluster.config.identity import StateLock, keep, load_or_create
+from mdcluster.config.flat_settings import changed_keys
+from mdcluster.config.identity import StateLock, finalize_identity, load_or_create
 from mdcluster.config.keystore import KeyPair, load_key_pair
-from mdcluster.config.listing import changed_keys
-from mdcluster.config.settings import Policy, Settings
+from mdcluster.config.settings import PolicySettings, Settings
 from mdcluster.control.access import group_id
-from mdcluster.control.arrays import Waiting
+from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.control.server import ControlServer
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Scope
 from mdcluster.core.events import (
+    ClusteripsChanged,
     LimitsChanged,
-    Line,
-    LinesChanged,
-    RestartAsked,
-    ShutdownAsked,
+    NodeSpec,
+    RestartRequested,
+    ShutdownRequested,
     Tick,
     TimingChanged,
 )
-from mdcluster.core.features import FIRST_LEVEL, LEVEL
 from mdcluster.core.local.departures import shutdown_extra_ms
-from mdcluster.core.model import (
-    ArrayId,
-    ArrayState,
-    ClusterState,
-    Entry,
-    Life,
-    NodeId,
-    SyncLimits,
-)
+from mdcluster.core.model.array import ArrayState, SyncLimits
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.features import FIRST_LEVEL, LEVEL
+from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
+from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.node import Node
 from mdcluster.core.timing import digest, withhold_after
 from mdcluster.core.view import NodeView
-from mdcluster.core.waits import Cause
 from mdcluster.daemon._cpu_demand import watch_cpu_demand
-from mdcluster.daemon.bundle import Bundle
-from mdcluster.daemon.checkup import Configuration, Examiner
-from mdcluster.daemon.departures import record_departures
+from mdcluster.daemon.checks.bundle import SupportBundle
+from mdcluster.daemon.checks.checkup import Configuration, NodeChecker
+from mdcluster.daemon.checks.config import configuration_findings
 from mdcluster.daemon.fencing import start_fencing
-from mdcluster.daemon.findings import configuration_findings
 from mdcluster.daemon.keys import key_change_warnings
-from mdcluster.daemon.mdstat import MdstatCopy
+from mdcluster.daemon.leave_record_writer import write_leave_records
+from mdcluster.daemon.mdstat.publisher import MdstatCopy
 from mdcluster.daemon.node_verbs import NodeVerbs
 from mdcluster.daemon.peers import Peers
 from mdcluster.daemon.reloading import reloadable_part
-from mdcluster.daemon.resources import in_background
+from mdcluster.daemon.resources import lower_priority
 from mdcluster.daemon.revocation import Revocations, rekeyed, revoked_in
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.daemon.sites import report_member_sites
 from mdcluster.daemon.timings import current_hello, starting_timing, with_live_timing
 from mdcluster.fence.build import check_names
-from mdcluster.fence.process import ProcessLock, alone
-from mdcluster.fence.watchdog import NoWatchdog, Watchdog, watchdog_of
-from mdcluster.gate import Gate, boottime_ms
+from mdcluster.fence.process import ProcessLock, is_only_daemon
+from mdcluster.fence.watchdog import NoWatchdog, Watchdog, configured_watchdog
+from mdcluster.handlers.fence_drill import FenceDrill
+from mdcluster.handlers.fork_monitor import ForkMonitor
+from mdcluster.handlers.handler import Handler, HandlerContext
+from mdcluster.handlers.health_samples import HealthSampler
+from mdcluster.handlers.shutdown import Shutdown
 from mdcluster.md.driver import DriverError, MdDriver
-from mdcluster.md.gated import GATES_LEVEL, GatedDriver
+from mdcluster.md.error_gate_driver import ERROR_GATES_LEVEL, ErrorGateDriver
 from mdcluster.md.kernel import _helper
-from mdcluster.md.open import may_lose_bits, open_md
-from mdcluster.members import Members
-from mdcluster.members.overwritten import OverwrittenSectors
+from mdcluster.md.open import may_lose_bits, open_driver
+from mdcluster.members import MemberDisks
+from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE
 from mdcluster.members.ownership import Ownership
-from mdcluster.members.places import PLACES
+from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.mesh.hello import Hello
-from mdcluster.requests import Requests
-from mdcluster.requests.views import states_of
+from mdcluster.requests.requests import RequestBuilder
 from mdcluster.runtime import naming, observe
-from mdcluster.runtime.changes import Changes
-from mdcluster.runtime.drill import Drill
-from mdcluster.runtime.evidence import Evidence
-from mdcluster.runtime.executor import Executor
-from mdcluster.runtime.forks import ForkMonitor
-from mdcluster.runtime.handler import Handler, Surroundings
+from mdcluster.runtime.change_events import ChangeReporter
+from mdcluster.runtime.effects.executor import Executor
+from mdcluster.runtime.effects.header_poll import OwnershipWatch
+from mdcluster.runtime.effects.local_arrays import LocalArrays
+from mdcluster.runtime.effects.reservations import MemberReservations
+from mdcluster.runtime.effects.snapshots import LocalSnapshots, inherit_arrays
 from mdcluster.runtime.history import History
-from mdcluster.runtime.latency import TimedJournal
-from mdcluster.runtime.local import LocalArrays
 from mdcluster.runtime.loop import Runtime
-from mdcluster.runtime.ownership import OwnershipWatch
-from mdcluster.runtime.reserving import Reserving
-from mdcluster.runtime.shutdown import Shutdown
-from mdcluster.runtime.snapshots import LocalSnapshots, inherit_arrays
 from mdcluster.runtime.space import SpaceWatch
 from mdcluster.runtime.store import StartRecord, Store
+from mdcluster.runtime.timed_journal import TimedJournal
 from mdcluster.runtime.view_cache import ViewCache
+from mdcluster.status.views import states_of
 from mdcluster.version import VERSION
-from mdcluster.witness.service import Witnesses
-from mdcluster.workers import told_of_threads
+from mdcluster.witness.service import WitnessService
+from mdcluster.workers import reporting_thread_crashes
+from mdcluster.write_gate import WriteGate, boottime_ms
 
 log = logging.getLogger("mdcluster.daemon")
 
@@ -120,35 +114,35 @@ ANNOUNCED_RESTART_MS = 60_000
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class DaemonConfig:
     """This daemon's configuration, from its command line and its configuration files."""
 
     settings: Settings
     clusterips: Path
     cluster_file: ClusterFile
-    line: NodeLine
+    own_node: NodeLine
     read_settings: Callable[[], Settings] = Settings
     reset_timing: bool = False
     settings_file: Path | None = None
 
 
 class Service:
-    """One daemon. Call `run` once. Signal handlers call `ask_stop`, `ask_restart` and `hang_up`."""
+    """One daemon. Call `run` once. Signal handlers call `request_stop`, `request_restart` and `request_reload`."""
 
-    def __init__(self, place: Place, notifier: SystemdNotifier) -> None:
-        self._place = place
-        self._settings = self._loaded = place.settings
+    def __init__(self, config: DaemonConfig, notifier: SystemdNotifier) -> None:
+        self._config = config
+        self._settings = self._loaded_settings = config.settings
         self._notifier = notifier
-        self._observer = observe.Log()
+        self._observer = observe.EventLogger()
         self._stop = asyncio.Event()
         self._runtime: Runtime | None = None
         self._peers: Peers | None = None
-        self._reserving: Reserving | None = None
-        self._restarts = False
+        self._reservations: MemberReservations | None = None
+        self._restart_requested = False
         self._cpu_is_scarce = False
-        self._hung_up = False  # True if a SIGHUP arrived during start-up
+        self._reload_deferred = False  # True if a SIGHUP arrived during start-up
         self._reloads: set[asyncio.Task[None]] = set()
-        self._quiet = True  # False if device I/O may still be in flight during shutdown
+        self._io_drained = True  # False if device I/O may still be in flight during shutdown
 
     async def run(self) -> BaseException | None:
         """Run until a stop request or a fatal fault, and return the fault or None.
@@ -157,28 +151,28 @@ class Service:
         """
         async with AsyncExitStack() as owned:
             runtime, view = await self._start(owned)
-            self._notifier.tell("READY=1", f"STATUS=node {self._place.line.name}")
-            telling = asyncio.create_task(self._tell_systemd(runtime))
-            warning = asyncio.create_task(self._warn())
+            self._notifier.notify("READY=1", f"STATUS=node {self._config.own_node.name}")
+            telling = asyncio.create_task(self._feed_systemd_watchdog(runtime))
+            warning = asyncio.create_task(self._log_config_warnings())
             await self._until_stopped(runtime, view)
-            _tell_left_running(runtime, view)
+            _log_arrays_left_running(runtime, view)
             telling.cancel()
             warning.cancel()
-            self._notifier.tell("STOPPING=1")
+            self._notifier.notify("STOPPING=1")
             return runtime.fault
 
-    def ask_stop(self) -> None:
+    def request_stop(self) -> None:
         log.info("shutdown requested")
         self._stop.set()
 
-    def ask_restart(self) -> None:
-        self._restarts = True
-        self.ask_stop()
+    def request_restart(self) -> None:
+        self._restart_requested = True
+        self.request_stop()
 
-    def hang_up(self) -> None:
+    def request_reload(self) -> None:
         """Handle SIGHUP with a reload, which is deferred if start-up has not finished."""
-        self._hung_up = self._peers is None
-        if self._hung_up:
+        self._reload_deferred = self._peers is None
+        if self._reload_deferred:
             return
         task = asyncio.create_task(self._reload_on_signal())
         self._reloads.add(task)
@@ -192,19 +186,19 @@ class Service:
     async def _prepare_reload(self) -> None:
         """Wait until the keys that clusterips revokes can go safely, or raise ConfigError."""
         try:
-            await self._revocations.make_safe(lambda: revoked_in(self._read_files()[1]))
+            await self._revocations.wait_until_safe(lambda: revoked_in(self._read_files()[1]))
         except ConfigError as error:
             _log_refusal(error)
             raise
 
     def _read_files(self) -> tuple[Settings, ClusterFile, NodeLine, KeyPair | None]:
-        place = self._place
-        settings = place.read_settings()
-        new = load_cluster_file(place.clusterips)
+        config = self._config
+        settings = config.read_settings()
+        new = load_cluster_file(config.clusterips)
         check_names(settings, (node.name for node in new.nodes))  # The next start checks this too.
         line = self._find_self(new)
         self._refuse_to_cut_off(new, line)
-        key = load_key_pair(self._settings.paths.state_dir, line, place.clusterips)
+        key = load_key_pair(self._settings.paths.state_dir, line, config.clusterips)
         return settings, new, line, key
 
     def reload(self) -> str:
@@ -212,27 +206,27 @@ class Service:
 
         If either file is invalid, raise ConfigError and apply neither.
         """
-        place = self._place
+        config = self._config
         try:
             settings, new, line, key = self._read_files()
             assert self._peers is not None
-            self._peers.set_key(new, line, place.clusterips, key)
+            self._peers.set_key(new, line, config.clusterips, key)
         except ConfigError as error:
             _log_refusal(error)
             raise
-        self._settings, self._loaded = reloadable_part(self._settings, settings), settings
+        self._settings, self._loaded_settings = reloadable_part(self._settings, settings), settings
         others = changed_keys(self._settings, settings)
         self._fencing.configure(self._settings)
-        self._place = dataclasses.replace(place, cluster_file=new, line=line)
+        self._config = dataclasses.replace(config, cluster_file=new, own_node=line)
         assert self._runtime is not None
-        self._peers.change(new, line)
-        self._revocations.revoke(revoked_in(new) | rekeyed(place.cluster_file, new))
-        self._runtime.feed(LinesChanged(_core_lines(new), new.digest()))
+        self._peers.reload(new, line)
+        self._revocations.revoke(revoked_in(new) | rekeyed(config.cluster_file, new))
+        self._runtime.feed(ClusteripsChanged(_node_specs(new), new.digest()))
         self._witnesses.configure(settings.quorum)
-        self._tell_limits()
+        self._update_sync_limits()
         if settings.timing.watchdog_ms == self._settings.timing.watchdog_ms:
             self._runtime.feed(TimingChanged(settings.timing))
-        log.info("reloaded %s: %d nodes", place.clusterips, len(new.nodes))
+        log.info("reloaded %s: %d nodes", config.clusterips, len(new.nodes))
         notes = [*self._peers.departure_warnings(), *self._revocations.warnings()]
         if others:
             notes.append(f"restart this daemon to apply the changes to {', '.join(others)}")
@@ -242,7 +236,7 @@ class Service:
 
     def _find_self(self, new: ClusterFile) -> NodeLine:
         """Return this node's line in `new`. Raise ConfigError if its change needs a restart."""
-        file, before = self._place.clusterips, self._place.line
+        file, before = self._config.clusterips, self._config.own_node
         line = find_self(new, before.name, ())
         if (line.name, line.addresses) != (before.name, before.addresses):
             raise ConfigError(
@@ -261,7 +255,7 @@ class Service:
         assert self._peers is not None
         for name in self._peers.cut_off_by(new, line):
             raise ConfigError(
-                f"{self._place.clusterips}: running node {name} would be cut off by its new name "
+                f"{self._config.clusterips}: running node {name} would be cut off by its new name "
                 "or address; stop its daemon first and start it after the reload"
             )
 
@@ -269,87 +263,91 @@ class Service:
 
     async def _start(self, owned: AsyncExitStack) -> tuple[Runtime, Callable[[], NodeView]]:
         settings = self._settings
-        uuid, store, lease_before_ms = self._take_state(owned)
-        watchdog = watchdog_of(settings.fence.watchdog, settings.timing)
+        uuid, store, lease_before_ms = self._open_state_dir(owned)
+        watchdog = configured_watchdog(settings.fence.watchdog, settings.timing)
         owned.callback(self._close_watchdog, watchdog)
-        gate, ownership = Gate(), Ownership()
-        here_alone = partial(alone, settings.paths.lock_dir, uuid)
-        md = open_md(settings, gate.check, here_alone, ownership.before_write)
-        driver, me = md.driver, Life(uuid, md.boot_id)
+        gate, ownership = WriteGate(), Ownership()
+        here_alone = partial(is_only_daemon, settings.paths.lock_dir, uuid)
+        opened_driver = open_driver(settings, gate.check, here_alone, ownership.before_write)
+        driver, me = opened_driver.driver, Incarnation(uuid, opened_driver.boot_id)
         self._bind_to_process(owned, driver, me)
-        owned.callback(gate.shut)
-        entries = [record.entry for record in store.memory.entries.values()]
-        self._refuse_copy(me.node, entries)
+        owned.callback(gate.close)
+        entries = [record.entry for record in store.contents.entries.values()]
+        self._refuse_cloned_state(me.node, entries)
         known = [e.state for e in entries if isinstance(e.state, ArrayState)]
         inherited = await inherit_arrays(driver, known)
-        self._refuse_strangers(driver)
-        node = self._core(me, store, lease_before_ms, driver, inherited)
-        _prepare_gates(node, driver, settings.policy.path_retry_ms if md.gated else None)
-        _prepare_re_adds(node, settings.policy)
+        self._refuse_unknown_arrays(driver)
+        node = self._build_node(me, store, lease_before_ms, driver, inherited)
+        _configure_error_gates(
+            node, driver, settings.policy.path_retry_ms if opened_driver.has_error_gates else None
+        )
+        _configure_re_adds(node, settings.policy)
         settings = with_live_timing(settings, node)
-        members = Members(
+        disks = MemberDisks(
             me.node,
             gate,
             settings.driver.members,
             settings.timing,
-            lambda: node.ledger.entries,
+            lambda: node.stable_state.entries,
             in_use=lambda: driver.in_use,
-            places=settings.paths.state_dir / PLACES,
-            alone=here_alone,
+            path_cache=settings.paths.state_dir / PATH_CACHE_FILE,
+            is_only_daemon=here_alone,
             in_use_by=driver.in_use_by,
             ownership=ownership,
-            projected=node.ledger.projected_at,
+            on_members=node.stable_state.version_on_members,
         )
-        node.env.may_lose_bits, node.env.has_metadata_write = may_lose_bits, members.is_writing
-        owned.push_async_callback(self._record_departures, store, members)
-        owned.push_async_callback(self._close_devices, driver, members)
+        node.env.may_lose_bits, node.env.has_metadata_write = may_lose_bits, disks.is_writing
+        owned.push_async_callback(self._write_leave_records, store, disks)
+        owned.push_async_callback(self._close_devices, driver, disks)
         journal = TimedJournal(store, str(store.path))
-        self._runtime = runtime = self._runtime_of(me, node, gate, journal, watchdog)
-        owned.enter_context(told_of_threads(runtime.broken))
-        history = History(settings.paths.state_dir, lambda: node.ledger.term)
+        self._runtime = runtime = self._build_runtime(me, node, gate, journal, watchdog)
+        owned.enter_context(reporting_thread_crashes(runtime.broken))
+        history = History(settings.paths.state_dir, lambda: node.stable_state.term)
         owned.callback(history.close)
-        spectator, saved = self._place.line.spectator, OverwrittenSectors(settings.paths.state_dir)
-        self._fencing, self._reserving = await start_fencing(
-            owned, settings, node, driver, members.registry, runtime.feed, self._addresses
+        spectator, saved = self._config.own_node.spectator, SectorBackups(settings.paths.state_dir)
+        self._fencing, self._reservations = await start_fencing(
+            owned, settings, node, driver, disks.registry, runtime.feed, self._addresses
         )
         executor = Executor(
             driver,
-            members,
-            LocalArrays(me, driver, members, spectator=spectator, known=known, overwritten=saved),
+            disks,
+            LocalArrays(me, driver, disks, spectator=spectator, known=known, overwritten=saved),
             self._fencing,
             runtime.feed,
             runtime.broken,
             inherited=inherited,
-            reserving=self._reserving,
-            ownership=self._member_poll(ownership, driver, members, node),
+            reservations=self._reservations,
+            ownership=self._build_ownership_watch(ownership, driver, disks, node),
         )
         owned.push_async_callback(runtime.close)
         self._driver = driver
         self._revocations = Revocations(
             settings.paths.state_dir, ViewCache(node, runtime), runtime.feed
         )
-        node.env.names.update(self._revocations.listed_names(node.ledger.runners))
-        self._peers = peers = self._peers_of(runtime, node, store)
+        node.env.names.update(
+            self._revocations.unfenced_names(node.stable_state.running_incarnations)
+        )
+        self._peers = peers = self._build_peers(runtime, node, store)
         runtime.attach(peers.mesh, executor)
         self._attach_witnesses(owned, runtime, node)
-        mdstat = await self._open_doors(
-            owned, runtime, node, peers, members, driver, history, journal
+        mdstat = await self._start_serving(
+            owned, runtime, node, peers, disks, driver, history, journal
         )
-        executor.on_applied = mdstat.applied
+        executor.on_applied = mdstat.on_applied
         # Record the start only now, or a start that keeps failing would flood the history.
-        start = store.memory.start.starts
-        observe.tell("daemon_started", {"start": start, "version": VERSION})
+        start = store.contents.start.start_count
+        observe.notify("daemon_started", {"start": start, "version": VERSION})
         runtime.start()
         self._watch_cpu_demand(owned, driver)
-        self._revocations.revoke(revoked_in(self._place.cluster_file))
+        self._revocations.revoke(revoked_in(self._config.cluster_file))
         for text in self._revocations.warnings():
             log.warning("%s", text)
-        if self._hung_up:
-            self.hang_up()
-        self._forget_old_lease_later(runtime, store.memory.start, lease_before_ms)
+        if self._reload_deferred:
+            self.request_reload()
+        self._forget_old_lease_later(runtime, store.contents.start, lease_before_ms)
         log.info(
             "node %s is %s in cluster %s, start %d, incarnation %s",
-            self._place.line.name,
+            self._config.own_node.name,
             me.node,
             settings.cluster_name,
             start,
@@ -357,59 +355,67 @@ class Service:
         )
         return runtime, node.view
 
-    def _bind_to_process(self, owned: AsyncExitStack, driver: MdDriver, me: Life) -> None:
+    def _bind_to_process(self, owned: AsyncExitStack, driver: MdDriver, me: Incarnation) -> None:
         if driver.outlives_daemon:
-            owned.enter_context(_helper.running())
+            owned.enter_context(_helper.helper_process())
         else:  # Embedded arrays end with this process, so a free lock proves that they are gone.
-            owned.callback(self._release, ProcessLock.hold(self._settings.paths.lock_dir, me))
+            owned.callback(
+                self._release_process_lock, ProcessLock.acquire(self._settings.paths.lock_dir, me)
+            )
 
-    def _member_poll(
-        self, ownership: Ownership, driver: MdDriver, members: Members, node: Node
+    def _build_ownership_watch(
+        self, ownership: Ownership, driver: MdDriver, disks: MemberDisks, node: Node
     ) -> OwnershipWatch:
-        self._evidence = Evidence(driver, members.registry, node.ledger.array)
+        self._evidence = HealthSampler(driver, disks.registry, node.stable_state.array)
         return OwnershipWatch(
             ownership,
             driver,
-            members.registry,
+            disks.registry,
             node.env.timing.probe_deadline_ms,
             self._evidence,
-            lambda: (state.uuid for state in members.arrays()) if node.election.is_writer else (),
+            lambda: (state.uuid for state in disks.arrays()) if node.election.is_writer else (),
         )
 
     def _attach_witnesses(self, owned: AsyncExitStack, runtime: Runtime, node: Node) -> None:
-        self._witnesses = Witnesses(lambda: node.ledger.cluster, runtime.feed, runtime.broken)
+        self._witnesses = WitnessService(
+            lambda: node.stable_state.cluster, runtime.feed, runtime.broken
+        )
         owned.callback(self._witnesses.close)
         runtime.access_witness = self._witnesses.start
         self._witnesses.configure(self._settings.quorum)
 
-    def _take_state(self, owned: AsyncExitStack) -> tuple[NodeId, Store, int]:
+    def _open_state_dir(self, owned: AsyncExitStack) -> tuple[NodeId, Store, int]:
         """Lock the state directory. Return the node ID, the journal and the last run's lease."""
         lock = StateLock.acquire(self._settings.paths.state_dir)
-        owned.callback(self._unless_persisting, lock.release)
+        owned.callback(self._release_unless_persisting, lock.release)
         identity = load_or_create(lock)
         store = Store.open(self._settings.paths.state_dir, fresh=identity.new)
-        owned.callback(self._unless_persisting, store.close)
-        if store.torn:
-            log.warning("%s", store.torn)
-        lease_before_ms = store.lease_before_ms
-        self._enter_start(store)
+        owned.callback(self._release_unless_persisting, store.close)
+        if store.torn_warning:
+            log.warning("%s", store.torn_warning)
+        lease_before_ms = store.previous_lease_ms
+        self._record_start(store)
         if identity.new:
-            keep(lock)
+            finalize_identity(lock)
         return NodeId(str(identity.node)), store, lease_before_ms
 
-    def _refuse_copy(self, me: NodeId, entries: Iterable[Entry]) -> None:
+    def _refuse_cloned_state(self, me: NodeId, entries: Iterable[Entry]) -> None:
         """Refuse a state directory cloned from another host, since it would vote as that host."""
-        names = {line.name for line in self._place.cluster_file.nodes}
+        names = {line.name for line in self._config.cluster_file.nodes}
         for entry in entries:
             voter = entry.state.voter(me) if isinstance(entry.state, ClusterState) else None
-            if voter is not None and voter.name != self._place.line.name and voter.name in names:
+            if (
+                voter is not None
+                and voter.name != self._config.own_node.name
+                and voter.name in names
+            ):
                 raise IdentityError(
                     f"{self._settings.paths.state_dir} is a copy of the state directory of node "
-                    f"{voter.name}, but this node is {self._place.line.name}; move it away so "
+                    f"{voter.name}, but this node is {self._config.own_node.name}; move it away so "
                     "that this node gets its own identity"
                 )
 
-    def _refuse_strangers(self, driver: MdDriver) -> None:
+    def _refuse_unknown_arrays(self, driver: MdDriver) -> None:
         """Refuse to start beside unknown cluster arrays. Other nodes rely on the watchdog to stop
         those arrays, but this daemon does not know them and would keep feeding the watchdog."""
         if driver.strangers and self._settings.fence.watchdog is not None:
@@ -420,11 +426,11 @@ class Service:
                 "will reset this host"
             )
 
-    def _enter_start(self, store: Store) -> None:
+    def _record_start(self, store: Store) -> None:
         """Count this start in the journal, and store the longer of the old and new lease time."""
-        starts = store.memory.start.starts + 1
-        lease_ms = max(store.lease_before_ms, starting_timing(self._settings, store).lease_ms)
-        store.append([StartRecord(starts, lease_ms, store.memory.start.left)])
+        starts = store.contents.start.start_count + 1
+        lease_ms = max(store.previous_lease_ms, starting_timing(self._settings, store).lease_ms)
+        store.append([StartRecord(starts, lease_ms, store.contents.start.leave_records)])
 
     def _forget_old_lease_later(self, runtime: Runtime, start: StartRecord, before_ms: int) -> None:
         """Store the new, shorter lease time once any lease acknowledged earlier has expired."""
@@ -432,49 +438,49 @@ class Service:
         if before_ms > timing.lease_ms:
             record = dataclasses.replace(start, lease_ms=timing.lease_ms)
             wait_s = withhold_after(timing, before_ms) / 1000
-            asyncio.get_running_loop().call_later(wait_s, runtime.remember, record)
+            asyncio.get_running_loop().call_later(wait_s, runtime.persist, record)
 
-    def _core(
+    def _build_node(
         self,
-        me: Life,
+        me: Incarnation,
         store: Store,
         lease_before_ms: int,
         driver: MdDriver,
         inherited: tuple[ArrayId, ...],
     ) -> Node:
-        settings, place, memory = self._settings, self._place, store.memory
+        settings, config, state = self._settings, self._config, store.contents
         return Node(
             me,
-            place.line.name,
+            config.own_node.name,
             starting_timing(settings, store),
-            _core_lines(place.cluster_file),
-            place.cluster_file.digest(),
+            _node_specs(config.cluster_file),
+            config.cluster_file.digest(),
             secrets.randbits(64),
-            spectator=place.line.spectator,
-            promise=memory.promise,
-            entries=[record.entry for record in memory.entries.values()],
-            projected=memory.projected,
+            spectator=config.own_node.spectator,
+            hard_state=state.hard_state,
+            entries=[record.entry for record in state.entries.values()],
+            on_members=state.on_members,
             cluster_name=settings.cluster_name,
             now_ms=boottime_ms(),
             local_fault=settings.policy.local_fault,
             degraded_wait_ms=settings.policy.degraded_wait_ms,
             limits=_sync_limits(settings),
             lease_before_ms=lease_before_ms,
-            serial_holds=driver.serial_holds,
-            start=memory.start.starts,
+            serial_suspend=driver.serial_holds,
+            start_number=state.start.start_count,
             inherited=inherited,
-            outlives=driver.outlives_daemon,
+            arrays_outlive_daemon=driver.outlives_daemon,
             configured_timing=settings.timing,
-            reset_timing=place.reset_timing,
+            reset_timing=config.reset_timing,
             version=VERSION,
-            left=memory.start.left,
+            leave_records=state.start.leave_records,
         )
 
-    def _runtime_of(
+    def _build_runtime(
         self,
-        me: Life,
+        me: Incarnation,
         node: Node,
-        gate: Gate,
+        gate: WriteGate,
         journal: TimedJournal,
         watchdog: Watchdog | NoWatchdog,
     ) -> Runtime:
@@ -490,41 +496,43 @@ class Service:
             stalled_ms=timing.suspect_ms,
             watchdog=watchdog,
         )
-        runtime.formed = node.ledger.cluster.uuid
+        runtime.cluster_uuid = node.stable_state.cluster.uuid
         return runtime
 
-    def _peers_of(self, runtime: Runtime, node: Node, store: Store) -> Peers:
-        place, me = self._place, runtime.me
+    def _build_peers(self, runtime: Runtime, node: Node, store: Store) -> Peers:
+        config, me = self._config, runtime.me
         hello = Hello(
             cluster=self._settings.cluster_name,
             node=me.node,
-            name=place.line.name,
+            name=config.own_node.name,
             boot_id=me.boot_id,
-            boot_count=store.memory.start.starts,
+            boot_count=store.contents.start.start_count,
             versions=PROTOCOL_VERSIONS,
-            voters_digest=place.cluster_file.digest(),
+            voters_digest=config.cluster_file.digest(),
             timing_digest=digest(self._settings.timing),
-            formed=runtime.formed,
+            cluster_uuid=runtime.cluster_uuid,
         )
-        self._observer.name(me.node, place.line.name)
+        self._observer.set_node_name(me.node, config.own_node.name)
 
         def met(peer: NodeId, name: str) -> None:
-            self._observer.name(peer, name)
-            self._revocations.connected(name)
+            self._observer.set_node_name(peer, name)
+            self._revocations.on_connected(name)
 
         current = partial(current_hello, node)
-        key = load_key_pair(self._settings.paths.state_dir, place.line, place.clusterips)
-        peers = Peers(current(hello), place.cluster_file, place.line, runtime, node.view, met, key)
-        runtime.on_cluster = partial(peers.amend, current)
+        key = load_key_pair(self._settings.paths.state_dir, config.own_node, config.clusterips)
+        peers = Peers(
+            current(hello), config.cluster_file, config.own_node, runtime, node.view, met, key
+        )
+        runtime.on_cluster_stored = partial(peers.update_hello, current)
         return peers
 
-    async def _open_doors(
+    async def _start_serving(
         self,
         owned: AsyncExitStack,
         runtime: Runtime,
         node: Node,
         peers: Peers,
-        members: Members,
+        disks: MemberDisks,
         driver: MdDriver,
         history: History,
         journal: TimedJournal,
@@ -534,57 +542,59 @@ class Service:
         handler: Handler  # The handler and the mdstat copy refer to each other.
         mdstat: MdstatCopy = MdstatCopy(
             paths.run_dir,
-            lambda: handler.mdstat(mdstat.unreported),
+            lambda: handler.mdstat(mdstat.unreported_states),
             self._settings.mdstat.bind,
-            gated=self._settings.driver.kind == "kernel",
+            has_error_gates=self._settings.driver.kind == "kernel",
         )
-        forks, space = ForkMonitor(members.forks), SpaceWatch(paths.state_dir)
-        around = Surroundings(
+        forks, space = ForkMonitor(disks.forks), SpaceWatch(paths.state_dir)
+        around = HandlerContext(
             driver,
-            members.registry,
+            disks.registry,
             links=peers.mesh.links,
             spectators=self._spectators,
             reload=self.reload,
-            history=history.after,
-            shown=mdstat.show,
-            with_mesh=self._with_mesh,
+            history=history.entries_after,
+            flush_mdstat=mdstat.show,
+            add_mesh_status=self._add_mesh_status,
             prepare_reload=self._prepare_reload,
-            snapshots=LocalSnapshots(driver, members, view),
+            snapshots=LocalSnapshots(driver, disks, view),
             forks=forks,
-            evidence=self._evidence,
-            shutdown=Shutdown(runtime.inquiry, view, driver, self.ask_stop),
+            health_sampler=self._evidence,
+            shutdown=Shutdown(runtime.wait_exchange, view, driver, self.request_stop),
             version=VERSION,
         )
         handler = Handler(
             runtime,
             node.view,
-            Requests(
-                members,
+            RequestBuilder(
+                disks,
                 view,
                 scope=Scope(self._settings.policy.stop),
-                forks=members.forks,
+                detector=disks.forks,
                 sites=lambda: self._settings.sites,
             ),
             around,
             view,
             lambda name: (*journal.waiting(name), *space.waiting(name)),
         )
-        runtime.inquiry.local_waits = handler.local_waits
+        runtime.wait_exchange.local_waits = handler.local_waits
         handler.node_verbs = NodeVerbs(
             runtime.remote,
             view,
-            Examiner(self._configuration, view, members.registry, self._findings_now),
-            Bundle(self._configuration, handler.snapshot, history.after),
-            Drill(runtime.remote, node.view, self._fencing.stall_ms, runtime.fall_silent),
+            NodeChecker(self._configuration, view, disks.registry, self._live_findings),
+            SupportBundle(self._configuration, handler.metrics_snapshot, history.entries_after),
+            FenceDrill(runtime.remote, node.view, self._fencing.stall_ms, runtime.fall_silent),
             driver,
             self._set_speed,
         )
-        entries = node.ledger.entries.values()
-        names = partial(naming.commit_names, node, members.registry)
-        runtime.on_commit = Changes(entries, names, partial(naming.boots, node, runtime)).take
+        entries = node.stable_state.entries.values()
+        names = partial(naming.commit_names, node, disks.registry)
+        runtime.on_commit = ChangeReporter(
+            entries, names, partial(naming.names_by_boot_id, node, runtime)
+        ).on_commit
         read_gid = group_id(self._settings.control.read_group)
         server = ControlServer(paths.run_dir / CONTROL_SOCKET, handler.handle, read_gid=read_gid)
-        name = self._place.line.name
+        name = self._config.own_node.name
         self._streams = tuple(
             observe.EventStream(sink, name, partial(naming.name_of, node))
             for sink in (server, history)
@@ -604,22 +614,22 @@ class Service:
         owned.callback(asyncio.create_task(space.run()).cancel)
         owned.callback(asyncio.create_task(self._evidence.rescan()).cancel)
         owned.callback(asyncio.create_task(handler.watch_health()).cancel)
-        sites = report_member_sites(lambda: self._settings.sites, members, runtime.feed)
+        sites = report_member_sites(lambda: self._settings.sites, disks, runtime.feed)
         owned.callback(asyncio.create_task(sites).cancel)
         return mdstat
 
     def _configuration(self) -> Configuration:
-        place = self._place
+        config = self._config
         return Configuration(
             self._settings,
-            self._loaded,
-            place.cluster_file,
-            place.settings_file,
-            place.clusterips,
-            place.read_settings,
+            self._loaded_settings,
+            config.cluster_file,
+            config.settings_file,
+            config.clusterips,
+            config.read_settings,
         )
 
-    def _findings_now(self) -> list[Finding]:
+    def _live_findings(self) -> list[Finding]:
         assert self._peers is not None
         of_keys = (*key_change_warnings(self._peers.mesh.roster), *self._peers.departure_warnings())
         return [
@@ -628,47 +638,47 @@ class Service:
         ]
 
     def _reservation_problems(self) -> list[str]:
-        problems = self._reserving.problems.values() if self._reserving else ()
+        problems = self._reservations.problems.values() if self._reservations else ()
         return [f"reservations cannot fence: {why}" for why in sorted(problems)]
 
     def _set_speed(self, speed_kib: int | None) -> None:
-        resync = self._loaded.resync
+        resync = self._loaded_settings.resync
         if speed_kib is not None:
             resync = dataclasses.replace(resync, speed_max_kib=speed_kib)
         self._settings = dataclasses.replace(self._settings, resync=resync)
-        self._tell_limits()
+        self._update_sync_limits()
 
     def _watch_cpu_demand(self, owned: AsyncExitStack, driver: MdDriver) -> None:
         def on_change(is_scarce: bool) -> None:
             self._cpu_is_scarce = is_scarce
-            self._tell_limits()
+            self._update_sync_limits()
 
         if driver.outlives_daemon:
             owned.callback(asyncio.create_task(watch_cpu_demand(on_change)).cancel)
 
-    def _tell_limits(self) -> None:
+    def _update_sync_limits(self) -> None:
         assert self._runtime is not None
         limits = dataclasses.replace(
             _sync_limits(self._settings), cpu_is_scarce=self._cpu_is_scarce
         )
         self._runtime.feed(LimitsChanged(limits))
 
-    def _with_mesh(self, status: ClusterStatus) -> ClusterStatus:
+    def _add_mesh_status(self, status: ClusterStatus) -> ClusterStatus:
         assert self._peers is not None
-        status = self._peers.with_mesh(status)
-        sites = {line.name: line.site for line in self._place.cluster_file.nodes}
+        status = self._peers.add_mesh_status(status)
+        sites = {line.name: line.site for line in self._config.cluster_file.nodes}
         risks = (*self._revocations.warnings(), *self._reservation_problems())
         return status._replace(
             nodes=tuple(node._replace(site=sites.get(node.name, "")) for node in status.nodes),
             warnings=(*status.warnings, *risks),
-            problems=tuple(Waiting(status.node, text, 0, Cause.FENCING) for text in risks),
+            problems=tuple(WaitInfo(status.node, text, 0, WaitCause.FENCING) for text in risks),
         )
 
     def _addresses(self, name: str) -> list[Address]:
-        return [a for x in self._place.cluster_file.nodes if x.name == name for a in x.addresses]
+        return [a for x in self._config.cluster_file.nodes if x.name == name for a in x.addresses]
 
     def _spectators(self) -> frozenset[str]:
-        return frozenset(line.name for line in self._place.cluster_file.nodes if line.spectator)
+        return frozenset(line.name for line in self._config.cluster_file.nodes if line.spectator)
 
     # --- Shutdown --------------------------------------------------------------------------
 
@@ -683,11 +693,11 @@ class Service:
         deadline_s = STOP_DEADLINE_S
         if not runtime.ended.is_set():
             assert self._peers is not None
-            await self._revocations.before_stop(self._place.clusterips, self._peers, self._driver)
+            await self._revocations.before_stop(self._config.clusterips, self._peers, self._driver)
             deadline_s += shutdown_extra_ms(len(view().states)) / 1000
-            if self._restarts:
-                runtime.feed(RestartAsked(ANNOUNCED_RESTART_MS))
-            runtime.feed(ShutdownAsked())
+            if self._restart_requested:
+                runtime.feed(RestartRequested(ANNOUNCED_RESTART_MS))
+            runtime.feed(ShutdownRequested())
             await asyncio.wait([ended], timeout=deadline_s)
         ended.cancel()
         if not runtime.ended.is_set():
@@ -695,14 +705,14 @@ class Service:
         elif runtime.fault is None:
             log.info("stopped cleanly")
 
-    async def _close_devices(self, driver: MdDriver, members: Members) -> None:
+    async def _close_devices(self, driver: MdDriver, disks: MemberDisks) -> None:
         """Disconnect the driver's clients, and wait until no device I/O is in flight."""
-        self._quiet = False
+        self._io_drained = False
         try:
             async with asyncio.timeout(CLOSE_DEADLINE_S):
                 await driver.close()
-                await members.workers.idle()
-            self._quiet = True
+                await disks.workers.idle()
+            self._io_drained = True
         except TimeoutError:
             log.error(
                 "I/O to a device has not completed within %g s; keeping the process lock until "
@@ -710,37 +720,42 @@ class Service:
                 CLOSE_DEADLINE_S,
             )
 
-    async def _record_departures(self, store: Store, members: Members) -> None:
+    async def _write_leave_records(self, store: Store, disks: MemberDisks) -> None:
         runtime = self._runtime
-        if runtime is not None and runtime.left and self._quiet and not runtime.persisting:
-            await record_departures(runtime.left, store, members)
+        if (
+            runtime is not None
+            and runtime.leave_records
+            and self._io_drained
+            and not runtime.persisting
+        ):
+            await write_leave_records(runtime.leave_records, store, disks)
 
     def _close_watchdog(self, watchdog: Watchdog | NoWatchdog) -> None:
         """Disarm the watchdog only if this host can no longer write. Embedded arrays end with their
         last I/O, but kernel arrays keep running unless the core reports that none is left."""
-        ended = self._settings.driver.kind == "embedded" or watchdog.harmless
-        watchdog.close(stop=self._quiet and ended)
+        ended = self._settings.driver.kind == "embedded" or watchdog.may_disarm
+        watchdog.close(stop=self._io_drained and ended)
 
-    def _unless_persisting(self, give_back: Callable[[], None]) -> None:
-        """Call `give_back` unless a journal write is still in flight. That write could corrupt the
+    def _release_unless_persisting(self, release: Callable[[], None]) -> None:
+        """Call `release` unless a journal write is still in flight. That write could corrupt the
         journal of a new daemon, so the state directory must stay locked."""
         if self._runtime is None or not self._runtime.persisting:
-            give_back()
+            release()
 
-    def _release(self, process_lock: ProcessLock) -> None:
-        if self._quiet:
+    def _release_process_lock(self, process_lock: ProcessLock) -> None:
+        if self._io_drained:
             process_lock.release()
 
-    async def _warn(self) -> None:
+    async def _log_config_warnings(self) -> None:
         """Log the warnings of `mdclusterd --check`, since not every administrator runs it."""
-        place = self._place
+        config = self._config
         found = configuration_findings(
-            self._settings, place.cluster_file, place.settings_file, place.clusterips
+            self._settings, config.cluster_file, config.settings_file, config.clusterips
         )
-        for finding in await asyncio.to_thread(in_background()(lambda: [*found])):
+        for finding in await asyncio.to_thread(lower_priority()(lambda: [*found])):
             log.warning("%s", finding.text)
 
-    async def _tell_systemd(self, runtime: Runtime) -> None:
+    async def _feed_systemd_watchdog(self, runtime: Runtime) -> None:
         """Feed systemd's watchdog as long as the core still processes events.
 
         A `Tick` forces a step, because an isolated non-voter has no events of its own.
@@ -751,11 +766,11 @@ class Service:
             steps = runtime.steps
             runtime.feed(Tick())
             if runtime.steps != steps:
-                self._notifier.tell("WATCHDOG=1")
+                self._notifier.notify("WATCHDOG=1")
             await asyncio.sleep(self._notifier.watchdog_s / 3)
 
 
-def _tell_left_running(runtime: Runtime, view: Callable[[], NodeView]) -> None:
+def _log_arrays_left_running(runtime: Runtime, view: Callable[[], NodeView]) -> None:
     if not runtime.left_running:
         return
     known = {state.uuid: state.name for state in states_of(view())}
@@ -772,8 +787,8 @@ def _log_refusal(error: ConfigError) -> None:
         log.error("not reloaded: %s", text)
 
 
-def _core_lines(file: ClusterFile) -> tuple[Line, ...]:
-    return tuple(Line(x.name, x.spectator, x.priority, x.site, x.preferred) for x in file.nodes)
+def _node_specs(file: ClusterFile) -> tuple[NodeSpec, ...]:
+    return tuple(NodeSpec(x.name, x.spectator, x.priority, x.site, x.preferred) for x in file.nodes)
 
 
 def _sync_limits(settings: Settings) -> SyncLimits:
@@ -784,13 +799,13 @@ def _sync_limits(settings: Settings) -> SyncLimits:
     return SyncLimits(low, high, start, resync.speed_max_kib, resync.repair_after_crash)
 
 
-def _prepare_re_adds(node: Node, policy: Policy) -> None:
+def _configure_re_adds(node: Node, policy: PolicySettings) -> None:
     if policy.auto_re_add or policy.re_add_after_site_loss:
-        node.keeper.re_adder.delay_ms = policy.re_add_delay_ms
-        node.keeper.re_adder.only_after_site_loss = not policy.auto_re_add
+        node.reconciler.re_adder.delay_ms = policy.re_add_delay_ms
+        node.reconciler.re_adder.only_after_site_loss = not policy.auto_re_add
 
 
-def _prepare_gates(node: Node, driver: MdDriver, retry_ms: int | None) -> None:
+def _configure_error_gates(node: Node, driver: MdDriver, retry_ms: int | None) -> None:
     node.commits.outages.retry_ms = retry_ms
-    if isinstance(driver, GatedDriver):
-        driver.postpone_gates(until=lambda: node.ledger.cluster.level >= GATES_LEVEL)
+    if isinstance(driver, ErrorGateDriver):
+        driver.postpone_gates(until=lambda: node.stable_state.cluster.level >= ERROR_GATES_LEVEL)

@@ -7,32 +7,34 @@ from urllib.parse import urlsplit
 
 from mdcluster.config.clusterips import ClusterFile
 from mdcluster.config.settings import Settings
-from mdcluster.config.sites import Sites
+from mdcluster.config.sites import SiteSettings
 from mdcluster.core.events import Event, SitesFound
-from mdcluster.core.model import DeviceId
-from mdcluster.members import Members
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.members import MemberDisks
 
 POLL_S = 2.0
 
 
 async def report_member_sites(
-    sites: Callable[[], Sites], members: Members, feed: Callable[[Event], None]
+    sites: Callable[[], SiteSettings], disks: MemberDisks, feed: Callable[[Event], None]
 ) -> None:
     """Report the members' sites to the core until cancelled. A vanished device keeps its site."""
     told = SitesFound(())
     while True:
-        known = [member for state in members.arrays() for member in state.members]
+        known = [member for state in disks.arrays() for member in state.members]
         if sites().devices or any(member.site for member in known):
-            paths = members.paths
+            paths = disks.paths
             mine = {m.device: paths[m.device] for m in known if m.device in paths}
             if (found := await asyncio.to_thread(_sites_of, sites(), mine)) != told:
                 feed(told := found)
         await asyncio.sleep(POLL_S)
 
 
-def _sites_of(sites: Sites, paths: dict[DeviceId, str]) -> SitesFound:
+def _sites_of(settings: SiteSettings, paths: dict[DeviceId, str]) -> SitesFound:
     there = {device: path for device, path in paths.items() if os.path.exists(path)}
-    return SitesFound(tuple(sorted(zip(there, sites.of(list(there.values())), strict=True))))
+    return SitesFound(
+        tuple(sorted(zip(there, settings.sites_of(list(there.values())), strict=True)))
+    )
 
 
 def site_warnings(settings: Settings, file: ClusterFile) -> Iterator[str]:
@@ -42,7 +44,7 @@ def site_warnings(settings: Settings, file: ClusterFile) -> Iterator[str]:
             yield f"[sites] lists {path} at {' and '.join(sites)}, so it has no site; list it once"
     named = {node.site for node in file.nodes if node.site}
     for site, _ in settings.sites.devices:
-        if named and site not in named and not _is_at(settings, file, site):
+        if named and site not in named and not _witness_depends_on(settings, file, site):
             yield f"[sites] {site}: no node has site={site} in clusterips; check the spelling"
     if named and not settings.sites.devices:
         yield "nodes have sites, but members have none: list each site's devices in [sites]"
@@ -66,15 +68,15 @@ def _quorum_warnings(settings: Settings, file: ClusterFile, site: str) -> Iterat
             f"the loss of site {site} would leave {left} of {voters} voters, which is no quorum; "
             "give both sites as many voters, and put a witness or a voter in a third place"
         )
-    elif _is_at(settings, file, site):
+    elif _witness_depends_on(settings, file, site):
         yield f"the witness would be lost with site {site}, and the quorum too; move it elsewhere"
 
 
-def _is_at(settings: Settings, file: ClusterFile, site: str) -> bool:
+def _witness_depends_on(settings: Settings, file: ClusterFile, site: str) -> bool:
     """Return whether the witness would be lost together with `site`."""
     quorum = settings.quorum
     if quorum.disk:
-        return settings.sites.of([quorum.disk]) == [site]
+        return settings.sites.sites_of([quorum.disk]) == [site]
     hosts = {a.host for node in file.nodes if node.site == site for a in node.addresses}
     there = sum(urlsplit(url).hostname in hosts for url in quorum.etcd)
     return bool(there) and 2 * there >= len(quorum.etcd)

@@ -5,8 +5,9 @@ from typing import cast
 
 from mdcluster.config.settings import Settings
 from mdcluster.core.env import Env
-from mdcluster.core.features import LEVEL
-from mdcluster.core.model import CLUSTER_KEY, ClusterState
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.node import Node
 from mdcluster.core.timing import Timing, digest
 from mdcluster.mesh.hello import Hello
@@ -18,7 +19,7 @@ READ_AT_START = ("watchdog_ms", "write_deadline_ms", "hold_deadline_ms")
 
 def starting_timing(settings: Settings, store: Store) -> Timing:
     """Return the initial timings. A cluster at feature level 2 keeps its older nodes' defaults."""
-    record = store.memory.entries.get(CLUSTER_KEY)
+    record = store.contents.entries.get(CLUSTER_KEY)
     if record and isinstance(record.entry.state, ClusterState) and not record.entry.state.timing:
         return settings.level_2_timing
     return settings.timing
@@ -26,7 +27,7 @@ def starting_timing(settings: Settings, store: Store) -> Timing:
 
 def current_hello(node: Node, hello: Hello) -> Hello:
     """Return `hello` with the feature level and the timings of the stored cluster entry."""
-    cluster, upgrade = node.ledger.cluster, node.upgrade
+    cluster, upgrade = node.stable_state.cluster, node.upgrade
     timing = upgrade.base_timing
     return replace(
         hello,

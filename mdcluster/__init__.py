@@ -1,5 +1,8 @@
 """Cluster-aware Linux software RAID."""
 
-from mdcluster import aliases
+import os
 
-aliases.install()
+if os.environ.get("MDCLUSTER_COMPAT") != "off":
+    from mdcluster.compat import aliases
+
+    aliases.install()

@@ -5,7 +5,7 @@ import stat
 from pathlib import Path
 
 SYS = Path("/sys")
-GATE_PREFIX = "mdcluster-gate-"
+ERROR_GATE_PREFIX = "mdcluster-gate-"
 """The name prefix of error gates, the device-mapper devices between md and its members."""
 
 
@@ -32,8 +32,8 @@ def attribute(device: Path, name: str) -> str:
         return ""
 
 
-def is_gate(device: Path) -> bool:
-    return attribute(device, "dm/name").startswith(GATE_PREFIX)
+def is_error_gate(device: Path) -> bool:
+    return attribute(device, "dm/name").startswith(ERROR_GATE_PREFIX)
 
 
 def write_cache(device: Path) -> str:

@@ -6,9 +6,9 @@ Any other array becomes `/dev/md_NAME` (md.c, add_named_array). All are also `/d
 
 from typing import Final
 
-NUMBERS: Final = 512
+NUMBERED_MINORS: Final = 512
 """The first minor number that the kernel gives to arrays named md_NAME (md.c, mddev_alloc_unit)."""
-_NUMERALS: Final = frozenset(map(str, range(NUMBERS)))
+_NUMERALS: Final = frozenset(map(str, range(NUMBERED_MINORS)))
 
 
 def is_number(name: str) -> bool:
@@ -22,7 +22,7 @@ def kernel_names(name: str) -> tuple[str, ...]:
     return (f"md{name}", always) if is_number(name) else (always,)
 
 
-def plain_name(text: str) -> str:
+def array_name_of(text: str) -> str:
     """Extract an array's name from `/dev/md/NAME`, `/dev/md_NAME`, `/dev/mdN` or NAME."""
     for prefix in ("/dev/md/", "/dev/md_"):
         if text.startswith(prefix):

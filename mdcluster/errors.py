@@ -6,11 +6,8 @@ into one clear line and an exit code, and only a bug produces a traceback.
 
 from typing import ClassVar
 
-from mdcluster.core.cures import cures_of
-from mdcluster.core.legacy import IF_MEANT, IF_OVERWRITTEN
-from mdcluster.core.reasons import Code, Reason
-
-__all__ = ["IF_MEANT", "IF_OVERWRITTEN", "MdclusterError"]
+from mdcluster.core.model.cures import cures_of
+from mdcluster.core.model.reasons import Code, Reason
 
 
 class MdclusterError(Exception):

@@ -6,13 +6,13 @@ import select
 from pathlib import Path
 from typing import Final
 
-PATIENCE_S: Final = 5.0
+READ_TIMEOUT_S: Final = 5.0
 
 
 def read_bounded(path: Path | str, bytes_max: int, *, follow: bool = True) -> bytes:
     """Read at most `bytes_max` + 1 bytes. The extra byte shows that the file is too long.
 
-    A pipe, such as a shell's `<(...)`, times out after `PATIENCE_S` without data. `follow=False`
+    A pipe, such as a shell's `<(...)`, times out after `READ_TIMEOUT_S` without data. `follow=False`
     refuses a symbolic link. Raise OSError, or ValueError if `path` is malformed.
     """
     flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | (0 if follow else os.O_NOFOLLOW)
@@ -28,8 +28,8 @@ def _read(fd: int, most: int) -> bytes:
     ready.register(fd, select.POLLIN)
     data = bytearray()
     while len(data) < most:
-        if not ready.poll(PATIENCE_S * 1000):
-            raise TimeoutError(errno.ETIMEDOUT, f"read timed out after {PATIENCE_S:g} s")
+        if not ready.poll(READ_TIMEOUT_S * 1000):
+            raise TimeoutError(errno.ETIMEDOUT, f"read timed out after {READ_TIMEOUT_S:g} s")
         piece = os.read(fd, most - len(data))
         if not piece:
             break

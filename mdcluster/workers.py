@@ -19,45 +19,45 @@ from typing import TypeVar
 from mdcluster.errors import MdclusterError
 
 
-class AccessLateError(MdclusterError):
+class IoTimeoutError(MdclusterError):
     """A device did not answer in time. The request may still take effect later."""
 
 
 THREADS_MAX = 128
-SPARE_MAX = 8
+IDLE_THREADS_MAX = 8
 """The number of idle threads to keep. Starting a thread takes longer than a write of 4 KiB."""
-QUICK_S = 0.02
-"""Calls start at most `SPARE_MAX` at a time. After this long, a call lets the next call start."""
-BUSY_MAX_S = 2.0
+START_INTERVAL_S = 0.02
+"""Calls start at most `IDLE_THREADS_MAX` at a time. After this long, a call lets the next call start."""
+BUSY_START_INTERVAL_S = 2.0
 """While this process is short of CPU time, a starting call delays the next for up to this long,
-instead of `QUICK_S`. More threads would starve the event loop."""
+instead of `START_INTERVAL_S`. More threads would starve the event loop."""
 T = TypeVar("T")
 _Jobs = queue.SimpleQueue[Callable[[], None] | None]
 
 
 @dataclass(slots=True, eq=False)
-class _Turn:
+class _DeviceQueue:
     """One device's lock, its number of callers, and whether its current call is overdue."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     users: int = 0
-    late: bool = False
+    overdue: bool = False
 
 
 class Workers:
     """A thread pool for one event loop. Calls with the same key, often a path, run in turn."""
 
     def __init__(self, threads_max: int = THREADS_MAX) -> None:
-        self._turns: dict[str, _Turn] = {}
+        self._turns: dict[str, _DeviceQueue] = {}
         self._threads = 0
         self._started_s = 0.0  # when the newest call started
         self._threads_max = threads_max
-        self._spare = 0
-        self._starting = asyncio.Semaphore(SPARE_MAX)
+        self._idle_threads = 0
+        self._starting = asyncio.Semaphore(IDLE_THREADS_MAX)
         self._jobs: _Jobs = queue.SimpleQueue()
         self._idle = asyncio.Event()
         self._idle.set()
-        weakref.finalize(self, _dismiss, self._jobs)
+        weakref.finalize(self, _stop_idle_threads, self._jobs)
 
     @property
     def outstanding(self) -> int:
@@ -68,81 +68,81 @@ class Workers:
         """Wait until every call has returned, including overdue calls."""
         await self._idle.wait()
 
-    def is_late(self, key: str) -> bool:
+    def is_overdue(self, key: str) -> bool:
         """Return whether a call under `key` has passed its deadline and is still running."""
-        turn = self._turns.get(key)
-        return turn is not None and turn.late
+        queue = self._turns.get(key)
+        return queue is not None and queue.overdue
 
     async def run(
         self,
         key: str,
         deadline_ms: int,
         call: Callable[[], T],
-        goes_on: Callable[[], bool] = lambda: False,
+        keep_waiting: Callable[[], bool] = lambda: False,
     ) -> T:
         """Run `call` in a thread and return its result. At the deadline, raise AccessLateError,
-        unless `goes_on` returns True, which extends the wait by another `deadline_ms`."""
-        turn = self._turns.setdefault(key, _Turn())
-        if turn.late:
-            raise AccessLateError(
+        unless `keep_waiting` returns True, which extends the wait by another `deadline_ms`."""
+        queue = self._turns.setdefault(key, _DeviceQueue())
+        if queue.overdue:
+            raise IoTimeoutError(
                 f"{key}: an earlier I/O request timed out and is still pending; the device hangs, "
                 "see the kernel log"
             )
-        turn.users += 1
+        queue.users += 1
         loop = asyncio.get_running_loop()
         end_s = loop.time() + deadline_ms / 1000
         try:
-            while not await _acquired(turn.lock, end_s):
-                if not goes_on():
-                    raise _late(key, deadline_ms)
+            while not await _try_acquire(queue.lock, end_s):
+                if not keep_waiting():
+                    raise _timeout_error(key, deadline_ms)
                 end_s += deadline_ms / 1000
         except BaseException:
-            self._leave(key, turn)
+            self._leave(key, queue)
             raise
         future: asyncio.Future[T] | None = None
         queued_s = loop.time()
         try:
             async with self._starting:
-                await self._until_room(key, deadline_ms)
+                await self._wait_for_thread(key, deadline_ms)
                 end_s += loop.time() - queued_s  # Time in this pool's queue does not count.
-                future = self._start(key, turn, call)
-                await _until_slow(future, min(loop.time() + BUSY_MAX_S, end_s))
+                future = self._start(key, queue, call)
+                await _wait_until_blocked(future, min(loop.time() + BUSY_START_INTERVAL_S, end_s))
         finally:
             if future is None:
-                turn.lock.release()
-                self._leave(key, turn)
+                queue.lock.release()
+                self._leave(key, queue)
         while not future.done():
             done, _ = await asyncio.wait({future}, timeout=max(end_s - loop.time(), 0))
-            if not done and not goes_on():
-                turn.late = True
-                raise _late(key, deadline_ms)
+            if not done and not keep_waiting():
+                queue.overdue = True
+                raise _timeout_error(key, deadline_ms)
             end_s += deadline_ms / 1000
         return future.result()
 
-    async def _until_room(self, key: str, deadline_ms: int) -> None:
+    async def _wait_for_thread(self, key: str, deadline_ms: int) -> None:
         """Wait for a free thread. Raising at once could get a healthy member failed."""
         while self._threads >= self._threads_max:
             if (time.monotonic() - self._started_s) * 1000 >= deadline_ms:
-                raise AccessLateError(f"{key}: {self._threads} device I/O requests are hung")
-            await asyncio.sleep(QUICK_S)
+                raise IoTimeoutError(f"{key}: {self._threads} device I/O requests are hung")
+            await asyncio.sleep(START_INTERVAL_S)
 
-    def _leave(self, key: str, turn: _Turn) -> None:
-        turn.users -= 1
-        if not turn.users:
+    def _leave(self, key: str, queue: _DeviceQueue) -> None:
+        queue.users -= 1
+        if not queue.users:
             self._turns.pop(key, None)
 
-    def _start(self, key: str, turn: _Turn, call: Callable[[], T]) -> "asyncio.Future[T]":
+    def _start(self, key: str, queue: _DeviceQueue, call: Callable[[], T]) -> "asyncio.Future[T]":
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
 
         def returned(result: T | None, error: BaseException | None) -> None:
             self._threads -= 1
-            self._keep_thread()
+            self._recycle_thread()
             if not self._threads:
                 self._idle.set()
-            turn.late = False
-            turn.lock.release()
-            self._leave(key, turn)
+            queue.overdue = False
+            queue.lock.release()
+            self._leave(key, queue)
             if error is None:
                 future.set_result(result)  # type: ignore[arg-type]
             else:
@@ -162,35 +162,35 @@ class Workers:
         self._threads += 1
         self._started_s = time.monotonic()
         self._idle.clear()
-        self._give_thread(work)
+        self._dispatch(work)
         return future
 
-    def _give_thread(self, work: Callable[[], None]) -> None:
+    def _dispatch(self, work: Callable[[], None]) -> None:
         """Queue `work`, and start a thread for it unless an idle thread is available."""
         self._jobs.put(work)
-        if self._spare:
-            self._spare -= 1
+        if self._idle_threads:
+            self._idle_threads -= 1
         else:
             threading.Thread(target=_serve, args=(self._jobs,), name="member", daemon=True).start()
 
-    def _keep_thread(self) -> None:
-        if self._spare < SPARE_MAX:
-            self._spare += 1
+    def _recycle_thread(self) -> None:
+        if self._idle_threads < IDLE_THREADS_MAX:
+            self._idle_threads += 1
         else:
             self._jobs.put(None)
 
 
-async def _until_slow(access: "asyncio.Future[T]", end_s: float) -> None:
+async def _wait_until_blocked(access: "asyncio.Future[T]", end_s: float) -> None:
     """Wait until `access` is done, or is waiting for its device rather than for the CPU."""
     clock_s = asyncio.get_running_loop().time
     while not access.done() and (began_s := clock_s()) < end_s:
         cpu_s = time.process_time()
-        await asyncio.wait({access}, timeout=min(QUICK_S, end_s - began_s))
+        await asyncio.wait({access}, timeout=min(START_INTERVAL_S, end_s - began_s))
         if time.process_time() - cpu_s < (clock_s() - began_s) / 2:
             return
 
 
-async def _acquired(lock: asyncio.Lock, end_s: float) -> bool:
+async def _try_acquire(lock: asyncio.Lock, end_s: float) -> bool:
     """Try to acquire `lock` before the loop time `end_s`, and return whether that succeeded."""
     try:
         async with asyncio.timeout_at(end_s):
@@ -205,24 +205,24 @@ def _serve(jobs: _Jobs) -> None:
         del work  # An idle thread must not keep the last call's result and caller alive.
 
 
-def _dismiss(jobs: _Jobs) -> None:
-    for _ in range(SPARE_MAX):
+def _stop_idle_threads(jobs: _Jobs) -> None:
+    for _ in range(IDLE_THREADS_MAX):
         jobs.put(None)
 
 
-def _late(key: str, deadline_ms: int) -> AccessLateError:
-    return AccessLateError(f"{key}: no answer within {deadline_ms} ms")
+def _timeout_error(key: str, deadline_ms: int) -> IoTimeoutError:
+    return IoTimeoutError(f"{key}: no answer within {deadline_ms} ms")
 
 
 @contextlib.contextmanager
-def told_of_threads(broken: Callable[[BaseException], None]) -> Iterator[None]:
-    """Call `broken` on the event loop when an uncaught exception ends a thread. Otherwise the
+def reporting_thread_crashes(on_crash: Callable[[BaseException], None]) -> Iterator[None]:
+    """Call `on_crash` on the event loop when an uncaught exception ends a thread. Otherwise the
     thread's work would stop unnoticed."""
     loop, before = asyncio.get_running_loop(), threading.excepthook
 
     def tell(ended: threading.ExceptHookArgs) -> None:
         if ended.exc_value is not None and not loop.is_closed():
-            loop.call_soon_threadsafe(broken, ended.exc_value)
+            loop.call_soon_threadsafe(on_crash, ended.exc_value)
 
     threading.excepthook = tell
     try:

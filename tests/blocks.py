@@ -18,7 +18,7 @@ from dataclasses import dataclass
 BLOCK_BYTES = 4096
 _RECORD = struct.Struct("<8sIIQI")
 _MAGIC = b"mdc-test"
-NOISE = b"mdc-nois"
+NOISE_PREFIX = b"mdc-nois"
 """The prefix of unwritten blocks in images that were filled with noise to make them differ."""
 _FILL = b"abcdefghijklmnopqrstuvwxyz 0123456789 "
 
@@ -38,7 +38,7 @@ def encode_block(owner: int, number: int, version: int) -> bytes:
 def decode_block(data: bytes | memoryview, owner: int, number: int) -> int:
     """Return the block's version, or 0 if it was never written. Raise ContentError if invalid."""
     raw = bytes(data)
-    if not any(raw) or raw.startswith(NOISE):
+    if not any(raw) or raw.startswith(NOISE_PREFIX):
         return 0
     magic, owner_found, number_found, version, _ = _RECORD.unpack_from(raw)
     if magic != _MAGIC or raw != encode_block(owner_found, number_found, version):
@@ -59,26 +59,30 @@ class Block:
     issued: int = 0
     acknowledged: int = 0
 
-    def check(self, data: bytes | memoryview, at_least: int, where: str) -> None:
-        """Raise ContentError unless `data` holds a version between `at_least` and `issued`."""
+    def check(self, data: bytes | memoryview, min_version: int, where: str) -> None:
+        """Raise ContentError unless `data` holds a version between `min_version` and `issued`."""
         version = decode_block(data, self.owner, self.number)
-        if version < at_least:
+        if version < min_version:
             raise ContentError(
-                f"{where}: block {self.number}: version {version} after {at_least} had been"
+                f"{where}: block {self.number}: version {version} after {min_version} had been"
                 f" acknowledged (issued: {self.issued}): old after new"
             )
         if version > self.issued:
             raise ContentError(f"{where}: block {self.number}: {version} was never issued")
 
 
-def torn(data: bytes | memoryview) -> bool:
+def is_torn(data: bytes | memoryview) -> bool:
     """Whether `data` is neither an intact block nor an unwritten block."""
     raw = bytes(data)
     _, owner, number, version, _ = _RECORD.unpack_from(raw)
-    return any(raw) and not raw.startswith(NOISE) and raw != encode_block(owner, number, version)
+    return (
+        any(raw)
+        and not raw.startswith(NOISE_PREFIX)
+        and raw != encode_block(owner, number, version)
+    )
 
 
-def spread(count: int, device_blocks: int, owners: int, seed: int = 0) -> list[Block]:
+def scattered_blocks(count: int, device_blocks: int, owners: int, seed: int = 0) -> list[Block]:
     """Return adjacent pairs of blocks at random places, assigned to the owners in turn."""
     rng = random.Random(seed)
     places = rng.sample(range(device_blocks // 2), count // 2)

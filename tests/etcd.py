@@ -5,7 +5,7 @@ import subprocess
 import time
 from contextlib import ExitStack, contextmanager
 
-from tests.cluster.harness import LIMIT_S, free_ports
+from tests.cluster.harness import TIMEOUT_S, free_ports
 
 
 class Etcd:
@@ -61,7 +61,7 @@ class Etcd:
             self.process = subprocess.Popen(command, stdout=out, stderr=out, env=_environment())
 
     def _wait_ready(self):
-        log, end_s = self.base / "log", time.monotonic() + LIMIT_S
+        log, end_s = self.base / "log", time.monotonic() + TIMEOUT_S
         while "ready to serve client requests" not in log.read_text():
             if self.process.poll() is not None or time.monotonic() > end_s:
                 self.kill()

@@ -9,7 +9,7 @@ The archive has the first 336 KiB of each member. The hosts wrote at 3 MiB and 2
 import tarfile
 from pathlib import Path
 
-from tests import plain
+from tests import plain_images
 
 ARCHIVE = Path(__file__).parent / "fixtures/md-cluster.tar.xz"
 
@@ -27,4 +27,4 @@ def members(folder, kind):
 
 def set_bits(path, node, *chunks):
     bits = sum(1 << chunk for chunk in chunks)
-    plain.patch(path, 8192 + node * 4096 + 256, bits.to_bytes(4, "little"))
+    plain_images.patch(path, 8192 + node * 4096 + 256, bits.to_bytes(4, "little"))

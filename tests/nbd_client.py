@@ -51,7 +51,7 @@ class NbdRequestError(NbdError, OSError):
 
 
 @dataclass(slots=True)
-class _Pending:
+class _PendingRequest:
     """An unanswered request: the buffer for its reply, and the future that its caller awaits."""
 
     buffer: memoryview
@@ -66,9 +66,9 @@ class NbdClient:
         self._stream = stream
         self._export = export
         self._slots = asyncio.Semaphore(requests_max)
-        self._pending: dict[int, _Pending] = {}
+        self._pending: dict[int, _PendingRequest] = {}
         self._cookie = 0
-        self._over: str | None = None
+        self._disconnect_reason: str | None = None
         self._reader = asyncio.create_task(self._read_replies())
 
     @classmethod
@@ -168,12 +168,12 @@ class NbdClient:
         fua: bool = False,
     ) -> None:
         await self._slots.acquire()
-        if self._over is not None:
+        if self._disconnect_reason is not None:
             self._slots.release()
-            raise NbdDisconnectedError(self._over)
+            raise NbdDisconnectedError(self._disconnect_reason)
         self._cookie = cookie = (self._cookie + 1) & _COOKIE_MASK
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._pending[cookie] = _Pending(memoryview(b"") if buffer is None else buffer, done)
+        self._pending[cookie] = _PendingRequest(memoryview(b"") if buffer is None else buffer, done)
         flags = CommandFlag.FUA if fua else CommandFlag(0)
         request = Request(command, cookie, offset_bytes, length_bytes, flags)
         try:
@@ -191,14 +191,14 @@ class NbdClient:
             while True:
                 await self._read_reply()
         except asyncio.IncompleteReadError:
-            self._over = "the NBD server ended the connection"
+            self._disconnect_reason = "the NBD server ended the connection"
         except (OSError, NbdProtocolError) as error:
-            self._over = f"the NBD connection broke: {error}"
+            self._disconnect_reason = f"the NBD connection broke: {error}"
         self._stream.shutdown()
         for pending in self._pending.values():
             self._slots.release()
             if not pending.done.done():
-                pending.done.set_exception(NbdDisconnectedError(self._over))
+                pending.done.set_exception(NbdDisconnectedError(self._disconnect_reason))
         self._pending.clear()
 
     async def _read_reply(self) -> None:

@@ -16,7 +16,7 @@ MDADM = shutil.which("mdadm", path="/usr/sbin:/sbin:/usr/local/sbin:/usr/bin")
 _Test = TypeVar("_Test", bound=Callable[..., object])
 
 
-def compares(test: _Test) -> _Test:
+def needs_mdadm(test: _Test) -> _Test:
     """Give a test the `mdadm` marker, and skip the test if mdadm is not installed."""
     installed = pytest.mark.skipif(MDADM is None, reason="mdadm is not installed here")
     marked: _Test = pytest.mark.mdadm(installed(test))
@@ -40,7 +40,7 @@ def run(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
 
 
-def same(capsys: pytest.CaptureFixture[str], *words: str) -> str:
+def assert_same_output(capsys: pytest.CaptureFixture[str], *words: str) -> str:
     """Assert that mdadm and mdcadm give the same stdout and exit code, and return the stdout."""
     theirs = run(*words)
     capsys.readouterr()

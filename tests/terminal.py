@@ -15,11 +15,11 @@ from types import TracebackType
 from typing import Any, Final
 
 LIMIT_S: Final = 20.0
-_PART: Final = re.compile(r"\x1b\[(\??)([\d;]*)([A-Za-z])|([\r\n])|([^\x1b\r\n]+)")
+_TOKEN: Final = re.compile(r"\x1b\[(\??)([\d;]*)([A-Za-z])|([\r\n])|([^\x1b\r\n]+)")
 
 
 class Terminal:
-    """A program on a pseudo-terminal, killed on exit. `sent` holds all of its output so far."""
+    """A program on a pseudo-terminal, killed on exit. `output` holds all of its output so far."""
 
     def __init__(
         self,
@@ -29,7 +29,7 @@ class Terminal:
         rows: int = 24,
         env: Mapping[str, str] | None = None,
     ) -> None:
-        self.sent = b""
+        self.output = b""
         self._code: int | None = None
         self.columns, self.rows = columns, rows
         around = {**os.environ, "TERM": "xterm-256color", **(env or {})}
@@ -37,7 +37,7 @@ class Terminal:
         if self.pid == 0:
             self._resize(0)
             os.execvpe(command[0], list(command), around)
-        self.mode = termios.tcgetattr(self._fd)
+        self.initial_attributes = termios.tcgetattr(self._fd)
 
     def __enter__(self) -> "Terminal":
         return self
@@ -72,7 +72,7 @@ class Terminal:
     def attributes(self) -> list[Any]:
         return termios.tcgetattr(self._fd)
 
-    def until(self, wanted: Callable[[str], bool], limit_s: float = LIMIT_S) -> str:
+    def until_screen(self, wanted: Callable[[str], bool], limit_s: float = LIMIT_S) -> str:
         """Wait until the screen satisfies `wanted`, and return the screen."""
         end_s = time.monotonic() + limit_s
         while not wanted(self.screen()):
@@ -80,17 +80,17 @@ class Terminal:
                 raise AssertionError(f"not shown in time or at all:\n{self.screen()}")
         return self.screen()
 
-    def until_sent(self, text: bytes, limit_s: float = LIMIT_S) -> None:
+    def until_output(self, text: bytes, limit_s: float = LIMIT_S) -> None:
         end_s = time.monotonic() + limit_s
-        while text not in self.sent:
-            assert self._read(end_s), f"{text!r} was not sent: {self.sent!r}"
+        while text not in self.output:
+            assert self._read(end_s), f"{text!r} was not sent: {self.output!r}"
 
-    def until_again(self, text: bytes) -> None:
+    def until_new_output(self, text: bytes) -> None:
         """Wait until the program prints `text`, ignoring the output that was already read."""
-        before = len(self.sent)
-        self.until(lambda _: text in self.sent[before:])
+        before = len(self.output)
+        self.until_screen(lambda _: text in self.output[before:])
 
-    def end(self, limit_s: float = LIMIT_S) -> int:
+    def wait_exit(self, limit_s: float = LIMIT_S) -> int:
         """Read the program's output until it exits, and return its exit code."""
         end_s = time.monotonic() + limit_s
         while self._read(end_s):
@@ -108,14 +108,16 @@ class Terminal:
             data = os.read(self._fd, 65536)
         except OSError:  # EIO means that the other end is closed.
             return False
-        self.sent += data
+        self.output += data
         return bool(data)
 
     def screen(self) -> str:
         """Render the visible screen, without trailing blanks or lines that have scrolled away."""
         rows = [""] * self.rows
         row = column = 0
-        for mode, digits, letter, move, text in _PART.findall(self.sent.decode(errors="replace")):
+        for mode, digits, letter, move, text in _TOKEN.findall(
+            self.output.decode(errors="replace")
+        ):
             if move:
                 column = 0
                 row += move == "\n"

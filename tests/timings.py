@@ -19,7 +19,7 @@ SHORT_VALUES = {
 }
 
 
-def short(**changes: int) -> Timing:
+def short_timing(**changes: int) -> Timing:
     return Timing(**SHORT_VALUES | changes)
 
 

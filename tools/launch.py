@@ -2,12 +2,12 @@
 
 import gc
 
-_THRESHOLD = 50_000
+_GC_THRESHOLD = 50_000
 """Allocations between garbage collections. Short commands never collect, but `--watch` does."""
 
 
 def mdcadm() -> int:
-    gc.set_threshold(_THRESHOLD)
+    gc.set_threshold(_GC_THRESHOLD)
     from mdcluster.tools.mdcadm import main  # noqa: PLC0415  import after tuning the collector
 
     code = main()

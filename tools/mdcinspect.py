@@ -15,38 +15,38 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from mdcluster.errors import MdclusterError
+from mdcluster.formatting import printable
 from mdcluster.metadata.errors import DeviceError, MetadataError
-from mdcluster.metadata.scan import MAX_DEVICES, Scan, scan
-from mdcluster.texts import printable
+from mdcluster.metadata.scan import MAX_DEVICES, ScanResult, scan
 from mdcluster.tools.inspection import bitmaps as inspect_bitmaps
 from mdcluster.tools.inspection import compare as inspect_compare
-from mdcluster.tools.inspection import quorum as inspect_quorum
 from mdcluster.tools.inspection import verify as inspect_verify
 from mdcluster.tools.inspection import views as inspect_views
+from mdcluster.tools.inspection import voters as inspect_quorum
 from mdcluster.tools.inspection.extract import extract
-from mdcluster.tools.inspection.forks import forks_among
+from mdcluster.tools.inspection.forks import find_forks
+from mdcluster.tools.inspection.quorum_disk import add_quorum_disk, is_quorum_disk
 from mdcluster.tools.inspection.report import Report, Section
-from mdcluster.tools.inspection.witness import add_quorum_disk, is_quorum_disk
-from mdcluster.tools.output import nobody_reads, ready_streams
+from mdcluster.tools.output import discard_stdout, prepare_streams
 
-EXIT_FINE: Final = 0
+EXIT_OK: Final = 0
 EXIT_DAMAGED: Final = 1
 EXIT_UNUSABLE: Final = 2
 EXIT_INTERRUPTED: Final = 130
 RING_MEMBERS_MAX: Final = 64
 """Limits memory use: a member's rings take up to 4 MiB, and many times more once decoded."""
-LOOKS_MAX: Final = 5
-LOOK_PAUSE_S: Final = 0.1
+SCANS_MAX: Final = 5
+SCAN_PAUSE_S: Final = 0.1
 """Pause between scans, long enough for a commit in flight to reach all members."""
 
 
 class View(NamedTuple):
-    """A subcommand. `make` builds its report, and `rings` says whether it needs commit rings."""
+    """A subcommand. `make_report` builds its report, and `needs_rings` says whether it needs commit rings."""
 
-    make: Callable[[Scan], Report]
+    make_report: Callable[[ScanResult], Report]
     text: str
     example: str
-    rings: bool = False
+    needs_rings: bool = False
 
 
 VIEWS: Final = {
@@ -59,47 +59,47 @@ VIEWS: Final = {
         inspect_views.checkpoints,
         "progress of resync and recovery",
         "mdcinspect checkpoint /dev/sdb /dev/sdc",
-        rings=True,
+        needs_rings=True,
     ),
     "bitmap": View(
         inspect_bitmaps.bitmaps,
         "dirty chunks in the bitmap slots",
         "mdcinspect --json bitmap /dev/sdb | jq '.bitmap[].union.dirty_chunks'",
-        rings=True,
+        needs_rings=True,
     ),
     "rings": View(
         inspect_views.rings,
         "commits in the voters' rings",
         "mdcinspect --json rings member0.img | jq '.rings[-1].state'",
-        rings=True,
+        needs_rings=True,
     ),
     "quorum-disk": View(
         inspect_quorum.quorum,
         "cluster records on the disks: nodes, incarnations, newest commits, nonces",
         "mdcinspect quorum-disk /dev/sdb /dev/sdc",
-        rings=True,
+        needs_rings=True,
     ),
     "compare": View(
         inspect_compare.compare,
         "differences between the members of an array, and which one is current",
         "mdcinspect compare /dev/sdb /dev/sdc",
-        rings=True,
+        needs_rings=True,
     ),
     "verify": View(
         inspect_verify.verify,
         "damaged or inconsistent metadata, one finding per line",
         "mdcinspect verify /dev/sdb /dev/sdc && echo sound",
-        rings=True,
+        needs_rings=True,
     ),
 }
 EXTRACT: Final = View(
     lambda _: Report(),
     "the array's data, copied to a new image file; also of one half of a fork",
     "mdcinspect extract --output=half.img /dev/sdc",
-    rings=True,
+    needs_rings=True,
 )
 _COMMANDS: Final = VIEWS | {"extract": EXTRACT}
-_RULES: Final = (
+_HELP_FOOTER: Final = (
     "Members are opened read-only; a running array is not disturbed. Metadata that\nchanges "
     "during a read is read again.\nExit codes: 0 fine, 1 damage found, 2 wrong usage or a device "
     "cannot be opened.\n"
@@ -134,12 +134,12 @@ def _parser() -> argparse.ArgumentParser:
 
 def _example(*views: View) -> str:
     lines = "".join(f"  {view.example}\n" for view in views)
-    return f"example{'s' if len(views) > 1 else ''}:\n{lines}\n{_RULES}"
+    return f"example{'s' if len(views) > 1 else ''}:\n{lines}\n{_HELP_FOOTER}"
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run `mdcinspect VIEW MEMBER...` and return the exit code."""
-    ready_streams()
+    prepare_streams()
     try:
         return _run(argv)
     except KeyboardInterrupt:  # The user may give up on a slow disk.
@@ -150,7 +150,7 @@ def _run(argv: Sequence[str] | None) -> int:
     parser = _parser()
     options = parser.parse_args(argv)
     view = _COMMANDS[options.view]
-    most = RING_MEMBERS_MAX if view.rings else MAX_DEVICES
+    most = RING_MEMBERS_MAX if view.needs_rings else MAX_DEVICES
     if len(options.member) > most:
         parser.error(f"{len(options.member)} members, at most {most}")
     problems: list[MetadataError] = []
@@ -159,7 +159,7 @@ def _run(argv: Sequence[str] | None) -> int:
             report = extract(scan(options.member), options.output)
             problems = report.problems
         else:
-            report, problems = _look(view, options.member)
+            report, problems = _scan_until_stable(view, options.member)
     except MdclusterError as error:
         print(f"mdcinspect: {printable(str(error))}", file=sys.stderr)
         return EXIT_UNUSABLE
@@ -171,46 +171,46 @@ def _run(argv: Sequence[str] | None) -> int:
                 _print_section(section)
         sys.stdout.flush()
     except BrokenPipeError:  # The reader, such as head or less, has exited.
-        nobody_reads()
+        discard_stdout()
     except OSError as error:
-        nobody_reads()
+        discard_stdout()
         print(f"mdcinspect: cannot write the output: {error.strerror}", file=sys.stderr)
         return EXIT_UNUSABLE
     for problem in problems:
         print(f"mdcinspect: {printable(str(problem))}", file=sys.stderr)
     if any(isinstance(problem, DeviceError) for problem in problems):
         return EXIT_UNUSABLE
-    return EXIT_DAMAGED if problems else EXIT_FINE
+    return EXIT_DAMAGED if problems else EXIT_OK
 
 
-def _look(view: View, paths: Sequence[str]) -> tuple[Report, list[MetadataError]]:
+def _scan_until_stable(view: View, paths: Sequence[str]) -> tuple[Report, list[MetadataError]]:
     """Scan until no new problem appears. Return the last report and its distinct problems.
 
     Members are read one after another, so a commit in flight can look like an inconsistency. Such
-    a transient problem is gone in the next scan. After `LOOKS_MAX` scans, the last result is used.
+    a transient problem is gone in the next scan. After `SCANS_MAX` scans, the last result is used.
     """
     known_at: Mapping[UUID, tuple[int, int]] = {}
     before: set[tuple[str, str]] = set()
-    for _ in range(LOOKS_MAX):
-        report, known_at = _look_once(view, paths, known_at)
+    for _ in range(SCANS_MAX):
+        report, known_at = _scan_once(view, paths, known_at)
         here = {(problem.kind, problem.where.path) for problem in report.problems}
         if here <= before:
             break
         before = here
-        time.sleep(LOOK_PAUSE_S)
+        time.sleep(SCAN_PAUSE_S)
     return report, list({str(problem): problem for problem in report.problems}.values())
 
 
-def _look_once(
+def _scan_once(
     view: View, paths: Sequence[str], known_at: Mapping[UUID, tuple[int, int]]
 ) -> tuple[Report, Mapping[UUID, tuple[int, int]]]:
     disks = [path for path in paths if view is VIEWS["quorum-disk"] and is_quorum_disk(path)]
-    found = scan([path for path in paths if path not in disks], view.rings, known_at)
-    report = view.make(found)
-    report.problems += forks_among(found.all_members)
+    found = scan([path for path in paths if path not in disks], view.needs_rings, known_at)
+    report = view.make_report(found)
+    report.problems += find_forks(found.all_members)
     for path in disks:
         add_quorum_disk(report, path)
-    return report, found.newest_at
+    return report, found.newest_versions
 
 
 def _print_json(view: str, report: Report, problems: Sequence[MetadataError]) -> None:

@@ -24,21 +24,21 @@ from mdcluster.control.verbs import (
     StopArgs,
     Verb,
 )
-from mdcluster.core.reasons import Code
+from mdcluster.core.model.reasons import Code
 from mdcluster.devnames import kernel_names
-from mdcluster.tools.actions import proposal
 from mdcluster.tools.cli import values
-from mdcluster.tools.health import describe
+from mdcluster.tools.commands.changes import new_proposal_id
 from mdcluster.tools.output import one_line
+from mdcluster.tools.render.health import describe
 
 SUCCESS, ERR_GENERIC, ERR_CONFIGURED, NOT_RUNNING = 0, 1, 6, 7
 RETRY_S = 0.5
-COMMIT_S = 4.0
+STOP_COMMIT_WAIT_S = 4.0
 """Minimum time that a stop waits for its commit, even if the array has already stopped here."""
 SYS_BLOCK = Path("/sys/block")
 
 
-class Agent:
+class ResourceAgent:
     """The OCF actions for one array. An action raises ControlError if it should be retried."""
 
     def __init__(
@@ -46,39 +46,41 @@ class Agent:
     ) -> None:
         self._limit_s = limit_s
         self._began_s = time.monotonic()
-        self._has_run = False  # True once this stop action has seen the array running.
+        self._seen_running = False  # True once this stop action has seen the array running.
         self._name = name
         self._client = client
         self._start_degraded = start_degraded
 
     def monitor(self) -> int:
         try:
-            array = self._client.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
+            array = self._client.query(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
         except (NoDaemonError, RefusedError) as error:
             unknown = isinstance(error, NoDaemonError) or error.code == Code.NOT_FOUND
-            if not unknown or _in_kernel(self._name):
+            if not unknown or _runs_in_kernel(self._name):
                 raise
             return NOT_RUNNING
         # Only warn. On failure Pacemaker would stop the array, hang on I/O, and fence this node.
         for problem in array.problems:
             print(f"WARNING: {array.health}: {one_line(describe(problem))}", file=sys.stderr)
-        return SUCCESS if array.nbd_uri or _in_kernel(array.name) else NOT_RUNNING
+        return SUCCESS if array.nbd_uri or _runs_in_kernel(array.name) else NOT_RUNNING
 
     def start(self) -> int:
-        known = self._client.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail).name
+        known = self._client.query(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail).name
         if known != self._name:  # If the daemon is down, only the real name can be found in sysfs.
             return _fail(ERR_CONFIGURED, f"{self._name} is an alias; set array={known}")
-        args = AssembleArgs(proposal(), self._name, run=self._start_degraded, scope=Scope.NODE)
+        args = AssembleArgs(
+            new_proposal_id(), self._name, run=self._start_degraded, scope=Scope.NODE
+        )
         try:
             self._client.call(Verb.ASSEMBLE, args)
         except RefusedError as error:  # Older daemons reject `run_after_wait`, so send it on retry.
             if error.code != Code.PREPARE_FAILED or args.run:
                 raise
-            waiting = args._replace(proposal=proposal(), run_after_wait=True)
+            waiting = args._replace(proposal=new_proposal_id(), run_after_wait=True)
             self._client.call(Verb.ASSEMBLE, waiting)
-        return self._started()
+        return self._verify_started()
 
-    def _started(self) -> int:
+    def _verify_started(self) -> int:
         if self.monitor() != SUCCESS:
             raise ControlError(f"{self._name} does not run on this node; see mdcadm --why")
         return SUCCESS
@@ -86,10 +88,10 @@ class Agent:
     def stop(self) -> int:
         try:
             runs = self.monitor() == SUCCESS
-            self._has_run |= runs
-            if runs or self._is_meant_to_run():
-                args = StopArgs(proposal(), self._name, Scope.NODE)
-                with Client(self._client.path, patience_s=0) as client:
+            self._seen_running |= runs
+            if runs or self._needs_stop_request():
+                args = StopArgs(new_proposal_id(), self._name, Scope.NODE)
+                with Client(self._client.path, reconnect_timeout_s=0) as client:
                     client.call(Verb.STOP, args, self._on_waiting)
         except ControlError:
             if not self._is_stopped():  # A needless failure would get this host fenced.
@@ -102,7 +104,7 @@ class Agent:
         """Stop waiting once the array has stopped here or time is up. The commit may need a quorum
         or a fence and outlast Pacemaker's timeout. The daemon still completes the request."""
         waited_s = time.monotonic() - self._began_s
-        if waited_s >= COMMIT_S and (waited_s >= self._limit_s or self._is_stopped()):
+        if waited_s >= STOP_COMMIT_WAIT_S and (waited_s >= self._limit_s or self._is_stopped()):
             raise ControlError(f"cannot stop {self._name}: {reply.text}")
 
     def _is_stopped(self) -> bool:
@@ -110,11 +112,11 @@ class Agent:
         if self.monitor() == SUCCESS:
             return False
         with suppress(NoDaemonError):
-            return not self._has_run or self._detail().stopped_here
+            return not self._seen_running or self._detail().stopped_here
         return True
 
     def _detail(self) -> ArrayDetail:
-        return self._client.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
+        return self._client.query(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
 
     def migrate_to(self) -> int:
         """Check that the migration source runs the array. The later stop action releases it."""
@@ -126,11 +128,11 @@ class Agent:
         """Start the array on the migration target, even if it is exclusive to the source."""
         if not self._detail().exclusive:
             return self.start()
-        self._client.call(Verb.ACTIVATE, ActivateArgs(proposal(), self._name, migrate=True))
-        return self._started()
+        self._client.call(Verb.ACTIVATE, ActivateArgs(new_proposal_id(), self._name, migrate=True))
+        return self._verify_started()
 
-    def _is_meant_to_run(self) -> bool:
-        arrays = self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+    def _needs_stop_request(self) -> bool:
+        arrays = self._client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
         # An exclusive array may have an activation waiting for a fence, which a stop must cancel.
         return any(
             a.name == self._name and (a.exclusive or (a.active and not a.stopped_here))
@@ -138,7 +140,7 @@ class Agent:
         )
 
 
-def _in_kernel(name: str) -> bool:
+def _runs_in_kernel(name: str) -> bool:
     for device in kernel_names(name):
         with suppress(FileNotFoundError):
             if (SYS_BLOCK / device / "md/metadata_version").read_text() == "external:mdcluster\n":
@@ -157,8 +159,8 @@ def main(action: str) -> int:
     degraded = _parameter("start_degraded").lower() in ("true", "yes", "on", "1")
     timeout = _parameter("CRM_meta_timeout")
     limit_s = 0.75 * (int(timeout) / 1000 if timeout.isdecimal() else 20)
-    with Client(socket_path(_parameter("socket")), patience_s=0) as client:
-        agent = Agent(name, client, start_degraded=degraded, limit_s=limit_s)
+    with Client(socket_path(_parameter("socket")), reconnect_timeout_s=0) as client:
+        agent = ResourceAgent(name, client, start_degraded=degraded, limit_s=limit_s)
         actions = (agent.start, agent.stop, agent.monitor, agent.migrate_to, agent.migrate_from)
         return _retry({one.__name__: one for one in actions}[action], limit_s)
 
@@ -167,7 +169,7 @@ def _array_name() -> str:
     if not _parameter("array"):
         raise values.UsageError("it is missing; example: array=data")
     name = values.array_name(_parameter("array"))
-    values.new_name(name)
+    values.check_new_name(name)
     return name
 
 

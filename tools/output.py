@@ -9,13 +9,13 @@ import sys
 from contextlib import suppress
 from typing import Any, TextIO
 
-from mdcluster.control.shape import plain
+from mdcluster.control.json_records import to_json
 from mdcluster.devnames import is_number
-from mdcluster.texts import printable
+from mdcluster.formatting import printable
 from mdcluster.tools.cli.values import NAME_MAX
 
 NAME = "mdcadm"
-ASKED_MAX = 5
+PROMPTS_MAX = 5
 _COLOURS = {"green": "32", "yellow": "33", "red": "31", "bold": "1"}
 
 
@@ -33,16 +33,16 @@ class Output:
 
     def print_json(self, value: Any) -> None:
         """Write `value` to stdout as one indented JSON document."""
-        json.dump(plain(value), self.out, indent=2, sort_keys=False)
+        json.dump(to_json(value), self.out, indent=2, sort_keys=False)
         self.out.write("\n")
 
     def print_json_line(self, value: Any) -> None:
         """Write `value` as one line of JSON and flush it, for commands that stream."""
-        json.dump(plain(value), self.out, separators=(",", ":"))
+        json.dump(to_json(value), self.out, separators=(",", ":"))
         self.out.write("\n")
         self.out.flush()
 
-    def say(self, text: str) -> None:
+    def info(self, text: str) -> None:
         """Print an informational message on stderr, unless `--quiet` was given."""
         if not self.quiet:
             self.error(text)
@@ -56,7 +56,7 @@ class Output:
     def ask(self, reason: str, question: str) -> bool | None:
         """Print `reason` and ask a yes/no question, as mdadm does. Return None at end of input."""
         self.error(reason)
-        for _ in range(ASKED_MAX):
+        for _ in range(PROMPTS_MAX):
             self._prompt(question)
             answer = sys.stdin.readline()
             if not answer:
@@ -72,7 +72,7 @@ class Output:
             self.err.write(text)
             self.err.flush()
 
-    def read_by_somebody(self) -> bool:
+    def has_reader(self) -> bool:
         """Return False once the reader of stdout has closed the pipe."""
         try:
             poll = select.poll()
@@ -82,18 +82,18 @@ class Output:
         return not any(found & select.POLLERR for _, found in poll.poll(0))
 
     @property
-    def terminal(self) -> bool:
+    def is_terminal(self) -> bool:
         return self.out.isatty()
 
-    def paint(self, text: str, colour: str) -> str:
+    def colourize(self, text: str, colour: str) -> str:
         """Colour `text` if stdout is a capable terminal and NO_COLOR (no-color.org) is unset."""
         plain_wanted = os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb"
-        if plain_wanted or not self.terminal:
+        if plain_wanted or not self.is_terminal:
             return text
         return f"\x1b[{_COLOURS[colour]}m{text}\x1b[0m"
 
 
-def ready_streams() -> None:
+def prepare_streams() -> None:
     """Open closed standard streams on /dev/null, so that no later file takes their descriptors.
     Also escape unencodable output, so that a name read from a disk cannot cause a traceback."""
     for fd, name in enumerate(("stdin", "stdout", "stderr")):
@@ -109,7 +109,7 @@ def ready_streams() -> None:
             shown.reconfigure(errors="backslashreplace")
 
 
-def nobody_reads() -> None:
+def discard_stdout() -> None:
     """Redirect stdout to /dev/null after a broken pipe, so that the flush at exit cannot fail."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
 

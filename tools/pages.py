@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from mdcluster.tools.cli.options import Mode, Option, Standing
+from mdcluster.tools.cli.options import Mode, Option, OptionSupport
 from mdcluster.tools.cli.table import GROUPS, OPTIONS
 
 _HEAD: Final = """\
@@ -32,7 +32,7 @@ unchanged (see [CONTROL.md](CONTROL.md)).
 mdadm silently drops an action that no device follows (`--detail x --stop`) and one of two options
 that contradict each other. mdcadm refuses these, unless the dropped action only reports or waits.
 """
-_OWN_HEAD: Final = """
+_MDCADM_OPTIONS_HEAD: Final = """
 ## Options that mdadm does not have
 
 | option | meaning |
@@ -65,38 +65,38 @@ def main(root: str = ".") -> int:
 def mdadm_table() -> str:
     parts = [_HEAD]
     for title, group in GROUPS.items():
-        theirs = [option for option in group if option.standing is not Standing.OWN]
+        theirs = [option for option in group if option.support is not OptionSupport.MDCADM_ONLY]
         if theirs:
             parts.append(
                 f"\n## {title}\n\n| option | modes | support | description |\n|---|---|---|---|\n"
             )
             parts += [_row(option) for option in theirs]
-    parts.append(_OWN_HEAD)
-    own = [option for option in OPTIONS.values() if option.standing is Standing.OWN]
-    parts += [f"| {_names(option)} | {option.text} |\n" for option in own]
+    parts.append(_MDCADM_OPTIONS_HEAD)
+    own = [option for option in OPTIONS.values() if option.support is OptionSupport.MDCADM_ONLY]
+    parts += [f"| {_names(option)} | {option.help_text} |\n" for option in own]
     return "".join(parts)
 
 
 def _row(option: Option) -> str:
-    text = option.text
-    if option.why:
-        text = option.why if option.standing is Standing.REFUSED else f"{text}; {option.why}"
-    for why in dict.fromkeys(option.refused.values()):
-        modes = ", ".join(mode for mode, said in option.refused.items() if said == why)
+    text = option.help_text
+    if option.note:
+        text = option.note if option.support is OptionSupport.REFUSED else f"{text}; {option.note}"
+    for why in dict.fromkeys(option.refused_in.values()):
+        modes = ", ".join(mode for mode, said in option.refused_in.items() if said == why)
         text += f". Refused in {modes} mode: {why}"
-    return f"| {_names(option)} | {_modes(option)} | {option.standing} | {_cell(text)} |\n"
+    return f"| {_names(option)} | {_modes(option)} | {option.support} | {_cell(text)} |\n"
 
 
 def _names(option: Option) -> str:
-    names = [f"`--{name}`" for name in (option.name, *option.also)]
+    names = [f"`--{name}`" for name in (option.name, *option.synonyms)]
     if option.letter:
         names.append(f"`-{option.letter}`")
     return " ".join(names)
 
 
 def _modes(option: Option) -> str:
-    if option.forces:
-        return f"sets {option.forces}"
+    if option.required_mode:
+        return f"sets {option.required_mode}"
     return "any" if set(option.modes) == set(Mode) else ", ".join(option.modes)
 
 
@@ -107,15 +107,15 @@ def _cell(text: str) -> str:
 # --- completions -----------------------------------------------------------------------------
 
 
-def _honoured() -> list[Option]:
+def _supported_options() -> list[Option]:
     return [o for o in OPTIONS.values() if any(not o.refusal(mode) for mode in o.modes)]
 
 
-def _of_value(*words: str) -> str:
-    return "|".join(f"--{o.name}" for o in _honoured() if o.value in words)
+def _options_taking(*words: str) -> str:
+    return "|".join(f"--{o.name}" for o in _supported_options() if o.metavar in words)
 
 
-_WORDS: Final = {
+_VALUE_COMPLETIONS: Final = {
     "LEVEL": "raid1 raid10",
     "LAYOUT": "n2",
     "WORD": "check repair idle",
@@ -126,11 +126,11 @@ _WORDS: Final = {
 
 
 def _bash() -> str:
-    options = " ".join(f"--{o.name}" for o in _honoured())
+    options = " ".join(f"--{o.name}" for o in _supported_options())
     cases = "".join(
-        f'    {_of_value(value)}) words="{words}" ;;\n'
-        for value, words in _WORDS.items()
-        if _of_value(value)
+        f'    {_options_taking(value)}) words="{words}" ;;\n'
+        for value, words in _VALUE_COMPLETIONS.items()
+        if _options_taking(value)
     )
     return f"""\
 # bash completion of mdcadm; made from tools/cli/table.py by `make generated`.
@@ -139,8 +139,8 @@ _mdcadm() {{
   if [ "$prev" = "=" ]; then prev="${{COMP_WORDS[COMP_CWORD-2]}}"; fi
   if [ "$cur" = "=" ]; then cur=""; fi
   case "$prev" in
-{cases}    {_of_value("FILE", "PATH", "PROGRAM")}) COMPREPLY=($(compgen -f -- "$cur")); return ;;
-    {_of_value("NODE")}) words="$(_mdcadm_names nodes)" ;;
+{cases}    {_options_taking("FILE", "PATH", "PROGRAM")}) COMPREPLY=($(compgen -f -- "$cur")); return ;;
+    {_options_taking("NODE")}) words="$(_mdcadm_names nodes)" ;;
     *)
       case "$cur" in
         -*) words="{options}" ;;
@@ -163,7 +163,7 @@ complete -o filenames -F _mdcadm mdcadm
 
 
 def _zsh() -> str:
-    lines = [f"  '--{o.name}{_zsh_value(o)}' \\\n" for o in _honoured()]
+    lines = [f"  '--{o.name}{_zsh_value(o)}' \\\n" for o in _supported_options()]
     return (
         "#compdef mdcadm\n"
         "# zsh completion of mdcadm; made from tools/cli/table.py by `make generated`.\n"
@@ -172,26 +172,34 @@ def _zsh() -> str:
 
 
 def _zsh_value(option: Option) -> str:
-    text = f"[{_bare(option.text)}]"
-    if not option.value:
+    text = f"[{_shell_safe(option.help_text)}]"
+    if not option.metavar:
         return text
-    values = f"({_WORDS[option.value]})" if option.value in _WORDS else "_files"
-    if option.value in ("N", "NAME", "UUID", "NODE", "SIZE", "OFFSET", "SECONDS", "ADDRESS"):
+    values = (
+        f"({_VALUE_COMPLETIONS[option.metavar]})"
+        if option.metavar in _VALUE_COMPLETIONS
+        else "_files"
+    )
+    if option.metavar in ("N", "NAME", "UUID", "NODE", "SIZE", "OFFSET", "SECONDS", "ADDRESS"):
         values = ""
-    return f"={text}:{option.value.lower().strip('[]')}:{values}"
+    return f"={text}:{option.metavar.lower().strip('[]')}:{values}"
 
 
 def _fish() -> str:
     lines = ["# fish completion of mdcadm; made from tools/cli/table.py by `make generated`.\n"]
-    for option in _honoured():
-        line = f"complete -c mdcadm -l {option.name} -d '{_bare(option.text)}'"
+    for option in _supported_options():
+        line = f"complete -c mdcadm -l {option.name} -d '{_shell_safe(option.help_text)}'"
         if option.needs_value:
-            line += f" -x -a '{_WORDS[option.value]}'" if option.value in _WORDS else " -r"
+            line += (
+                f" -x -a '{_VALUE_COMPLETIONS[option.metavar]}'"
+                if option.metavar in _VALUE_COMPLETIONS
+                else " -r"
+            )
         lines.append(line + "\n")
     return "".join(lines)
 
 
-def _bare(text: str) -> str:
+def _shell_safe(text: str) -> str:
     """Remove or replace the characters that are special to a shell or to zsh's _arguments."""
     return "".join(" -" if char == ":" else char for char in text if char not in "'[]\\")
 
@@ -282,18 +290,18 @@ def _man_page() -> str:
 def _man_option(option: Option) -> str:
     names = ", ".join(
         [f"\\-{option.letter}"] * bool(option.letter)
-        + [_roff(f"--{name}") for name in (option.name, *option.also)]
+        + [_roff(f"--{name}") for name in (option.name, *option.synonyms)]
     )
-    names += _roff(f"={option.value}" if option.value else "")
-    text = option.text[0].upper() + option.text[1:] + "."
-    if option.standing is Standing.REFUSED:
-        text += f" Not supported for cluster arrays: {option.why}."
-    elif option.standing is Standing.IGNORED:
-        text += f" It is ignored for cluster arrays: {option.why}."
-    elif option.why:
-        text += f" {option.why[0].upper()}{option.why[1:]}."
-    for why in dict.fromkeys(option.refused.values()):
-        modes = ", ".join(mode for mode, said in option.refused.items() if said == why)
+    names += _roff(f"={option.metavar}" if option.metavar else "")
+    text = option.help_text[0].upper() + option.help_text[1:] + "."
+    if option.support is OptionSupport.REFUSED:
+        text += f" Not supported for cluster arrays: {option.note}."
+    elif option.support is OptionSupport.IGNORED:
+        text += f" It is ignored for cluster arrays: {option.note}."
+    elif option.note:
+        text += f" {option.note[0].upper()}{option.note[1:]}."
+    for why in dict.fromkeys(option.refused_in.values()):
+        modes = ", ".join(mode for mode, said in option.refused_in.items() if said == why)
         text += f" Refused in {modes} mode: {why}."
     return f".TP\n.B {names}\n{_roff(text)}\n"
 

@@ -3,19 +3,19 @@
 from pathlib import Path
 
 from mdcluster import blockdev
-from mdcluster.control.provision import Disk
+from mdcluster.control.provision import DiskInfo
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.pr import Lun, ReservationError
-from mdcluster.members.disks import name_everywhere
+from mdcluster.fence.pr_commands import Lun, ReservationError
+from mdcluster.members.discovery.device_scan import DeviceScan, lock_exclusive, scan_device
+from mdcluster.members.discovery.disks import stable_name
 from mdcluster.members.errors import MembersError
-from mdcluster.members.look import Look, hold, look
 from mdcluster.witness.disk import QuorumDisk
 
 
-def describe(path: str) -> Disk:
-    seen = look(path)
+def describe(path: str) -> DiskInfo:
+    seen = scan_device(path)
     contents, reservable = _contents(seen), False
-    if not contents and (lun := Lun(path)).instance:
+    if not contents and (lun := Lun(path)).instance_id:
         try:
             lun.check_support()
             reservable = not lun.paths()[0].status().keys
@@ -24,8 +24,8 @@ def describe(path: str) -> Disk:
             pass
     device = blockdev.sysfs_dir(path)
     serial = _serial(path, device) if device else ""
-    name, used = name_everywhere(path), bool(seen.witness) and _is_used_witness(path)
-    return Disk(name, serial, seen.size_bytes, contents, reservable, seen.witness, used)
+    name, used = stable_name(path), bool(seen.witness_id) and _is_used_witness(path)
+    return DiskInfo(name, serial, seen.size_bytes, contents, reservable, seen.witness_id, used)
 
 
 def _is_used_witness(path: str) -> bool:
@@ -35,15 +35,15 @@ def _is_used_witness(path: str) -> bool:
         return True
 
 
-def _contents(seen: Look) -> str:
+def _contents(seen: DeviceScan) -> str:
     if seen.problem:
         return seen.problem
-    if seen.superblock is not None or seen.in_md or seen.left_by is not None:
+    if seen.superblock is not None or seen.md_problem or seen.member_ids is not None:
         return "md metadata"
-    if seen.foreign:
-        return seen.foreign
+    if seen.foreign_data:
+        return seen.foreign_data
     try:
-        hold(seen.path).release()
+        lock_exclusive(seen.path).release()
     except MembersError:
         return "data that is in use"
     return ""

@@ -16,35 +16,35 @@ from mdcluster.config.settings import FILE_BYTES_MAX, Settings, load_settings
 from mdcluster.control.arrays import ArrayDetail, ArrayList
 from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
-from mdcluster.control.provision import Completed, Disk, File, SetupError, Survey
+from mdcluster.control.provision import CommandResult, ConfigFile, DiskInfo, HostSurvey, SetupError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
-from mdcluster.core.reasons import Code
+from mdcluster.core.model.reasons import Code
 from mdcluster.daemon.provision import disks, system
 from mdcluster.files import read_bounded
 from mdcluster.md.kernel.selftest import passed, self_test
-from mdcluster.members.look import candidates
+from mdcluster.members.discovery.device_scan import candidate_paths
+from mdcluster.witness.client import WitnessError
 from mdcluster.witness.initialize import initialize
-from mdcluster.witness.port import WitnessError
 
-CONNECT_LIMIT_S = 10
+CONNECT_TIMEOUT_S = 10
 
 
 class LocalHost:
     """Runs set-up operations on this host. `name` is the value of `mdclusterd --name`, if any."""
 
     def __init__(self, settings_file: Path, clusterips: Path, name: str | None) -> None:
-        self._files = {File.SETTINGS: settings_file, File.CLUSTERIPS: clusterips}
+        self._files = {ConfigFile.SETTINGS: settings_file, ConfigFile.CLUSTERIPS: clusterips}
         self._name = name
         self._listener: socket.socket | None = None
 
     @property
     def settings(self) -> Settings:
-        return load_settings(self._files[File.SETTINGS])
+        return load_settings(self._files[ConfigFile.SETTINGS])
 
-    def survey(self) -> Survey:
+    def survey(self) -> HostSurvey:
         state_dir = self.settings.paths.state_dir
-        return Survey(
+        return HostSurvey(
             hostname=self._name or socket.gethostname().partition(".")[0],
             addresses=tuple(sorted(filter(_is_routable, local_addresses()))),
             node=self._own_name(),
@@ -57,12 +57,12 @@ class LocalHost:
 
     def _own_name(self) -> str:
         with suppress(ConfigError):
-            file = load_cluster_file(self._files[File.CLUSTERIPS])
+            file = load_cluster_file(self._files[ConfigFile.CLUSTERIPS])
             hosts = [address.host for node in file.nodes for address in node.addresses]
             return find_self(file, self._name, () if self._name else local_hosts(hosts)).name
         return ""
 
-    def read(self, file: File) -> str:
+    def read(self, file: ConfigFile) -> str:
         path = self._files[file]
         try:
             return read_bounded(path, FILE_BYTES_MAX).decode("utf-8-sig")
@@ -71,13 +71,13 @@ class LocalHost:
         except UnicodeDecodeError:
             raise SetupError(f"{path} is not UTF-8 text; convert or delete it") from None
 
-    def write(self, file: File, text: str, expected: str, private: bool) -> None:
+    def write(self, file: ConfigFile, text: str, expected: str, private: bool) -> None:
         if self.read(file) != expected:
             raise SetupError(f"{self._files[file]} has just changed; run the command again")
         system.replace_file(self._files[file], text, private=private)
 
-    def disks(self, patterns: list[str]) -> list[Disk]:
-        return [disks.describe(path) for path in candidates(patterns)]
+    def disks(self, patterns: list[str]) -> list[DiskInfo]:
+        return [disks.describe(path) for path in candidate_paths(patterns)]
 
     def listen(self, host: str, port: int) -> None:
         """Listen on the daemon's port, so that the other hosts can test the network."""
@@ -85,20 +85,20 @@ class LocalHost:
             family = socket.getaddrinfo(host, port)[0][0]
             self._listener = socket.create_server((host, port), family=family, backlog=64)
         except OSError as error:
-            if error.errno == errno.EADDRINUSE and self._unit_may_listen():
+            if error.errno == errno.EADDRINUSE and self._daemon_may_own_port():
                 return
             raise SetupError(
                 f"cannot listen on {host} port {port} ({error.strerror}); give the host another "
                 "address=HOST[:PORT]"
             ) from None
 
-    def _unit_may_listen(self) -> bool:
+    def _daemon_may_own_port(self) -> bool:
         """Return whether a daemon may own the port. A starting daemon has no control socket yet."""
         return (self.settings.paths.state_dir / "lock").exists()
 
     def connect(self, host: str, port: int) -> None:
         try:
-            socket.create_connection((host, port), CONNECT_LIMIT_S).close()
+            socket.create_connection((host, port), CONNECT_TIMEOUT_S).close()
         except OSError as error:
             raise SetupError(
                 f"cannot connect to {host} port {port} ({error.strerror or error}); open that TCP "
@@ -132,10 +132,10 @@ class LocalHost:
             raise SetupError(f"{error.refusal.cause}; {cure}") from None
 
     def check(self) -> None:
-        options = [f"--clusterips={self._files[File.CLUSTERIPS]}"]
-        options += [f"--config={self._files[File.SETTINGS]}"]
+        options = [f"--clusterips={self._files[ConfigFile.CLUSTERIPS]}"]
+        options += [f"--config={self._files[ConfigFile.SETTINGS]}"]
         options += [f"--name={self._name}"] if self._name else []
-        done = system.run([*_module("daemon.main"), "--check", *options])
+        done = system.run([*_module_command("daemon.main"), "--check", *options])
         if done.code:
             raise SetupError(done.err)
 
@@ -148,26 +148,26 @@ class LocalHost:
         system.stop_units()
 
     def status(self) -> ClusterStatus | None:
-        with suppress(ControlError), Client(self._socket, patience_s=0) as client:
-            return client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
+        with suppress(ControlError), Client(self._socket, reconnect_timeout_s=0) as client:
+            return client.query(Verb.STATUS, NoArgs(), ClusterStatus)
         return None
 
     def arrays_of(self, node: str) -> list[str]:
         """Return the names of the arrays that `node` may still write to."""
         with Client(self._socket) as client:
-            names = [one.name for one in client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays]
-            details = [client.ask(Verb.DETAIL, ArrayArgs(name), ArrayDetail) for name in names]
+            names = [one.name for one in client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays]
+            details = [client.query(Verb.DETAIL, ArrayArgs(name), ArrayDetail) for name in names]
         return [one.name for one in details if node in one.running]
 
-    def mdcadm(self, words: list[str]) -> Completed:
-        return system.run([*_module("tools.mdcadm"), f"--socket={self._socket}", *words])
+    def mdcadm(self, words: list[str]) -> CommandResult:
+        return system.run([*_module_command("tools.mdcadm"), f"--socket={self._socket}", *words])
 
     @property
     def _socket(self) -> Path:
         return self.settings.paths.run_dir / "control.sock"
 
 
-def _module(name: str) -> list[str]:
+def _module_command(name: str) -> list[str]:
     """Return the command that runs a module. `-P` prevents imports from the working directory."""
     return [sys.executable, "-P", "-m", f"mdcluster.{name}"]
 

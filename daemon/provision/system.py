@@ -12,11 +12,11 @@ from glob import iglob
 from pathlib import Path
 from typing import Final
 
-from mdcluster.control.provision import Completed, SetupError
+from mdcluster.control.provision import CommandResult, SetupError
 from mdcluster.fence.build import systemd_property
 from mdcluster.files import sync_dir
 
-COMMAND_LIMIT_S: Final = 600
+COMMAND_TIMEOUT_S: Final = 600
 UNITS: Final = ("mdclusterd.service", "mdcluster-monitor.service", "mdcluster-check.timer")
 SYSTEMD: Final = Path("/etc/systemd")
 # The unit loads softdog itself, because modules-load.d obeys some distributions' blacklist of it.
@@ -24,7 +24,7 @@ _SOFTDOG: Final = "[Service]\nExecStartPre=+modprobe softdog\n"
 _NO_REBOOT_WATCHDOG: Final = "[Manager]\nRebootWatchdogSec=off\n"
 
 
-def run(command: Sequence[str]) -> Completed:
+def run(command: Sequence[str]) -> CommandResult:
     try:
         done = subprocess.run(
             command,
@@ -32,12 +32,12 @@ def run(command: Sequence[str]) -> Completed:
             capture_output=True,
             text=True,
             errors="replace",
-            timeout=COMMAND_LIMIT_S,
+            timeout=COMMAND_TIMEOUT_S,
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        return Completed(127, "", f"{command[0]}: {error}")
-    return Completed(done.returncode, done.stdout, done.stderr)
+        return CommandResult(127, "", f"{command[0]}: {error}")
+    return CommandResult(done.returncode, done.stdout, done.stderr)
 
 
 def run_checked(*command: str) -> None:

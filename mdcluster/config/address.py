@@ -45,7 +45,7 @@ def parse_address(text: str) -> Address:
             raise AddressError(f"expected ':PORT' after ']', found {rest!r}", len(inner) + 2)
         return Address(_ipv6(inner), _port(rest[1:], len(inner) + 3) if rest else DEFAULT_PORT)
     if text.count(":") > 1:
-        raise AddressError(f"an IPv6 address needs brackets: {_bracketed(text)}")
+        raise AddressError(f"an IPv6 address needs brackets: {_suggest_brackets(text)}")
     host, colon, port = text.partition(":")
     port_number = _port(port, len(host) + 1) if colon else DEFAULT_PORT
     if not host:
@@ -58,7 +58,7 @@ def parse_address(text: str) -> Address:
 _EMPTY = "expected an address, found nothing"
 
 
-def _bracketed(text: str) -> str:
+def _suggest_brackets(text: str) -> str:
     """Suggest brackets for a bare IPv6 address, in two ways if its last group could be a port."""
     head, _, tail = text.rpartition(":")
     if re.fullmatch(r"[0-9]{4,5}", tail, re.ASCII) and not head.endswith(":"):
@@ -85,7 +85,7 @@ def _ipv4(text: str) -> str:
                 f"octet {octet!r} starts with 0 (octal?): write {int(octet)}", offset
             )
         offset += len(octet) + 1
-    return _usable(ipaddress.IPv4Address(text))
+    return _require_unicast(ipaddress.IPv4Address(text))
 
 
 def _ipv6(text: str) -> str:
@@ -100,10 +100,10 @@ def _ipv6(text: str) -> str:
         raise AddressError(f"expected an interface name after '%', found {zone!r}", len(bare) + 2)
     if address.is_link_local and not zone:
         raise AddressError(f"a link-local address needs its interface: [{bare}%eth0]", 1)
-    return _usable(address) + percent + zone
+    return _require_unicast(address) + percent + zone
 
 
-def _usable(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> str:
+def _require_unicast(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> str:
     if address.is_unspecified or address.is_multicast or str(address) == "255.255.255.255":
         raise AddressError(f"{address} is not a unicast address")
     return str(address)

@@ -20,9 +20,11 @@ def cluster_findings(settings: Settings, nodes: Sequence[NodeLine]) -> list[Find
 def _same_fence_options(settings: Settings, voters: Sequence[str]) -> Iterator[Finding]:
     if (agent := settings.fence.agent) is None:
         return
-    groups = {tuple(sorted({name, *agent.twins_of(name)} & {*voters})) for name in voters}
+    groups = {
+        tuple(sorted({name, *agent.nodes_with_same_options(name)} & {*voters})) for name in voters
+    }
     for group in sorted(group for group in groups if len(group) > 1):
-        yield from (errors if agent.names_plug(group[0]) else warnings)(
+        yield from (errors if agent.has_plug_option(group[0]) else warnings)(
             Topic.FENCING,
             f"{' and '.join(group)} have the same fence options, so fencing one could switch off "
             "the other; correct [fence.agent.nodes] and run mdcadm --reload",

@@ -15,14 +15,14 @@ from pathlib import Path
 
 from mdcluster.config.address import DEFAULT_PORT, Address, AddressError, parse_address
 from mdcluster.config.errors import (
-    MISTAKES_MAX,
+    ERRORS_MAX,
     ClusterFileError,
-    Mistake,
+    ConfigProblem,
     NoAddressError,
     SelfNotFoundError,
 )
 from mdcluster.config.keytext import KEY_CHARS, decode_key
-from mdcluster.config.sites import SITE_NAME, SITE_NAME_WORDS
+from mdcluster.config.sites import SITE_NAME, SITE_NAME_DESCRIPTION
 from mdcluster.files import read_bounded
 
 CLUSTER_FILE = "/etc/clusterips"
@@ -41,7 +41,7 @@ _SITE_OPTIONS = ("site", "preferred")
 """Unlike `_OPTIONS`, these option words are also valid node names, for compatibility."""
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_CHARS_MAX - 1}}}")
 _TOKEN = re.compile(r"[^ \t]+")
-_ALSO = {"localhost": ("127.0.0.1", "::1")}
+_IMPLIED_ADDRESSES = {"localhost": ("127.0.0.1", "::1")}
 """The addresses that a host name always has, regardless of DNS (RFC 6761)."""
 _ADDRESS_LIKE = re.compile(r"[0-9.]*\.[0-9.]*|.*[:,\[\]].*")
 
@@ -78,7 +78,7 @@ class ClusterFile:
         return tuple(node for node in self.nodes if not node.spectator)
 
     @property
-    def keyed(self) -> bool:
+    def uses_keys(self) -> bool:
         """Whether the mesh is authenticated and encrypted."""
         return any(node.keys or node.revoked for node in self.nodes)
 
@@ -95,7 +95,7 @@ def load_cluster_file(path: Path | str = CLUSTER_FILE) -> ClusterFile:
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else str(error)
         text = f"cannot be read: {why}; expected one node per line, see man 5 clusterips"
-        raise ClusterFileError([Mistake(str(path), 0, 0, text)]) from None
+        raise ClusterFileError([ConfigProblem(str(path), 0, 0, text)]) from None
     return parse_cluster_file(data, str(path))
 
 
@@ -132,22 +132,22 @@ def find_self(
     found = [
         node
         for node in cluster_file.nodes
-        if any(_is_own(address.host, local) for address in node.addresses)
+        if any(_is_local_host(address.host, local) for address in node.addresses)
     ]
     if len(found) == 1:
         return found[0]
     if found:
         raise SelfNotFoundError(
-            f"several lines of clusterips match this machine: {_listed(found)}; select one with "
+            f"several lines of clusterips match this machine: {_format_nodes(found)}; select one with "
             f"--name, for example --name {found[0].name}"
         )
     raise NoAddressError(
-        f"no line of clusterips has an address of this machine ({_bounded(sorted(local))}); it "
-        f"lists {_listed(cluster_file.nodes)}; add a line, or select one with --name"
+        f"no line of clusterips has an address of this machine ({_join_truncated(sorted(local))}); it "
+        f"lists {_format_nodes(cluster_file.nodes)}; add a line, or select one with --name"
     )
 
 
-def _is_own(host: str, local: frozenset[str]) -> bool:
+def _is_local_host(host: str, local: frozenset[str]) -> bool:
     """Return whether `host` is this machine. All of 127.0.0.0/8 counts, even if not in `local`."""
     return host.partition("%")[0] in local or bool(re.fullmatch(r"127(\.[0-9]+){3}", host))
 
@@ -158,7 +158,7 @@ def _find_name(cluster_file: ClusterFile, name: str) -> NodeLine:
             return node
     raise SelfNotFoundError(
         f"no line of clusterips is named {name!r}{did_you_mean(name, cluster_file.nodes)}; "
-        f"it lists {_listed(cluster_file.nodes)}"
+        f"it lists {_format_nodes(cluster_file.nodes)}"
     )
 
 
@@ -169,11 +169,11 @@ def did_you_mean(word: str, known: Iterable[str | NodeLine]) -> str:
     return f", did you mean {close[0]!r}?" if close else ""
 
 
-def _listed(nodes: Iterable[NodeLine]) -> str:
-    return _bounded([f"{node.name} (line {node.line})" for node in nodes])
+def _format_nodes(nodes: Iterable[NodeLine]) -> str:
+    return _join_truncated([f"{node.name} (line {node.line})" for node in nodes])
 
 
-def _bounded(words: list[str], words_max: int = 12) -> str:
+def _join_truncated(words: list[str], words_max: int = 12) -> str:
     more = f" and {len(words) - words_max} more" if len(words) > words_max else ""
     return ", ".join(words[:words_max]) + more if words else "none"
 
@@ -200,7 +200,7 @@ def _is_port(word: str) -> bool:
     return bool(re.fullmatch(r"[0-9]{4,5}", word)) and 1024 <= int(word) <= 65535
 
 
-def _misordered(words: list[str]) -> str:
+def _word_order_error(words: list[str]) -> str:
     """Return an error for the wrong word orders `NAME ADDRESS` and `ADDRESS PORT NAME`, or ''."""
     first, second, third = (*words, "", "", "")[:3]
     if _ADDRESS_LIKE.fullmatch(second) and "=" not in second and not _ADDRESS_LIKE.fullmatch(first):
@@ -216,7 +216,7 @@ class _Parser:
 
     def __init__(self, file: str) -> None:
         self._file = file
-        self._mistakes: list[Mistake] = []
+        self._errors: list[ConfigProblem] = []
         self._nodes: list[NodeLine] = []
         self._address_lines: dict[Address, int] = {}
         self._name_lines: dict[str, int] = {}
@@ -225,20 +225,20 @@ class _Parser:
     def parse(self, data: bytes | str) -> ClusterFile:
         for number, line in enumerate(self._lines(data), start=1):
             self._parse_line(number, line)
-        if not self._mistakes:
-            self._check_whole()
-        if self._mistakes:
-            raise ClusterFileError(self._mistakes[:MISTAKES_MAX])
+        if not self._errors:
+            self._check_across_lines()
+        if self._errors:
+            raise ClusterFileError(self._errors[:ERRORS_MAX])
         return ClusterFile(tuple(self._nodes), tuple(_warnings(self._file, self._nodes)))
 
-    def _mistake(self, line: int, column: int, text: str) -> None:
-        if len(self._mistakes) < MISTAKES_MAX:
-            self._mistakes.append(Mistake(self._file, line, column, text))
+    def _add_error(self, line: int, column: int, text: str) -> None:
+        if len(self._errors) < ERRORS_MAX:
+            self._errors.append(ConfigProblem(self._file, line, column, text))
 
     def _lines(self, data: bytes | str) -> Iterator[str]:
         raw = data.encode("utf-8", "surrogatepass") if isinstance(data, str) else data
         if len(raw) > FILE_BYTES_MAX:
-            self._mistake(0, 0, f"the file is longer than {FILE_BYTES_MAX} bytes")
+            self._add_error(0, 0, f"the file is longer than {FILE_BYTES_MAX} bytes")
             return
         raw_lines = raw.removeprefix(b"\xef\xbb\xbf").split(b"\n")
         for number, raw_line in enumerate(raw_lines, start=1):
@@ -246,25 +246,27 @@ class _Parser:
                 yield raw_line.removesuffix(b"\r").decode("utf-8")
             except UnicodeDecodeError as error:
                 column = len(raw_line[: error.start].decode("utf-8")) + 1
-                self._mistake(number, column, "expected UTF-8 text, found other bytes")
+                self._add_error(number, column, "expected UTF-8 text, found other bytes")
                 yield ""
 
     def _parse_line(self, number: int, line: str) -> None:
         if len(line) > LINE_CHARS_MAX:
-            self._mistake(number, LINE_CHARS_MAX + 1, f"over {LINE_CHARS_MAX} characters in a line")
+            self._add_error(
+                number, LINE_CHARS_MAX + 1, f"over {LINE_CHARS_MAX} characters in a line"
+            )
             return
         for column, char in enumerate(line, start=1):
             if not char.isprintable() and char != "\t":
-                self._mistake(number, column, f"expected text, found the character {char!a}")
+                self._add_error(number, column, f"expected text, found the character {char!a}")
                 return
         tokens = [(m.start() + 1, m.group()) for m in _TOKEN.finditer(line.partition("#")[0])]
-        if error := _misordered([word for _, word in tokens]):
-            self._mistake(number, tokens[0][0], error)
+        if error := _word_order_error([word for _, word in tokens]):
+            self._add_error(number, tokens[0][0], error)
         elif tokens:
             self._parse_node(number, tokens)
 
     def _parse_node(self, number: int, tokens: list[tuple[int, str]]) -> None:
-        before = len(self._mistakes)
+        before = len(self._errors)
         column, text = tokens[0]
         addresses = self._parse_addresses(number, column, text)
         rest = tokens[1:]
@@ -278,13 +280,13 @@ class _Parser:
         site, preferred = self._parse_site(number, site_tokens)
         others = [token for token in rest if token not in key_tokens + site_tokens]
         spectator, priority = self._parse_options(number, others)
-        if len(self._mistakes) == before:
+        if len(self._errors) == before:
             first = self._name_lines.setdefault(name.lower(), number)
             if first != number:
-                self._mistake(number, name_column, f"the name {name!r} is taken by line {first}")
+                self._add_error(number, name_column, f"the name {name!r} is taken by line {first}")
         if len(self._nodes) == NODES_MAX:
-            self._mistake(number, column, f"more than {NODES_MAX} nodes")
-        elif len(self._mistakes) == before:
+            self._add_error(number, column, f"more than {NODES_MAX} nodes")
+        elif len(self._errors) == before:
             self._nodes.append(
                 NodeLine(
                     name, addresses, spectator, priority, number, keys, revoked, site, preferred
@@ -298,23 +300,23 @@ class _Parser:
             try:
                 address = parse_address(piece)
             except AddressError as error:
-                self._mistake(number, column + error.offset, str(error))
+                self._add_error(number, column + error.offset, str(error))
             else:
-                hosts = (address.host, *_ALSO.get(address.host, ()))
+                hosts = (address.host, *_IMPLIED_ADDRESSES.get(address.host, ()))
                 same = {Address(host, address.port) for host in hosts}
                 first = min(self._address_lines.setdefault(one, number) for one in same)
                 if same & here:
-                    self._mistake(number, column, f"the address {address} is listed twice")
+                    self._add_error(number, column, f"the address {address} is listed twice")
                 elif first != number:
                     meant = replace(address, port=address.port % 65535 + 1)
-                    self._mistake(
+                    self._add_error(
                         number,
                         column,
                         f"the address {address} is already used on line {first}; give this node "
                         f"its own address, or on the same machine its own port, as in '{meant}'",
                     )
                 elif len(addresses) == ADDRESSES_MAX:
-                    self._mistake(
+                    self._add_error(
                         number, column, f"more than {ADDRESSES_MAX} addresses for one node"
                     )
                 addresses.append(address)
@@ -325,20 +327,20 @@ class _Parser:
     def _check_name(self, number: int, column: int, name: str) -> None:
         option = difflib.get_close_matches(name.lower(), _OPTIONS, n=1, cutoff=0.8)
         if option:  # Otherwise a mistyped 'spectator' would become the name of a voter.
-            self._mistake(
+            self._add_error(
                 number,
                 column,
                 f"the name {name!r} looks like a misspelling of option {option[0]!r}",
             )
         elif _ADDRESS_LIKE.fullmatch(name):
-            self._mistake(
+            self._add_error(
                 number,
                 column,
                 f"expected a name, found {name!r}: list one node per line, and separate its "
                 "addresses by commas, without spaces",
             )
         elif not _NAME.fullmatch(name):
-            self._mistake(
+            self._add_error(
                 number,
                 column,
                 f"expected a name of up to {NAME_CHARS_MAX} letters, digits, '.', '_' and '-', "
@@ -351,17 +353,19 @@ class _Parser:
         for column, token in tokens:
             key, equals, value = token.partition("=")
             if key in seen:
-                self._mistake(number, column, f"the option {key!r} is listed twice")
+                self._add_error(number, column, f"the option {key!r} is listed twice")
             elif key == "spectator" and not equals:
                 spectator = True
             elif key == "spectator":
-                self._mistake(number, column, "the option 'spectator' takes no value")
+                self._add_error(number, column, "the option 'spectator' takes no value")
             elif key == "priority":
                 priority = self._parse_priority(number, column, token, value)
             elif len(token) == KEY_CHARS:  # The message omits the token, which may be a secret key.
-                self._mistake(number, column, "expected key=KEY, as mdclusterd --keygen prints it")
+                self._add_error(
+                    number, column, "expected key=KEY, as mdclusterd --keygen prints it"
+                )
             else:
-                self._mistake(
+                self._add_error(
                     number,
                     column,
                     "expected an option, 'spectator', 'priority=N', 'site=NAME', 'preferred' or "
@@ -374,11 +378,13 @@ class _Parser:
         sites = [(at, word.removeprefix("site=")) for at, word in tokens if word != "preferred"]
         preferred = len(sites) < len(tokens)
         if len(sites) > 1:
-            self._mistake(number, sites[1][0], "the option 'site' is listed twice")
+            self._add_error(number, sites[1][0], "the option 'site' is listed twice")
         elif sites and not SITE_NAME.fullmatch(sites[0][1]):
-            self._mistake(number, sites[0][0], f"expected {SITE_NAME_WORDS}, found {sites[0][1]!r}")
+            self._add_error(
+                number, sites[0][0], f"expected {SITE_NAME_DESCRIPTION}, found {sites[0][1]!r}"
+            )
         elif preferred and not sites:
-            self._mistake(number, tokens[0][0], "'preferred' marks a site; add site=NAME")
+            self._add_error(number, tokens[0][0], "'preferred' marks a site; add site=NAME")
         return sites[0][1] if sites else "", preferred
 
     def _parse_keys(
@@ -391,7 +397,7 @@ class _Parser:
             if key == REVOKED and len(tokens) == 1:
                 return (), True
             if error := self._key_error(key, len(keys)):
-                self._mistake(number, column, error)
+                self._add_error(number, column, error)
             else:
                 self._key_lines[key] = number
                 keys.append(key)
@@ -414,13 +420,13 @@ class _Parser:
     def _parse_priority(self, number: int, column: int, token: str, value: str) -> int:
         if re.fullmatch(r"[0-9]{1,4}", value, re.ASCII) and int(value) <= PRIORITY_MAX:
             return int(value)
-        self._mistake(number, column, f"expected priority=0 to {PRIORITY_MAX}, found {token!r}")
+        self._add_error(number, column, f"expected priority=0 to {PRIORITY_MAX}, found {token!r}")
         return PRIORITY_DEFAULT
 
-    def _check_whole(self) -> None:
+    def _check_across_lines(self) -> None:
         keyless = [node for node in self._nodes if not (node.keys or node.revoked)]
         for node in keyless if len(keyless) < len(self._nodes) else ():
-            self._mistake(
+            self._add_error(
                 node.line,
                 1,
                 f"{node.name} has no key, but other nodes have; run mdclusterd --keygen on it and "
@@ -429,10 +435,10 @@ class _Parser:
         preferred = [node for node in self._nodes if node.preferred]
         for node in (node for node in preferred if node.site != preferred[0].site):
             text = f"only one site can be preferred, and line {preferred[0].line} prefers"
-            self._mistake(node.line, 1, f"{text} {preferred[0].site}")
+            self._add_error(node.line, 1, f"{text} {preferred[0].site}")
         if not self._nodes:
-            self._mistake(0, 0, "no node: expected at least one line 'ADDRESS[:PORT] [NAME]'")
+            self._add_error(0, 0, "no node: expected at least one line 'ADDRESS[:PORT] [NAME]'")
         elif all(node.spectator for node in self._nodes):
-            self._mistake(
+            self._add_error(
                 self._nodes[0].line, 1, "no voter: expected at least one node without 'spectator'"
             )

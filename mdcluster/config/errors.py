@@ -5,11 +5,11 @@ from dataclasses import dataclass
 
 from mdcluster.errors import MdclusterError
 
-MISTAKES_MAX = 100
+ERRORS_MAX = 100
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Mistake:
+class ConfigProblem:
     """One error in a file. `line` and `column` start at 1, and 0 means unknown."""
 
     file: str
@@ -23,7 +23,7 @@ class Mistake:
         return f"{':'.join([self.file, *place])}: {self.text}"
 
 
-class Wrong(ValueError):
+class InvalidValueError(ValueError):
     """A setting has an invalid value. The message describes the expected values."""
 
 
@@ -31,19 +31,19 @@ class ConfigError(MdclusterError):
     """The configuration of this node cannot be used."""
 
 
-class MistakesError(ConfigError):
-    """A configuration file has errors. `mistakes` lists them in file order."""
+class ConfigFileError(ConfigError):
+    """A configuration file has errors. `errors` lists them in file order."""
 
-    def __init__(self, mistakes: Iterable[Mistake]) -> None:
-        self.mistakes = tuple(sorted(mistakes))
-        super().__init__("\n".join(map(str, self.mistakes)))
+    def __init__(self, errors: Iterable[ConfigProblem]) -> None:
+        self.errors = tuple(sorted(errors))
+        super().__init__("\n".join(map(str, self.errors)))
 
 
-class ClusterFileError(MistakesError):
+class ClusterFileError(ConfigFileError):
     """`/etc/clusterips` is unreadable or invalid."""
 
 
-class SettingsError(MistakesError):
+class SettingsError(ConfigFileError):
     """`/etc/mdcluster.toml` is unreadable or invalid."""
 
 

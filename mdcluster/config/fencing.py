@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from mdcluster.config.clusterips import did_you_mean
-from mdcluster.config.errors import Wrong
+from mdcluster.config.errors import InvalidValueError
 from mdcluster.core.timing import Timing
 
 PROVIDERS = ("reboot", "agent", "watchdog", "process", "reservation")
@@ -19,7 +19,7 @@ OPTION_CHARS_MAX = 256
 NODES_MAX = 64
 INPUT_BYTES_MAX = 3500
 """The size limit for all options of one agent run, which must fit into one pipe write."""
-RESERVED = ("action", "option")
+RESERVED_OPTIONS = ("action", "option")
 DEADLINE_LIMITS = (100, 600_000)
 SETTLE_LIMITS = (0, 3_600_000)
 
@@ -27,7 +27,7 @@ Options = Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True)
-class Agent:
+class AgentSettings:
     """The `[fence.agent]` section: a program that powers hosts off, and its common `options`.
 
     `nodes` holds each host's own options by node name, and only these hosts are ever powered off.
@@ -47,7 +47,7 @@ class Agent:
     def options_of(self, node: str) -> Options:
         return {**self.options, **self.nodes.get(node, {})}
 
-    def twins_of(self, node: str) -> list[str]:
+    def nodes_with_same_options(self, node: str) -> list[str]:
         """Return the other nodes whose options select the same machine, as a copied section does.
 
         A node without options of its own has no twins, because the agent selects it by name.
@@ -56,22 +56,22 @@ class Agent:
         def selection(name: str) -> Options:
             return {key: value for key, value in self.options_of(name).items() if key != "delay"}
 
-        has_own = self.nodes.get(node, {}).keys() - {"delay"} or self.names_plug(node)
+        has_own = self.nodes.get(node, {}).keys() - {"delay"} or self.has_plug_option(node)
         others = (name for name in self.nodes if name != node and has_own)
         return [name for name in others if selection(name) == selection(node)]
 
-    def names_plug(self, node: str) -> bool:
+    def has_plug_option(self, node: str) -> bool:
         """Return whether the options name a plug. Otherwise some agents use the node's name."""
         return not self.options_of(node).keys().isdisjoint({"plug", "port"})
 
 
 @dataclass(frozen=True, slots=True)
-class Fencing:
+class FenceSettings:
     """The `[fence]` section. If `order` is None, all configured providers are used."""
 
     watchdog: Path | None = None
     order: tuple[str, ...] | None = None
-    agent: Agent | None = None
+    agent: AgentSettings | None = None
     reservations: tuple[str, ...] = ()  # globs of the devices on which this host may register a key
     stall_limit_ms: int | None = None  # the longest write stall that the array's users tolerate
     preempt_abort: bool | None = None  # None aborts, except on targets that hang during an abort.
@@ -91,65 +91,69 @@ class Fencing:
         return tuple(found)
 
 
-def order(value: object) -> tuple[str, ...]:
+def parse_order(value: object) -> tuple[str, ...]:
     if not isinstance(value, list) or len(value) > len(PROVIDERS):
-        raise Wrong(f"an array chosen from {', '.join(PROVIDERS)}, each at most once")
+        raise InvalidValueError(f"an array chosen from {', '.join(PROVIDERS)}, each at most once")
     for word in value:
         if not isinstance(word, str) or word not in PROVIDERS:
             hint = did_you_mean(word, PROVIDERS) if isinstance(word, str) else ""
             hint = "; it always comes last" if word == "manual" else hint
-            raise Wrong(f"any of {', '.join(PROVIDERS)}, not {ascii(word)[:60]}{hint}")
+            raise InvalidValueError(f"any of {', '.join(PROVIDERS)}, not {ascii(word)[:60]}{hint}")
     if len(set(value)) < len(value):
-        raise Wrong("each provider once")
+        raise InvalidValueError("each provider once")
     return tuple(value)
 
 
-def devices(value: object) -> tuple[str, ...]:
+def parse_devices(value: object) -> tuple[str, ...]:
     paths = [value] if isinstance(value, str) else value
     if not isinstance(paths, list) or not all(
         isinstance(path, str) and path.startswith("/") and path.isprintable() for path in paths
     ):
-        raise Wrong('the paths or globs of the members, e.g. ["/dev/disk/by-id/wwn-0x6001405*"]')
+        raise InvalidValueError(
+            'the paths or globs of the members, e.g. ["/dev/disk/by-id/wwn-0x6001405*"]'
+        )
     return tuple(paths)
 
 
-def options(value: object) -> Options:
+def parse_options(value: object) -> Options:
     """Validate a table of agent options. Errors never quote a value, which may be a password."""
     if not isinstance(value, dict) or len(value) > OPTIONS_MAX:
-        raise Wrong(f"a table of up to {OPTIONS_MAX} options")
+        raise InvalidValueError(f"a table of up to {OPTIONS_MAX} options")
     found = {}
     for name, given in value.items():
         if not re.fullmatch(r"[A-Za-z][A-Za-z0-9_-]{0,63}", name):
-            raise Wrong(f"names of options, not {ascii(name)[:60]}")
-        if name in RESERVED:
-            raise Wrong(f"no option {name!r}: mdclusterd chooses the agent's action")
-        found[name] = _text(name, given)
+            raise InvalidValueError(f"names of options, not {ascii(name)[:60]}")
+        if name in RESERVED_OPTIONS:
+            raise InvalidValueError(f"no option {name!r}: mdclusterd chooses the agent's action")
+        found[name] = _option_text(name, given)
     return found
 
 
-def _text(name: str, value: object) -> str:
+def _option_text(name: str, value: object) -> str:
     if isinstance(value, bool):
         return str(int(value))
     text = str(value) if isinstance(value, int) and abs(value) < 1 << 63 else value
     if not isinstance(text, str) or len(text) > OPTION_CHARS_MAX or not text.isprintable():
-        raise Wrong(
+        raise InvalidValueError(
             f"a string of up to {OPTION_CHARS_MAX} printable characters, an integer or a boolean "
             f"for {name}"
         )
     return text
 
 
-def nodes(value: object) -> dict[str, Options]:
+def parse_nodes(value: object) -> dict[str, Options]:
     if not isinstance(value, dict) or len(value) > NODES_MAX:
-        raise Wrong(f"a table with the options of each of up to {NODES_MAX} nodes")
-    return {name: options(given) for name, given in value.items()}
+        raise InvalidValueError(f"a table with the options of each of up to {NODES_MAX} nodes")
+    return {name: parse_options(given) for name, given in value.items()}
 
 
-def mistakes(fencing: Fencing, timing: Timing, driver_kind: str) -> Iterator[tuple[str, str, str]]:
+def find_conflicts(
+    settings: FenceSettings, timing: Timing, driver_kind: str
+) -> Iterator[tuple[str, str, str]]:
     """Yield (section, key, message) for each conflict between fencing settings."""
-    order_ = fencing.providers(driver_kind)
-    yield from _watchdog_mistakes(fencing, timing)
-    for word, there in (("watchdog", fencing.watchdog), ("agent", fencing.agent)):
+    order_ = settings.providers(driver_kind)
+    yield from _watchdog_conflicts(settings, timing)
+    for word, there in (("watchdog", settings.watchdog), ("agent", settings.agent)):
         if word in order_ and there is None:
             yield "fence", "order", f'fence.order names "{word}", but there is no fence.{word}'
         if word not in order_ and there is not None:
@@ -163,26 +167,26 @@ def mistakes(fencing: Fencing, timing: Timing, driver_kind: str) -> Iterator[tup
             "lock"
         )
         yield "fence", "order", f'fence.order names "reboot", but {text}'
-    if ("reservation" in order_) != bool(fencing.reservations):
+    if ("reservation" in order_) != bool(settings.reservations):
         yield (
             "fence",
             "order",
             'set both fence.reservations and "reservation" in fence.order, or neither',
         )
-    if fencing.reservations and driver_kind != "kernel":
+    if settings.reservations and driver_kind != "kernel":
         yield "fence", "reservations", 'fence.reservations needs [driver] kind = "kernel"'
-    yield from _agent_mistakes(fencing.agent)
+    yield from _agent_conflicts(settings.agent)
 
 
-def _watchdog_mistakes(fencing: Fencing, timing: Timing) -> Iterator[tuple[str, str, str]]:
-    if fencing.watchdog is not None and not timing.watchdog_ms:
+def _watchdog_conflicts(settings: FenceSettings, timing: Timing) -> Iterator[tuple[str, str, str]]:
+    if settings.watchdog is not None and not timing.watchdog_ms:
         yield (
             "fence",
             "watchdog",
-            f"fence.watchdog is {fencing.watchdog}, but timing.watchdog_ms is 0: set it to the "
+            f"fence.watchdog is {settings.watchdog}, but timing.watchdog_ms is 0: set it to the "
             "timeout of the watchdogs, e.g. 10000, on all nodes; or leave fence.watchdog out",
         )
-    if fencing.watchdog is None and timing.watchdog_ms:
+    if settings.watchdog is None and timing.watchdog_ms:
         yield (
             "timing",
             "watchdog_ms",
@@ -192,7 +196,7 @@ def _watchdog_mistakes(fencing: Fencing, timing: Timing) -> Iterator[tuple[str, 
         )
 
 
-def _agent_mistakes(agent: Agent | None) -> Iterator[tuple[str, str, str]]:
+def _agent_conflicts(agent: AgentSettings | None) -> Iterator[tuple[str, str, str]]:
     for name, own in agent.nodes.items() if agent is not None else ():
         assert agent is not None
         every = {**agent.options, **own}

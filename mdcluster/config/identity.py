@@ -4,7 +4,7 @@ A lost or damaged identity is reported and never regenerated. A node that return
 or without its persisted term and vote, could vote twice. The file has a checksum, because a UUID
 with one changed digit is still valid.
 
-The file is named `BEGUN_FILE` until the node's journal exists. A first start that failed before
+The file is named `PROVISIONAL_NODE_FILE` until the node's journal exists. A first start that failed before
 that point has cast no vote, so the next start can safely continue with the same UUID.
 
 flock(2) limits the state directory to one daemon. The kernel releases the lock on any exit.
@@ -26,7 +26,7 @@ from mdcluster.config.errors import IdentityError, StateInUseError
 from mdcluster.files import read_bounded, sync_dir
 
 NODE_FILE = "node"
-BEGUN_FILE = "node.begun"
+PROVISIONAL_NODE_FILE = "node.begun"
 LOCK_FILE = "lock"
 KEYS_DIR = "keys"
 _TEMP_PREFIX = ".node-"
@@ -39,7 +39,7 @@ _NOT_STATE = frozenset({LOCK_FILE, NODE_FILE, KEYS_DIR, "lost+found"})
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A node's persistent identity. `new` is true until a start of the node has called `keep`."""
+    """A node's persistent identity. `new` is true until a start of the node has called `finalize_identity`."""
 
     node: uuid.UUID
     new: bool
@@ -64,7 +64,7 @@ class StateLock:
             flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
             fd = os.open(state_dir / LOCK_FILE, flags, 0o600)
         except (OSError, ValueError) as error:
-            raise _unusable(state_dir, error) from error
+            raise _unusable_error(state_dir, error) from error
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.ftruncate(fd, 0)
@@ -73,8 +73,8 @@ class StateLock:
             pid = _pid_in(fd)
             os.close(fd)
             if error.errno in (errno.EWOULDBLOCK, errno.EACCES):
-                raise _in_use(state_dir, pid) from None
-            raise _unusable(state_dir, error) from error
+                raise _in_use_error(state_dir, pid) from None
+            raise _unusable_error(state_dir, error) from error
         return cls(state_dir, fd)
 
     def release(self) -> None:
@@ -103,18 +103,18 @@ def load_or_create(lock: StateLock) -> Identity:
     """
     if (node := _read(lock.state_dir / NODE_FILE)) is not None:
         return Identity(node, new=False)
-    path = lock.state_dir / BEGUN_FILE
+    path = lock.state_dir / PROVISIONAL_NODE_FILE
     if (node := _read(path)) is None:
-        _refuse_lost(lock.state_dir)
+        _require_no_state(lock.state_dir)
         node = uuid.uuid4()
         try:
-            _write_once(path, render_identity(node))
+            _write_atomically(path, render_identity(node))
         except OSError as error:
-            raise _unusable(path, error) from error
+            raise _unusable_error(path, error) from error
     return Identity(node, new=True)
 
 
-def keep(lock: StateLock) -> None:
+def finalize_identity(lock: StateLock) -> None:
     """Make a new node's identity permanent, or raise `IdentityError`.
 
     Call this after creating the journal and before sending any message. From then on, a missing
@@ -122,10 +122,10 @@ def keep(lock: StateLock) -> None:
     """
     path = lock.state_dir / NODE_FILE
     try:
-        os.rename(lock.state_dir / BEGUN_FILE, path)
+        os.rename(lock.state_dir / PROVISIONAL_NODE_FILE, path)
         sync_dir(lock.state_dir)
     except OSError as error:
-        raise _unusable(path, error) from error
+        raise _unusable_error(path, error) from error
 
 
 def render_identity(node: uuid.UUID) -> bytes:
@@ -140,7 +140,7 @@ def _read(path: Path) -> uuid.UUID | None:
     except FileNotFoundError:
         return None
     except OSError as error:
-        raise _unusable(path, error) from error
+        raise _unusable_error(path, error) from error
 
 
 def _parse(path: Path, data: bytes) -> uuid.UUID:
@@ -160,7 +160,7 @@ def _parse(path: Path, data: bytes) -> uuid.UUID:
     return uuid.UUID(line[1].decode())
 
 
-def _refuse_lost(state_dir: Path) -> None:
+def _require_no_state(state_dir: Path) -> None:
     try:
         with os.scandir(state_dir) as entries:
             others = sorted(
@@ -169,7 +169,7 @@ def _refuse_lost(state_dir: Path) -> None:
                 if entry.name not in _NOT_STATE and not entry.name.startswith(_TEMP_PREFIX)
             )
     except OSError as error:
-        raise _unusable(state_dir, error) from error
+        raise _unusable_error(state_dir, error) from error
     if others:
         raise IdentityError(
             f"{state_dir} holds state ({', '.join(map(ascii, others[:5]))}) but no identity file "
@@ -178,7 +178,7 @@ def _refuse_lost(state_dir: Path) -> None:
         )
 
 
-def _write_once(path: Path, data: bytes) -> None:
+def _write_atomically(path: Path, data: bytes) -> None:
     """Write a file atomically and durably, with mode 0600."""
     fd, temp = tempfile.mkstemp(prefix=_TEMP_PREFIX, dir=path.parent)
     try:
@@ -199,7 +199,7 @@ def _pid_in(fd: int) -> int:
     return int(text) if re.fullmatch(rb"[0-9]{1,10}", text) else 0
 
 
-def _in_use(state_dir: Path, pid: int) -> StateInUseError:
+def _in_use_error(state_dir: Path, pid: int) -> StateInUseError:
     holder = f"pid {pid}" if pid else "another process"
     return StateInUseError(
         f"the state directory {state_dir} is in use by {holder}; stop that daemon, or give this "
@@ -208,7 +208,7 @@ def _in_use(state_dir: Path, pid: int) -> StateInUseError:
     )
 
 
-def _unusable(path: Path, error: Exception) -> IdentityError:
+def _unusable_error(path: Path, error: Exception) -> IdentityError:
     why = error.strerror if isinstance(error, OSError) else str(error)
     return IdentityError(
         f"{path} cannot be used: {why}; check the owner, the free space and [paths] state_dir"

@@ -20,7 +20,7 @@ _IFREQ_BYTES = 40
 _INTERFACES_MAX = 1024
 _IF_INET6 = Path("/proc/net/if_inet6")
 _IF_INET6_BYTES_MAX = 1 << 20
-_LOOKUPS = 64
+_PARALLEL_LOOKUPS = 64
 """The number of parallel name lookups. With a dead name server, each lookup runs into a timeout."""
 
 
@@ -38,7 +38,7 @@ def local_hosts(hosts: Iterable[str]) -> frozenset[str]:
     """
     local = local_addresses()
     others = [host for host in hosts if host not in local]
-    with ThreadPoolExecutor(_LOOKUPS) as threads:
+    with ThreadPoolExecutor(_PARALLEL_LOOKUPS) as threads:
         return local | set(compress(others, threads.map(_is_local, others, repeat(local))))
 
 

@@ -6,15 +6,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from mdcluster.config.address import Address
-from mdcluster.config.errors import Wrong
+from mdcluster.config.errors import InvalidValueError
 
 
 @dataclass(frozen=True, slots=True)
-class Metrics:
+class MetricsSettings:
     listen: Address | None = None
 
 
-def listen(value: object) -> Address | None:
+def parse_listen(value: object) -> Address | None:
     """Parse `[metrics] listen`, which needs a port and may be a wildcard such as 0.0.0.0."""
     if value == "":
         return None
@@ -24,4 +24,4 @@ def listen(value: object) -> Address | None:
         host = "127.0.0.1" if found[1] == "localhost" else found[1].strip("[]")
         with suppress(ValueError):
             return Address(str(ipaddress.ip_address(host)), int(found[2]))
-    raise Wrong('an IP address and a port, like "127.0.0.1:17947" or "[::1]:17947"')
+    raise InvalidValueError('an IP address and a port, like "127.0.0.1:17947" or "[::1]:17947"')

@@ -4,14 +4,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from mdcluster.config.errors import Wrong
+from mdcluster.config.errors import InvalidValueError
 
 ENDPOINTS_MAX = 9
 TIMEOUT_LIMITS = (50, 60_000)
 
 
 @dataclass(frozen=True, slots=True)
-class Quorum:
+class QuorumSettings:
     """The witness settings. With `last_man_standing`, the witness and one host form a quorum."""
 
     disk: str | None = None
@@ -31,10 +31,10 @@ class Quorum:
         return f"etcd at {', '.join(self.etcd)}" if self.etcd else self.disk or ""
 
 
-def endpoints(value: object) -> tuple[str, ...]:
+def parse_endpoints(value: object) -> tuple[str, ...]:
     urls = [url.strip() for url in value.split(",")] if isinstance(value, str) else value
     if not isinstance(urls, list) or len(urls) > ENDPOINTS_MAX or not all(map(_is_endpoint, urls)):
-        raise Wrong(
+        raise InvalidValueError(
             f'up to {ENDPOINTS_MAX} URLs without path or password, like ["https://etcd1:2379"]'
         )
     return tuple(urls)
@@ -51,13 +51,13 @@ def _is_endpoint(url: object) -> bool:
     return parts.scheme in ("http", "https") and bool(parts.hostname) and not extras
 
 
-def user(value: object) -> str | None:
+def parse_user(value: object) -> str | None:
     if not isinstance(value, str) or len(value) > 256:
-        raise Wrong("a user name of up to 256 characters")
+        raise InvalidValueError("a user name of up to 256 characters")
     return value or None
 
 
-def mistakes(quorum: Quorum) -> Iterator[tuple[str, str]]:
+def find_conflicts(quorum: QuorumSettings) -> Iterator[tuple[str, str]]:
     """Yield (key, message) for each conflict between the `[quorum]` settings."""
     if quorum.disk and quorum.etcd:
         yield "etcd", "quorum.disk and quorum.etcd are both set; a cluster has one witness"

@@ -14,11 +14,11 @@ from typing import Any
 
 from mdcluster.config import fencing, metrics, quorum
 from mdcluster.config.clusterips import did_you_mean
-from mdcluster.config.errors import MISTAKES_MAX, Mistake, SettingsError, Wrong
-from mdcluster.config.fencing import Agent, Fencing
-from mdcluster.config.metrics import Metrics
-from mdcluster.config.quorum import Quorum
-from mdcluster.config.sites import SITE_NAME, SITE_NAME_WORDS, SITES_MAX, Sites
+from mdcluster.config.errors import ERRORS_MAX, ConfigProblem, InvalidValueError, SettingsError
+from mdcluster.config.fencing import AgentSettings, FenceSettings
+from mdcluster.config.metrics import MetricsSettings
+from mdcluster.config.quorum import QuorumSettings
+from mdcluster.config.sites import SITE_NAME, SITE_NAME_DESCRIPTION, SITES_MAX, SiteSettings
 from mdcluster.config.timing_repair import timing_errors
 from mdcluster.core.timing import LEVEL_2_DEFAULTS, Timing, limits, violations
 from mdcluster.files import read_bounded
@@ -54,7 +54,7 @@ class Paths:
 
 
 @dataclass(frozen=True, slots=True)
-class Driver:
+class DriverSettings:
     """The `[driver]` section. `members` lists the globs or directories to scan, or `PARTITIONS`."""
 
     kind: str = "embedded"
@@ -63,7 +63,7 @@ class Driver:
 
 
 @dataclass(frozen=True, slots=True)
-class Policy:
+class PolicySettings:
     """The `[policy]` section.
 
     `local_fault` applies when only one node cannot write to a member. With "fail" the member is
@@ -81,7 +81,7 @@ class Policy:
 
 
 @dataclass(frozen=True, slots=True)
-class Resync:
+class ResyncSettings:
     """The `[resync]` section. `speed_max_kib` is in KiB/s, and 0 means no limit."""
 
     speed_max_kib: int = 0
@@ -91,21 +91,21 @@ class Resync:
 
 
 @dataclass(frozen=True, slots=True)
-class Mdstat:
+class MdstatSettings:
     """The `[mdstat]` section. The cluster's mdstat is bind-mounted over the file `bind`, if set."""
 
     bind: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Control:
+class ControlSettings:
     """The `[control]` section. Users in `read_group` may send read-only control requests."""
 
     read_group: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Log:
+class LogSettings:
     """The `[log]` section. `format` is "text" or "json", and `level` is the lowest level logged."""
 
     format: str = "text"
@@ -117,18 +117,18 @@ class Settings:
     cluster_name: str = "mdcluster"
     timing: Timing = field(default_factory=Timing)
     paths: Paths = field(default_factory=Paths)
-    driver: Driver = field(default_factory=Driver)
-    policy: Policy = field(default_factory=Policy)
-    resync: Resync = field(default_factory=Resync)
-    mdstat: Mdstat = field(default_factory=Mdstat)
-    log: Log = field(default_factory=Log)
-    fence: Fencing = field(default_factory=Fencing)
-    control: Control = field(default_factory=Control)
+    driver: DriverSettings = field(default_factory=DriverSettings)
+    policy: PolicySettings = field(default_factory=PolicySettings)
+    resync: ResyncSettings = field(default_factory=ResyncSettings)
+    mdstat: MdstatSettings = field(default_factory=MdstatSettings)
+    log: LogSettings = field(default_factory=LogSettings)
+    fence: FenceSettings = field(default_factory=FenceSettings)
+    control: ControlSettings = field(default_factory=ControlSettings)
     level_2_timing: Timing = field(default=Timing(**LEVEL_2_DEFAULTS), compare=False)
     """The file's timings, with omitted keys taken from the defaults of feature level 2."""
-    quorum: Quorum = field(default_factory=Quorum)
-    metrics: Metrics = field(default_factory=Metrics)
-    sites: Sites = field(default_factory=Sites)
+    quorum: QuorumSettings = field(default_factory=QuorumSettings)
+    metrics: MetricsSettings = field(default_factory=MetricsSettings)
+    sites: SiteSettings = field(default_factory=SiteSettings)
 
 
 def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -> Settings:
@@ -142,7 +142,7 @@ def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -
         if isinstance(error, FileNotFoundError) and not required:
             return Settings()
         why = error.strerror if isinstance(error, OSError) else str(error)
-        raise SettingsError([Mistake(str(path), 0, 0, f"cannot be read: {why}")]) from None
+        raise SettingsError([ConfigProblem(str(path), 0, 0, f"cannot be read: {why}")]) from None
     return parse_settings(data, str(path))
 
 
@@ -151,35 +151,37 @@ def parse_settings(data: bytes | str, file: str = SETTINGS_FILE) -> Settings:
     raw = data.encode("utf-8", "surrogatepass") if isinstance(data, str) else data
     if len(raw) > FILE_BYTES_MAX:
         text = f"the file is longer than {FILE_BYTES_MAX} bytes"
-        raise SettingsError([Mistake(file, 0, 0, text)])
+        raise SettingsError([ConfigProblem(file, 0, 0, text)])
     try:
         text = raw.decode("utf-8").removeprefix("\ufeff")  # Some editors write a byte order mark.
     except UnicodeDecodeError as error:
         line = raw[: error.start].count(b"\n") + 1
         column = error.start - raw.rfind(b"\n", 0, error.start)
         text = "expected UTF-8 text, found other bytes"
-        raise SettingsError([Mistake(file, line, column, text)]) from None
+        raise SettingsError([ConfigProblem(file, line, column, text)]) from None
     if deep := _DEEP_KEY.search(text):
         line = text.count("\n", 0, deep.start()) + 1
-        raise SettingsError([Mistake(file, line, 0, f"a key has more than {KEY_PARTS_MAX} parts")])
+        raise SettingsError(
+            [ConfigProblem(file, line, 0, f"a key has more than {KEY_PARTS_MAX} parts")]
+        )
     try:
         document = tomllib.loads(text)
     except (ValueError, RecursionError) as error:
-        raise SettingsError([_syntax_mistake(file, text, error)]) from None
-    return _Reader(file, text).read(document)
+        raise SettingsError([_syntax_error(file, text, error)]) from None
+    return _SettingsReader(file, text).read(document)
 
 
-def _syntax_mistake(file: str, text: str, error: ValueError | RecursionError) -> Mistake:
+def _syntax_error(file: str, text: str, error: ValueError | RecursionError) -> ConfigProblem:
     """Convert a TOML syntax error. tomllib gives the line and column only in its message text."""
     if isinstance(error, RecursionError):
-        return Mistake(file, 0, 0, "values are nested too deeply")
+        return ConfigProblem(file, 0, 0, "values are nested too deeply")
     what, _, where = str(error)[:300].rpartition(" (at ")
     if place := re.fullmatch(r"line (\d+), column (\d+)\)", where):
-        return Mistake(file, int(place[1]), int(place[2]), f"not TOML: {what}")
+        return ConfigProblem(file, int(place[1]), int(place[2]), f"not TOML: {what}")
     if where == "end of document)":
         line, column = text.count("\n") + 1, len(text) - text.rfind("\n")
-        return Mistake(file, line, column, f"not TOML: {what}")
-    return Mistake(file, 0, 0, f"not TOML: {str(error)[:200]}")
+        return ConfigProblem(file, line, column, f"not TOML: {what}")
+    return ConfigProblem(file, 0, 0, f"not TOML: {str(error)[:200]}")
 
 
 _TYPE_NAMES: dict[type, str] = {
@@ -192,7 +194,7 @@ _TYPE_NAMES: dict[type, str] = {
 }
 
 
-def _found(value: object) -> str:
+def _describe_value(value: object) -> str:
     """Briefly describe an invalid value for an error message."""
     kind = _TYPE_NAMES.get(type(value), "a date or time")
     if isinstance(value, int) and value.bit_length() > 64:  # `str()` raises for a huge integer.
@@ -206,7 +208,7 @@ def _found(value: object) -> str:
 def _integer(low: int, high: int) -> Callable[[object], int]:
     def check(value: object) -> int:
         if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
-            raise Wrong(f"an integer from {low} to {high}")
+            raise InvalidValueError(f"an integer from {low} to {high}")
         return value
 
     return check
@@ -214,7 +216,7 @@ def _integer(low: int, high: int) -> Callable[[object], int]:
 
 def _boolean(value: object) -> bool:
     if not isinstance(value, bool):
-        raise Wrong("true or false")
+        raise InvalidValueError("true or false")
     return value
 
 
@@ -223,7 +225,9 @@ def _choice(*words: str) -> Callable[[object], str]:
 
     def check(value: object) -> str:
         if not isinstance(value, str) or value not in words:
-            raise Wrong(expected + (did_you_mean(value, words) if isinstance(value, str) else ""))
+            raise InvalidValueError(
+                expected + (did_you_mean(value, words) if isinstance(value, str) else "")
+            )
         return value
 
     return check
@@ -231,13 +235,13 @@ def _choice(*words: str) -> Callable[[object], str]:
 
 def _name(value: object) -> str:
     if not isinstance(value, str) or not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,31}", value):
-        raise Wrong("a name of up to 32 letters, digits, '.', '_' and '-'")
+        raise InvalidValueError("a name of up to 32 letters, digits, '.', '_' and '-'")
     return value
 
 
 def _group(value: object) -> str:
     if not isinstance(value, str) or not value.isprintable():
-        raise Wrong("the name of a group")
+        raise InvalidValueError("the name of a group")
     return value
 
 
@@ -248,7 +252,7 @@ def _absolute(value: object) -> str:
         or len(value) > PATH_CHARS_MAX
         or not value.isprintable()
     ):
-        raise Wrong(f"an absolute path of up to {PATH_CHARS_MAX} characters")
+        raise InvalidValueError(f"an absolute path of up to {PATH_CHARS_MAX} characters")
     return value
 
 
@@ -266,7 +270,7 @@ def _path_or_none(value: object) -> Path | None:
 
 def _globs(value: object) -> tuple[str, ...]:
     if not isinstance(value, list) or len(value) > MEMBERS_MAX:
-        raise Wrong(
+        raise InvalidValueError(
             f"an array of up to {MEMBERS_MAX} absolute globs or directories, or {PARTITIONS!r}"
         )
     return tuple(_glob(item) for item in value)
@@ -277,8 +281,10 @@ def _glob(item: object) -> str:
         return PARTITIONS
     try:
         return _absolute(item)
-    except Wrong as wrong:
-        raise Wrong(f"{wrong}, or {PARTITIONS!r}, in place of {_found(item)}") from None
+    except InvalidValueError as error:
+        raise InvalidValueError(
+            f"{error}, or {PARTITIONS!r}, in place of {_describe_value(item)}"
+        ) from None
 
 
 _Checks = dict[str, Callable[[object], object]]
@@ -305,18 +311,18 @@ _SECTIONS: dict[str, _Checks] = {
     },
     "quorum": {
         "disk": _absolute_or_none,
-        "etcd": quorum.endpoints,
+        "etcd": quorum.parse_endpoints,
         "last_man_standing": _boolean,
         "etcd_prefix": _absolute,
         "etcd_ca_file": _absolute_or_none,
         "etcd_cert_file": _absolute_or_none,
         "etcd_key_file": _absolute_or_none,
-        "etcd_user": quorum.user,
+        "etcd_user": quorum.parse_user,
         "etcd_password_file": _absolute_or_none,
         "etcd_timeout_ms": _integer(*quorum.TIMEOUT_LIMITS),
     },
     "mdstat": {"bind": _path_or_none},
-    "metrics": {"listen": metrics.listen},
+    "metrics": {"listen": metrics.parse_listen},
     "control": {"read_group": _group},
     "log": {
         "format": _choice("text", "json"),
@@ -324,40 +330,40 @@ _SECTIONS: dict[str, _Checks] = {
     },
     "fence": {
         "watchdog": _path,
-        "order": fencing.order,
-        "reservations": fencing.devices,
+        "order": fencing.parse_order,
+        "reservations": fencing.parse_devices,
         "preempt_abort": _boolean,
         "stall_limit_ms": _integer(1, 86_400_000),
     },
     "fence.agent": {
         "command": _path,
-        "options": fencing.options,
-        "nodes": fencing.nodes,
+        "options": fencing.parse_options,
+        "nodes": fencing.parse_nodes,
         "deadline_ms": _integer(*fencing.DEADLINE_LIMITS),
         "settle_ms": _integer(*fencing.SETTLE_LIMITS),
         "verify": _boolean,
         "action": _choice("off", "reboot"),
     },
 }
-_TOP = [name for name in _SECTIONS if "." not in name] + ["sites"]
+_TOP_LEVEL_SECTIONS = [name for name in _SECTIONS if "." not in name] + ["sites"]
 
 
-class _Reader:
+class _SettingsReader:
     """Converts one TOML document into `Settings`, and collects all errors."""
 
     def __init__(self, file: str, text: str) -> None:
         self._file = file
-        self._places = _places(text)
-        self._mistakes: list[Mistake] = []
+        self._positions = _key_positions(text)
+        self._errors: list[ConfigProblem] = []
 
     def read(self, document: dict[str, Any]) -> Settings:
         for section in document:
-            if section not in _TOP:
-                self._mistake(
+            if section not in _TOP_LEVEL_SECTIONS:
+                self._add_error(
                     section,
                     "",
-                    f"unknown section or key {_quoted(section)}{did_you_mean(section, _TOP)}; "
-                    f"expected one of {', '.join(_TOP)}",
+                    f"unknown section or key {_quoted(section)}{did_you_mean(section, _TOP_LEVEL_SECTIONS)}; "
+                    f"expected one of {', '.join(_TOP_LEVEL_SECTIONS)}",
                 )
         values = {name: self._section(name, _table_of(document, name)) for name in _SECTIONS}
         timing, level_2_timing = _timings(values["timing"])
@@ -366,32 +372,34 @@ class _Reader:
             timing=timing,
             level_2_timing=level_2_timing,
             paths=_paths(values["paths"]),
-            driver=Driver(**values["driver"]),
-            policy=Policy(**values["policy"]),
-            resync=Resync(**values["resync"]),
-            quorum=Quorum(**values["quorum"]),
-            mdstat=Mdstat(**values["mdstat"]),
-            control=Control(**values["control"]),
-            metrics=Metrics(**values["metrics"]),
-            log=Log(**values["log"]),
-            fence=Fencing(**values["fence"], agent=self._agent(values["fence.agent"])),
+            driver=DriverSettings(**values["driver"]),
+            policy=PolicySettings(**values["policy"]),
+            resync=ResyncSettings(**values["resync"]),
+            quorum=QuorumSettings(**values["quorum"]),
+            mdstat=MdstatSettings(**values["mdstat"]),
+            control=ControlSettings(**values["control"]),
+            metrics=MetricsSettings(**values["metrics"]),
+            log=LogSettings(**values["log"]),
+            fence=FenceSettings(**values["fence"], agent=self._agent(values["fence.agent"])),
             sites=self._sites(_table_of(document, "sites")),
         )
-        self._check_together(settings)
-        if self._mistakes:
-            raise SettingsError(self._mistakes[:MISTAKES_MAX])
+        self._check_conflicts(settings)
+        if self._errors:
+            raise SettingsError(self._errors[:ERRORS_MAX])
         return settings
 
-    def _mistake(self, section: str, key: str, text: str) -> None:
-        places = self._places
+    def _add_error(self, section: str, key: str, text: str) -> None:
+        places = self._positions
         own = places.get((section, key)) or places.get((f"{section}.{key}", ""))
         line, column = own or (0, 0)
-        if len(self._mistakes) < MISTAKES_MAX:
-            self._mistakes.append(Mistake(self._file, line, column, text))
+        if len(self._errors) < ERRORS_MAX:
+            self._errors.append(ConfigProblem(self._file, line, column, text))
 
     def _section(self, name: str, table: object) -> dict[str, Any]:
         if not isinstance(table, dict):
-            self._mistake(name, "", f"expected a section [{name}], found {_found(table)}")
+            self._add_error(
+                name, "", f"expected a section [{name}], found {_describe_value(table)}"
+            )
             return {}
         checks = _SECTIONS[name]
         values: dict[str, Any] = {}
@@ -399,7 +407,7 @@ class _Reader:
             if f"{name}.{key}" in _SECTIONS:
                 continue  # A subsection such as `[fence.agent]` is read separately.
             if key not in checks:
-                self._mistake(
+                self._add_error(
                     name,
                     key,
                     f"unknown key {_quoted(key)} in [{name}]{did_you_mean(key, checks)}; "
@@ -408,46 +416,48 @@ class _Reader:
                 continue
             try:
                 values[key] = checks[key](value)
-            except Wrong as wrong:
-                self._mistake(name, key, f"{name}.{key}: expected {wrong}; found {_found(value)}")
+            except InvalidValueError as error:
+                self._add_error(
+                    name, key, f"{name}.{key}: expected {error}; found {_describe_value(value)}"
+                )
         return values
 
-    def _sites(self, table: object) -> Sites:
+    def _sites(self, table: object) -> SiteSettings:
         """Read the `[sites]` section, whose keys are site names that the administrator chooses."""
         if not isinstance(table, dict) or len(table) > SITES_MAX:
-            self._mistake("sites", "", f"expected a section [sites] with up to {SITES_MAX} sites")
-            return Sites()
+            self._add_error("sites", "", f"expected a section [sites] with up to {SITES_MAX} sites")
+            return SiteSettings()
         sites = []
         for name, value in table.items():
             try:
                 if not SITE_NAME.fullmatch(name):
-                    raise Wrong(SITE_NAME_WORDS)
-                sites.append((name, fencing.devices(value)))
-            except Wrong as wrong:
-                text = f"sites.{_quoted(name)}: expected {wrong}; found {_found(value)}"
-                self._mistake("sites", name, text)
-        return Sites(tuple(sites))
+                    raise InvalidValueError(SITE_NAME_DESCRIPTION)
+                sites.append((name, fencing.parse_devices(value)))
+            except InvalidValueError as error:
+                text = f"sites.{_quoted(name)}: expected {error}; found {_describe_value(value)}"
+                self._add_error("sites", name, text)
+        return SiteSettings(tuple(sites))
 
-    def _agent(self, values: dict[str, Any]) -> Agent | None:
+    def _agent(self, values: dict[str, Any]) -> AgentSettings | None:
         if values and "command" not in values:
             text = "fence.agent.command is missing: the path of a fence agent"
-            self._mistake("fence.agent", "", text)
-        return Agent(**values) if "command" in values else None
+            self._add_error("fence.agent", "", text)
+        return AgentSettings(**values) if "command" in values else None
 
-    def _check_together(self, settings: Settings) -> None:
+    def _check_conflicts(self, settings: Settings) -> None:
         """Check for conflicts between settings, unless invalid keys would distort the result."""
-        if self._mistakes:
+        if self._errors:
             return
         for text in timing_errors(settings.timing):
-            self._mistake("timing", "", text)
-        found = fencing.mistakes(settings.fence, settings.timing, settings.driver.kind)
+            self._add_error("timing", "", text)
+        found = fencing.find_conflicts(settings.fence, settings.timing, settings.driver.kind)
         for section, key, text in found:
-            self._mistake(section, key, text)
-        for key, text in quorum.mistakes(settings.quorum):
-            self._mistake("quorum", key, text)
+            self._add_error(section, key, text)
+        for key, text in quorum.find_conflicts(settings.quorum):
+            self._add_error("quorum", key, text)
         resync = settings.resync
         if resync.window_min_kib > resync.window_max_kib:
-            self._mistake(
+            self._add_error(
                 "resync",
                 "window_min_kib",
                 f"resync.window_min_kib = {resync.window_min_kib} is above resync.window_max_kib "
@@ -492,7 +502,7 @@ _HEADER = re.compile(r"[ \t]*\[[ \t]*([A-Za-z0-9_-]{1,64}(?:\.[A-Za-z0-9_-]{1,64
 _KEY = re.compile(r"[ \t]*(?:([A-Za-z0-9_-]{1,64})[ \t]*\.[ \t]*)?([A-Za-z0-9_-]{1,64})[ \t]*=")
 
 
-def _places(text: str) -> dict[tuple[str, str], tuple[int, int]]:
+def _key_positions(text: str) -> dict[tuple[str, str], tuple[int, int]]:
     """Return the line and column of each section `(section, "")` and each key `(section, key)`.
 
     tomllib reports no positions, so this function scans the text. It can miss keys near multi-line

@@ -7,11 +7,11 @@ from glob import iglob
 
 SITES_MAX = 8
 SITE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
-SITE_NAME_WORDS = "a site name of up to 32 letters, digits, '.', '_' and '-'"
+SITE_NAME_DESCRIPTION = "a site name of up to 32 letters, digits, '.', '_' and '-'"
 
 
 @dataclass(frozen=True, slots=True)
-class Sites:
+class SiteSettings:
     devices: tuple[tuple[str, tuple[str, ...]], ...] = ()  # pairs of site name and device globs
 
     def by_device(self) -> dict[str, list[str]]:
@@ -22,7 +22,7 @@ class Sites:
                 found.setdefault(path, []).append(site)
         return found
 
-    def of(self, paths: list[str]) -> list[str]:
+    def sites_of(self, paths: list[str]) -> list[str]:
         """Return each path's site, or '' unless exactly one site lists it. This call blocks."""
         found = self.by_device()
         sites = (found.get(os.path.realpath(path), []) for path in paths)

@@ -3,33 +3,34 @@
 from collections.abc import Collection
 from dataclasses import asdict, replace
 
-from mdcluster.core.timing import RULES, Timing, mends, violations
+from mdcluster.core.timing import RULES, Timing, suggest_fixes, violations
 
 _STEPS_MAX = 100
-_HARDWARE = ("device_timeout_ms", "drift_ppm", "watchdog_ms")
+_HARDWARE_SETTINGS = ("device_timeout_ms", "drift_ppm", "watchdog_ms")
 """The settings that describe the hardware. Changing them would satisfy the rules only on paper."""
 
 
-def repair(timing: Timing, chosen: Collection[str]) -> dict[str, int]:
+def repair(timing: Timing, user_set: Collection[str]) -> dict[str, int]:
     """Return changes that together satisfy every timing rule, or {} if none are found.
 
-    The settings in `chosen`, which the user has set, are changed only if no other setting helps.
+    The settings in `user_set`, which the user has set, are changed only if no other setting helps.
     """
     changes: dict[str, int] = {}
     raised: dict[str, bool] = {}  # Each setting moves in one direction, or rules could oscillate.
     for _ in range(_STEPS_MAX):
         trial = replace(timing, **changes)
-        broken = next((rule for rule in RULES if not rule.holds(trial)), None)
+        broken = next((rule for rule in RULES if not rule.is_satisfied(trial)), None)
         if broken is None:
             return {} if violations(trial) else changes
         options = [
             (name, value)
-            for name, value in mends(broken, trial)
-            if name not in _HARDWARE and raised.get(name) in (None, value > getattr(trial, name))
+            for name, value in suggest_fixes(broken, trial)
+            if name not in _HARDWARE_SETTINGS
+            and raised.get(name) in (None, value > getattr(trial, name))
         ]
         if not options:
             break
-        name, value = min(options, key=lambda option: option[0] in chosen)
+        name, value = min(options, key=lambda option: option[0] in user_set)
         changes[name], raised[name] = value, value > getattr(trial, name)
     return {}
 

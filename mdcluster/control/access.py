@@ -22,11 +22,11 @@ READ_ONLY_VERBS: Final = frozenset(
         Verb.MEMBER_IO,
     }
 )
-READERS_MAX: Final = 16
+READ_ONLY_CLIENTS_MAX: Final = 16
 """The limit on read-only clients. They are counted separately, so they cannot lock root out."""
-READER_PAUSE_S: Final = 0.01
+READ_ONLY_DELAY_S: Final = 0.01
 """The delay per request, shared by all read-only clients so they cannot starve heartbeats."""
-LOOKUP_MAX_S: Final = 1.0
+LOOKUP_TIMEOUT_S: Final = 1.0
 
 
 class Caller(NamedTuple):
@@ -52,7 +52,7 @@ class UserNames:
             self._lookups[uid] = asyncio.get_running_loop().run_in_executor(None, user_name, uid)
         lookup = self._lookups[uid]
         if not lookup.done():
-            await asyncio.wait([lookup], timeout=LOOKUP_MAX_S)
+            await asyncio.wait([lookup], timeout=LOOKUP_TIMEOUT_S)
         return lookup.result() if lookup.done() else str(uid)
 
 

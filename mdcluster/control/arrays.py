@@ -7,13 +7,13 @@
 from enum import StrEnum
 from typing import NamedTuple
 
-from mdcluster.core.cures import Cure
+from mdcluster.core.model.cures import Cure
 
 
-class Waiting(NamedTuple):
+class WaitInfo(NamedTuple):
     """A blocked operation. Its `subject` is an array, a node or the cluster.
 
-    `cause` is a `Cause` value. `by` lists the node names and device UUIDs being waited for.
+    `cause` is a `WaitCause` value. `by` lists the node names and device UUIDs being waited for.
     `ends` completes the sentence "this ends when ...", and `cures` lists the commands in `ends`.
     """
 
@@ -39,7 +39,7 @@ class Health(StrEnum):
     BLOCKED = "blocked"  # I/O waits or fails on this node, or on all nodes.
 
 
-class ArrayBrief(NamedTuple):
+class ArraySummary(NamedTuple):
     """A summary of an array. `active` means that it should run. `running` counts its nodes."""
 
     name: str
@@ -58,11 +58,11 @@ class ArrayBrief(NamedTuple):
 class ArrayList(NamedTuple):
     """All arrays of the cluster."""
 
-    arrays: tuple[ArrayBrief, ...]
+    arrays: tuple[ArraySummary, ...]
     default_scope: str = "cluster"  # the `Scope` of this node's assemble and stop requests
 
 
-class MemberWord(StrEnum):
+class MemberStateName(StrEnum):
     """A member's state. The values mirror the core's `MemberState`."""
 
     IN_SYNC = "in_sync"
@@ -80,7 +80,7 @@ class MemberInfo(NamedTuple):
 
     number: int
     role: int
-    state: MemberWord
+    state: MemberStateName
     uuid: str = ""
     path: str = ""
     major: int = 0
@@ -93,7 +93,7 @@ class MemberInfo(NamedTuple):
     snapshot: str = ""  # the name of the snapshot on this member, whose state is then faulty
 
 
-class SyncWord(StrEnum):
+class SyncKindName(StrEnum):
     """The kind of a sync operation. The values mirror the core's `SyncKind`."""
 
     RESYNC = "resync"
@@ -111,7 +111,7 @@ class SyncState(StrEnum):
 class SyncInfo(NamedTuple):
     """The progress of a sync operation. `eta_s` is None while there is no estimate."""
 
-    kind: SyncWord
+    kind: SyncKindName
     state: SyncState
     position_sectors: int
     end_sectors: int
@@ -129,7 +129,7 @@ class BitmapInfo(NamedTuple):
     slots_dirty: int = 0
 
 
-class ArrayWord(StrEnum):
+class ArrayStateName(StrEnum):
     """md's array states."""
 
     CLEAN = "clean"
@@ -140,7 +140,7 @@ class ArrayWord(StrEnum):
 class CheckInfo(NamedTuple):
     """The result of a completed check or repair. `started_s` is in seconds since the epoch."""
 
-    kind: SyncWord
+    kind: SyncKindName
     started_s: int
     mismatched_sectors: int
 
@@ -192,7 +192,7 @@ class ArrayDetail(NamedTuple):
     raid_disks: int
     size_sectors: int
     array_sectors: int
-    state: ArrayWord
+    state: ArrayStateName
     members: tuple[MemberInfo, ...]
     events: int
     created_s: int
@@ -202,7 +202,7 @@ class ArrayDetail(NamedTuple):
     sync: SyncInfo | None = None
     bitmap: BitmapInfo | None = None
     running: tuple[str, ...] = ()
-    waiting: tuple[Waiting, ...] = ()
+    waiting: tuple[WaitInfo, ...] = ()
     mismatched_sectors: int = 0
     readonly: bool = False
     paused_s: int = 0
@@ -217,7 +217,7 @@ class ArrayDetail(NamedTuple):
     sites: tuple[SiteInfo, ...] = ()
     write_mostly: tuple[str, ...] = ()  # UUIDs of the write-mostly members
     health: Health | None = None  # None if the daemon is too old to report health
-    problems: tuple[Waiting, ...] = ()  # the reasons why the array is unhealthy, worst first
+    problems: tuple[WaitInfo, ...] = ()  # the reasons why the array is unhealthy, worst first
     serving: tuple[str, ...] = ()  # the nodes in `running` that are responding
     unreadable: tuple[SectorRange, ...] = ()  # ranges that no member can read
 
@@ -226,7 +226,7 @@ class MdstatArray(NamedTuple):
     """One array in `--mdstat`. `device` is its name in /proc/mdstat (`md_NAME` or `mdN`)."""
 
     device: str
-    state: ArrayWord
+    state: ArrayStateName
     level: int
     layout: int
     chunk_sectors: int
@@ -250,13 +250,13 @@ class MdstatData(NamedTuple):
     arrays: tuple[MdstatArray, ...]
 
 
-class Waited(NamedTuple):
+class WaitResult(NamedTuple):
     """The final reply to `wait`. `waited` is False if there was nothing to wait for."""
 
     waited: bool
 
 
-class Started(NamedTuple):
+class StartResult(NamedTuple):
     """The reply to `create` and `assemble`: the nodes that run the array, and its member counts."""
 
     name: str

@@ -46,7 +46,7 @@ class MemberPaths(NamedTuple):
     paths: int
 
 
-class Power(NamedTuple):
+class PowerStatus(NamedTuple):
     """A node's power state according to the fence agent: "on", "off" or "unknown"."""
 
     node: str
@@ -63,7 +63,7 @@ class Checkup(NamedTuple):
     settings: tuple[Setting, ...] = ()
     findings: tuple[Finding, ...] = ()
     members: tuple[MemberPaths, ...] = ()
-    power: tuple[Power, ...] = ()
+    power: tuple[PowerStatus, ...] = ()
 
 
 class Diagnostics(NamedTuple):

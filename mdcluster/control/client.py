@@ -13,12 +13,13 @@ from types import TracebackType
 from typing import Final, TypeVar
 
 from mdcluster.control.errors import (
+    ConnectionLostError,
     ControlError,
-    LostError,
+    DaemonSilentError,
     NoDaemonError,
     ProtocolError,
-    SilentError,
 )
+from mdcluster.control.json_records import from_json
 from mdcluster.control.protocol import (
     LINE_MAX_BYTES,
     NO_ID,
@@ -27,21 +28,20 @@ from mdcluster.control.protocol import (
     SOCKET_PATH,
     EventLine,
     Reply,
-    State,
-    decode_answer,
+    ReplyState,
+    decode_daemon_line,
     encode,
 )
-from mdcluster.control.shape import build
-from mdcluster.control.verbs import Args, ChangeArgs, EventsArgs, Verb, request_of
-from mdcluster.core import legacy
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.control.verbs import Args, ChangeArgs, EventsArgs, Verb, build_request
+from mdcluster.core.model import refusal_texts
+from mdcluster.core.model.reasons import Code, Reason
 
-CONNECT_MAX_S = 2.0
+CONNECT_TIMEOUT_S = 2.0
 RETRY_S = 0.25
-PATIENCE_S = 60.0
+RECONNECT_TIMEOUT_S = 60.0
 """How long to wait for a lost daemon. It can take 10 s to stop, and longer to start under load."""
-WAIT_PATIENCE = 10
-"""The factor by which `wait` extends `PATIENCE_S`, since a wait may have been running for days."""
+WAIT_RECONNECT_FACTOR = 10
+"""The factor by which `wait` extends `RECONNECT_TIMEOUT_S`, since a wait may have been running for days."""
 
 T = TypeVar("T")
 Progress = Callable[[Reply], None]
@@ -52,10 +52,10 @@ def socket_path(option: str | None = None) -> str:
     return option or os.environ.get(SOCKET_ENV) or SOCKET_PATH
 
 
-NOTHING_CHANGED: Final = legacy.NOTHING_CHANGED
+NOTHING_CHANGED: Final = refusal_texts.NOTHING_CHANGED
 _NOT_FORWARDED: Final = (Code.NO_WRITER, Code.UNAVAILABLE)
 """Refusals made without asking the writer, which leave the outcome of an earlier try unknown."""
-PERHAPS_BEFORE: Final = (
+OUTCOME_UNKNOWN_ADVICE: Final = (
     "the request was sent before the connection was lost, so the change may have been made; "
     "check mdcadm --history before you retry"
 )
@@ -81,13 +81,13 @@ class Client:
         self,
         path: str | os.PathLike[str],
         *,
-        silence_s: float = SILENCE_MAX_S,
-        patience_s: float = PATIENCE_S,
+        silence_timeout_s: float = SILENCE_MAX_S,
+        reconnect_timeout_s: float = RECONNECT_TIMEOUT_S,
     ) -> None:
         self.path = os.fspath(path)
-        self._silence_s = silence_s
-        self._patience_s = patience_s
-        self._heard_s = 0.0
+        self._silence_timeout_s = silence_timeout_s
+        self._reconnect_timeout_s = reconnect_timeout_s
+        self._last_received_s = 0.0
         self._socket: socket.socket | None = None
         self._buffer = bytearray()
         self._last_id = NO_ID
@@ -110,10 +110,10 @@ class Client:
         self._socket = None
         self._buffer.clear()
 
-    def ask(self, verb: Verb, args: Args, data: type[T], progress: Progress | None = None) -> T:
+    def query(self, verb: Verb, args: Args, data: type[T], progress: Progress | None = None) -> T:
         """Send a request with `call`, and return the reply's data validated as the type `data`."""
         reply = self.call(verb, args, progress)
-        return build(data, reply.data, f"answer to {verb}", strict=False)
+        return from_json(data, reply.data, f"answer to {verb}", strict=False)
 
     def call(
         self, verb: Verb, args: Args, progress: Progress | None = None, *, dry_run: bool = False
@@ -121,37 +121,37 @@ class Client:
         """Send a request and return its final `done` reply, or raise RefusedError.
 
         `progress` is called with every `waiting` reply. With `dry_run`, nothing is changed and the
-        reply holds a `PlanData`. After a lost connection, the request is retried for `patience_s`.
+        reply holds a `DryRunData`. After a lost connection, the request is retried for `timeout_s`.
         A retried change keeps its proposal ID, so it never runs twice. Other failures raise
         NoDaemonError, LostError or ProtocolError.
         """
-        lost: LostError | None = None
+        lost: ConnectionLostError | None = None
         changes = isinstance(args, ChangeArgs) and not dry_run
-        patience_s = self._patience_s * (WAIT_PATIENCE if verb is Verb.WAIT else 1)
-        self._heard_s = time.monotonic()
+        timeout_s = self._reconnect_timeout_s * (WAIT_RECONNECT_FACTOR if verb is Verb.WAIT else 1)
+        self._last_received_s = time.monotonic()
         while True:
             try:
                 return self._exchange(verb, args, progress, dry_run)
             except RefusedError as error:
                 if lost is None or not changes or error.code not in _NOT_FORWARDED:
                     raise
-                told = Reason(Code.OUTCOME_UNKNOWN, error.refusal.cause, PERHAPS_BEFORE)
+                told = Reason(Code.OUTCOME_UNKNOWN, error.refusal.cause, OUTCOME_UNKNOWN_ADVICE)
                 raise RefusedError(verb, told) from None
             except NoDaemonError:
                 self.close()
                 if lost is None:  # The request was never sent, so there is nothing to retry.
                     raise
-            except LostError as error:
+            except ConnectionLostError as error:
                 self.close()
                 lost = error
-                if isinstance(error, SilentError):
+                if isinstance(error, DaemonSilentError):
                     break
-            if time.monotonic() - self._heard_s >= patience_s:
+            if time.monotonic() - self._last_received_s >= timeout_s:
                 break
             time.sleep(RETRY_S)
         assert lost is not None
         if changes:
-            raise LostError(
+            raise ConnectionLostError(
                 f"{lost}; the change may have been made; check mdcadm --history before you retry"
             )
         raise lost
@@ -164,25 +164,25 @@ class Client:
             if isinstance(answer, EventLine):
                 yield answer
             elif answer.id in (number, NO_ID) and answer.final:
-                self._check(Verb.EVENTS, answer)
+                self._raise_if_refused(Verb.EVENTS, answer)
                 return
 
     def subscribe(self, kinds: tuple[str, ...] = ()) -> None:
-        """Subscribe to events, which `take` then returns. Prefer a dedicated connection."""
+        """Subscribe to events, which `read_messages` then returns. Prefer a dedicated connection."""
         self._send(Verb.EVENTS, EventsArgs(kinds))
 
     def fileno(self) -> int:
-        """Return a descriptor for `select`, which is readable when `take` would not block."""
+        """Return a descriptor for `select`, which is readable when `read_messages` would not block."""
         return self._connected().fileno()
 
-    def take(self) -> list[Reply | EventLine]:
+    def read_messages(self) -> list[Reply | EventLine]:
         """Read once and return all complete messages. Raise LostError if the daemon hung up."""
         if len(self._buffer) > LINE_MAX_BYTES:
             raise ProtocolError(f"the daemon sent a line of more than {LINE_MAX_BYTES} bytes")
         self._buffer += self._read()
         *lines, rest = self._buffer.split(b"\n")
         self._buffer = bytearray(rest)
-        return [decode_answer(bytes(line)) for line in lines]
+        return [decode_daemon_line(bytes(line)) for line in lines]
 
     def _exchange(self, verb: Verb, args: Args, progress: Progress | None, dry_run: bool) -> Reply:
         number = self._send(verb, args, dry_run)
@@ -191,23 +191,25 @@ class Client:
             if isinstance(answer, EventLine) or answer.id not in (number, NO_ID):
                 continue
             if answer.final:
-                return self._check(verb, answer)
+                return self._raise_if_refused(verb, answer)
             if progress is not None:
                 progress(answer)
 
-    def _check(self, verb: Verb, reply: Reply) -> Reply:
-        if reply.state is State.REFUSED:
+    def _raise_if_refused(self, verb: Verb, reply: Reply) -> Reply:
+        if reply.state is ReplyState.REFUSED:
             raise RefusedError(verb, reply.text)
         return reply
 
     def _send(self, verb: Verb, args: Args, dry_run: bool = False) -> int:
         self._last_id += 1
-        line = encode(request_of(self._last_id, verb, args, dry_run=dry_run))
+        line = encode(build_request(self._last_id, verb, args, dry_run=dry_run))
         try:
             self._connected().sendall(line)
         except OSError as error:
             if error.errno not in (errno.EPIPE, errno.ECONNRESET):
-                raise LostError(f"cannot send to the daemon on {self.path}: {error}") from None
+                raise ConnectionLostError(
+                    f"cannot send to the daemon on {self.path}: {error}"
+                ) from None
             # The daemon hung up first. The caller's next read picks up any reason that it sent.
         return self._last_id
 
@@ -218,23 +220,25 @@ class Client:
             self._buffer += self._read()
         line = bytes(self._buffer[:end])
         del self._buffer[: end + 1]
-        return decode_answer(line)
+        return decode_daemon_line(line)
 
     def _read(self) -> bytes:
         try:
             data = self._connected().recv(65536)
         except TimeoutError:
-            raise SilentError(
-                f"the daemon on {self.path} has been silent for {self._silence_s:g} s: "
+            raise DaemonSilentError(
+                f"the daemon on {self.path} has been silent for {self._silence_timeout_s:g} s: "
                 "it is frozen or overloaded"
             ) from None
         except OSError as error:
-            raise LostError(
+            raise ConnectionLostError(
                 f"lost the connection to the daemon on {self.path}: {error.strerror}"
             ) from None
         if not data:
-            raise LostError(f"the daemon on {self.path} closed the connection without an answer")
-        self._heard_s = time.monotonic()
+            raise ConnectionLostError(
+                f"the daemon on {self.path} closed the connection without an answer"
+            )
+        self._last_received_s = time.monotonic()
         return data
 
     def _connected(self) -> socket.socket:
@@ -244,16 +248,16 @@ class Client:
 
     def _connect(self) -> socket.socket:
         made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        made.settimeout(CONNECT_MAX_S)
+        made.settimeout(CONNECT_TIMEOUT_S)
         try:
             made.connect(self.path)
         except OSError as error:
             made.close()
-            raise NoDaemonError(self._why_not(error)) from None
-        made.settimeout(self._silence_s)
+            raise NoDaemonError(self._describe_connect_error(error)) from None
+        made.settimeout(self._silence_timeout_s)
         return made
 
-    def _why_not(self, error: OSError) -> str:
+    def _describe_connect_error(self, error: OSError) -> str:
         if isinstance(error, FileNotFoundError | ConnectionRefusedError):
             return (
                 f"no daemon listens on {self.path}; start it (systemctl start mdclusterd), "

@@ -1,6 +1,6 @@
 """Errors of the control socket's client and server."""
 
-from mdcluster.core.reasons import Code
+from mdcluster.core.model.reasons import Code
 from mdcluster.errors import MdclusterError
 
 
@@ -18,11 +18,11 @@ class NoDaemonError(ControlError):
     """No daemon listens on the control socket, or this user may not connect to it."""
 
 
-class LostError(ControlError):
+class ConnectionLostError(ControlError):
     """The connection was closed or timed out before the final reply."""
 
 
-class SilentError(LostError):
+class DaemonSilentError(ConnectionLostError):
     """The connection is open, but the daemon sends nothing because it is frozen or overloaded."""
 
 

@@ -12,10 +12,10 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from mdcluster.control.errors import ProtocolError
-from mdcluster.control.shape import build, plain
-from mdcluster.core import legacy
-from mdcluster.core.cures import Cure, cures_of
-from mdcluster.core.reasons import Reason
+from mdcluster.control.json_records import from_json, to_json
+from mdcluster.core.model import refusal_texts
+from mdcluster.core.model.cures import Cure, cures_of
+from mdcluster.core.model.reasons import Reason
 
 SOCKET_PATH = "/run/mdcluster/control.sock"
 SOCKET_ENV = "MDCLUSTER_SOCKET"
@@ -34,7 +34,7 @@ NO_ID = 0
 """The ID in the reply to a line that has no readable request ID."""
 
 
-class State(StrEnum):
+class ReplyState(StrEnum):
     DONE = "done"
     REFUSED = "refused"
     WAITING = "waiting"  # More replies follow. The text gives the reason for the wait.
@@ -56,20 +56,24 @@ class Reply(NamedTuple):
     """A reply. `data` is the verb's result as JSON values, and `text` is one line for people."""
 
     id: int
-    state: State
+    state: ReplyState
     text: str = ""
     data: Any = None
 
     @property
     def final(self) -> bool:
-        return self.state is not State.WAITING
+        return self.state is not ReplyState.WAITING
 
     @property
     def code(self) -> str:
         """The reason code of a refusal, or '' for any other reply."""
-        if self.state is not State.REFUSED:
+        if self.state is not ReplyState.REFUSED:
             return ""
-        return (self.text if isinstance(self.text, Reason) else legacy.received("", self.text)).code
+        return (
+            self.text
+            if isinstance(self.text, Reason)
+            else refusal_texts.parse_refusal("", self.text)
+        ).code
 
 
 class EventLine(NamedTuple):
@@ -82,15 +86,15 @@ class EventLine(NamedTuple):
 def encode(message: Request | Reply | EventLine) -> bytes:
     """Encode a message as one line, with its newline. Raise ProtocolError if it is too long."""
     if isinstance(message, EventLine):
-        raw: dict[str, Any] = {**plain(message.fields), "event": message.event}
+        raw: dict[str, Any] = {**to_json(message.fields), "event": message.event}
     else:
-        raw = plain(message)
+        raw = to_json(message)
         if isinstance(message, Request) and not message.dry_run:
             del raw["dry_run"]  # Older daemons refuse this field, so send it only for a dry run.
         if isinstance(message, Reply) and message.code:
             raw["code"] = message.code
             if cures := cures_of(message.text):
-                raw["cures"] = plain(cures)
+                raw["cures"] = to_json(cures)
     try:
         line = json.dumps(raw, separators=(",", ":"), allow_nan=False).encode() + b"\n"
     except (TypeError, ValueError) as bad:
@@ -105,7 +109,7 @@ def encode(message: Request | Reply | EventLine) -> bytes:
 
 def decode_request(line: bytes) -> Request:
     """Parse a request line. Raise ProtocolError if it is malformed."""
-    raw = _object(line)
+    raw = _parse_object(line)
     number = request_id(raw)
     if number == NO_ID:
         raise ProtocolError(f"field 'id': expected an integer from 1 to {ID_MAX}")
@@ -124,9 +128,9 @@ def decode_request(line: bytes) -> Request:
     return Request(number, verb, args, dry_run)
 
 
-def decode_answer(line: bytes) -> Reply | EventLine:
+def decode_daemon_line(line: bytes) -> Reply | EventLine:
     """Parse a line from the daemon. Raise ProtocolError if it is neither a reply nor an event."""
-    raw = _object(line)
+    raw = _parse_object(line)
     kind = raw.get("event")
     if kind is not None:
         if not isinstance(kind, str):
@@ -135,22 +139,22 @@ def decode_answer(line: bytes) -> Reply | EventLine:
     number, state, text = raw.get("id"), raw.get("state"), raw.get("text", "")
     if type(number) is not int or not NO_ID <= number <= ID_MAX:
         raise ProtocolError(f"field 'id': expected an integer from {NO_ID} to {ID_MAX}")
-    if not isinstance(state, str) or state not in tuple(State):
-        raise ProtocolError(f"field 'state': expected one of {', '.join(State)}")
+    if not isinstance(state, str) or state not in tuple(ReplyState):
+        raise ProtocolError(f"field 'state': expected one of {', '.join(ReplyState)}")
     if not isinstance(text, str):
         raise ProtocolError("field 'text': expected a string")
-    if state == State.REFUSED:
+    if state == ReplyState.REFUSED:
         code = raw.get("code", "")
         if not isinstance(code, str):
             raise ProtocolError("field 'code': expected a string")
-        text = legacy.received(code, text, _cures(raw.get("cures", [])))
-    return Reply(number, State(state), text, raw.get("data"))
+        text = refusal_texts.parse_refusal(code, text, _cures(raw.get("cures", [])))
+    return Reply(number, ReplyState(state), text, raw.get("data"))
 
 
 def _cures(raw: object) -> tuple[Cure, ...]:
     if not isinstance(raw, list):
         raise ProtocolError("field 'cures': expected a list")
-    return tuple(build(Cure, one, "field 'cures'", strict=False) for one in raw)
+    return tuple(from_json(Cure, one, "field 'cures'", strict=False) for one in raw)
 
 
 def request_id(raw: object) -> int:
@@ -162,16 +166,16 @@ def request_id(raw: object) -> int:
 def id_of_line(line: bytes) -> int:
     """Return the ID of a possibly malformed line, so that the refusal can name the request."""
     try:
-        return request_id(_object(line))
+        return request_id(_parse_object(line))
     except ProtocolError:
         return NO_ID
 
 
-def _object(line: bytes) -> dict[str, Any]:
+def _parse_object(line: bytes) -> dict[str, Any]:
     if len(line) > LINE_MAX_BYTES:
         raise ProtocolError(f"a line of more than {LINE_MAX_BYTES} bytes")
     try:
-        raw = json.loads(line.decode(), parse_constant=_no_constant)
+        raw = json.loads(line.decode(), parse_constant=_reject_constant)
     except RecursionError:
         raise ProtocolError("not a line of JSON: nested too deeply") from None
     except ValueError as bad:  # ValueError also covers invalid UTF-8.
@@ -181,5 +185,5 @@ def _object(line: bytes) -> dict[str, Any]:
     return raw
 
 
-def _no_constant(word: str) -> object:
+def _reject_constant(word: str) -> object:
     raise ValueError(f"{word} is not a JSON number")

@@ -37,12 +37,12 @@ class Op(StrEnum):
     MDCADM = "mdcadm"
 
 
-class File(StrEnum):
+class ConfigFile(StrEnum):
     CLUSTERIPS = "clusterips"
     SETTINGS = "mdcluster.toml"
 
 
-class Survey(NamedTuple):
+class HostSurvey(NamedTuple):
     hostname: str
     addresses: tuple[str, ...] = ()  # excludes loopback and link-local addresses
     node: str = ""  # the host's node name in its own clusterips; '' if it is not listed
@@ -53,7 +53,7 @@ class Survey(NamedTuple):
     watchdog_users: tuple[tuple[str, str], ...] = ()  # (device, program that has it open) pairs
 
 
-class Disk(NamedTuple):
+class DiskInfo(NamedTuple):
     path: str  # the disk's most stable device name
     serial: str  # the WWID or serial number; empty for a partition or logical volume
     size_bytes: int
@@ -63,7 +63,7 @@ class Disk(NamedTuple):
     witness_used: bool = False
 
 
-class Completed(NamedTuple):
+class CommandResult(NamedTuple):
     code: int
     out: str
     err: str

@@ -25,14 +25,14 @@ from mdcluster.control.protocol import (
     NO_ID,
     EventLine,
     Reply,
+    ReplyState,
     Request,
-    State,
     decode_request,
     encode,
     id_of_line,
 )
 from mdcluster.control.verbs import EventsArgs, Verb, parse_args
-from mdcluster.core.reasons import Code, Reason, prefixed
+from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.errors import MdclusterError
 
 QUEUE_MAX_BYTES = 4 * LINE_MAX_BYTES
@@ -42,7 +42,7 @@ SUN_PATH_MAX_BYTES = 107
 
 log = logging.getLogger(__name__)
 
-Handler = Callable[[Request, "ReplySink"], Awaitable[None]]
+RequestHandler = Callable[[Request, "ReplySink"], Awaitable[None]]
 
 
 class ReplySink:
@@ -58,23 +58,23 @@ class ReplySink:
         self.finished = False
 
     def waiting(self, text: str, data: Any = None) -> None:
-        """Tell the client why the request is still waiting. `remind` repeats this reply."""
+        """Tell the client why the request is still waiting. `send_keepalive` repeats this reply."""
         assert not self.finished, "a final reply was given"
-        self._last_wait = Reply(self._number, State.WAITING, text, data)
+        self._last_wait = Reply(self._number, ReplyState.WAITING, text, data)
         self._send(self._last_wait)
 
     def done(self, text: str = "", data: Any = None) -> None:
         """Send the final success reply. `data` is a reply record, JSON values or None."""
-        self._finish(Reply(self._number, State.DONE, text, data))
+        self._finish(Reply(self._number, ReplyState.DONE, text, data))
 
     def refused(self, text: str) -> None:
         """Send the final refusal. `text` gives the reason and the recommended action."""
-        self._finish(Reply(self._number, State.REFUSED, text))
+        self._finish(Reply(self._number, ReplyState.REFUSED, text))
 
-    def remind(self) -> None:
+    def send_keepalive(self) -> None:
         """Repeat the last `waiting` reply as a keep-alive."""
         if not self.finished:
-            self._send(self._last_wait or Reply(self._number, State.WAITING))
+            self._send(self._last_wait or Reply(self._number, ReplyState.WAITING))
 
     def _finish(self, reply: Reply) -> None:
         assert not self.finished, "a final reply was given"
@@ -93,7 +93,7 @@ class ControlServer:
     def __init__(
         self,
         path: Path | str,
-        handler: Handler,
+        handler: RequestHandler,
         *,
         keepalive_s: float = KEEPALIVE_S,
         read_gid: int | None = None,
@@ -106,7 +106,7 @@ class ControlServer:
         self._lock_fd = -1
         self._inode = 0
         self._read_gid = read_gid
-        self._reader_turn = asyncio.Lock()
+        self._read_only_throttle = asyncio.Lock()
         self._users = access.UserNames()
 
     @property
@@ -162,11 +162,11 @@ class ControlServer:
 
     def wanted(self, kind: str) -> bool:
         """Return whether any client has subscribed to this kind of event."""
-        return any(client.wants(kind) for client in self._clients)
+        return any(client.is_subscribed(kind) for client in self._clients)
 
     def publish(self, kind: str, **fields: Any) -> None:
         """Send an event to its subscribers without blocking. Drop any client that falls behind."""
-        listeners = [client for client in self._clients if client.wants(kind)]
+        listeners = [client for client in self._clients if client.is_subscribed(kind)]
         if not listeners:
             return
         line = encode(EventLine(kind, fields))
@@ -176,18 +176,18 @@ class ControlServer:
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         credentials = peer_credentials(writer.get_extra_info("socket"))
         read_only = self._read_gid is not None and credentials.uid not in (0, os.geteuid())
-        turn = self._reader_turn if read_only else None
+        turn = self._read_only_throttle if read_only else None
         client = _Client(reader, writer, self._handler, self._keepalive_s, turn)
-        limit = access.READERS_MAX if read_only else CLIENTS_MAX
+        limit = access.READ_ONLY_CLIENTS_MAX if read_only else CLIENTS_MAX
         if sum(other.read_only == read_only for other in self._clients) >= limit:
             client.send(
                 Reply(
                     NO_ID,
-                    State.REFUSED,
+                    ReplyState.REFUSED,
                     Reason(Code.BUSY, f"too many clients: {limit} are connected"),
                 )
             )
-            await client.hang_up()
+            await client.flush_and_close()
             return
         self._clients.add(client)
         try:
@@ -206,14 +206,14 @@ class _Client:
         self,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
-        handler: Handler,
+        handler: RequestHandler,
         keepalive_s: float,
-        reader_turn: asyncio.Lock | None,
+        read_only_throttle: asyncio.Lock | None,
     ) -> None:
-        """`reader_turn` is the lock that throttles all read-only clients, or None for others."""
-        self.read_only = reader_turn is not None
+        """`read_only_throttle` is the lock that throttles all read-only clients, or None for others."""
+        self.read_only = read_only_throttle is not None
         self.caller: access.Caller | None = None
-        self._reader_turn = reader_turn
+        self._read_only_throttle = read_only_throttle
         self._reader = reader
         self._writer = writer
         self._handler = handler
@@ -225,7 +225,7 @@ class _Client:
         self._dropped = False
         self.ended = asyncio.Event()
 
-    def wants(self, kind: str) -> bool:
+    def is_subscribed(self, kind: str) -> bool:
         return self._kinds is not None and (not self._kinds or kind in self._kinds)
 
     def send(self, reply: Reply) -> None:
@@ -233,7 +233,7 @@ class _Client:
         try:
             line = encode(reply)
         except ProtocolError as bad:
-            line = encode(Reply(reply.id, State.REFUSED, Reason(Code.INTERNAL, str(bad))))
+            line = encode(Reply(reply.id, ReplyState.REFUSED, Reason(Code.INTERNAL, str(bad))))
         self.send_line(line)
 
     def send_line(self, line: bytes) -> None:
@@ -254,7 +254,7 @@ class _Client:
         self._writer.transport.abort()
         self._reader.feed_eof()
 
-    async def hang_up(self) -> None:
+    async def flush_and_close(self) -> None:
         """Flush the queued output and close. Abort on a timeout, because a transport with unsent
         data would stay open until the client reads it."""
         transport = self._writer.transport
@@ -274,16 +274,16 @@ class _Client:
         sender = asyncio.create_task(self._send_all())
         try:
             while (line := await self._next_line()) is not None:
-                if self._reader_turn is not None:
-                    async with self._reader_turn:
-                        await asyncio.sleep(access.READER_PAUSE_S)
+                if self._read_only_throttle is not None:
+                    async with self._read_only_throttle:
+                        await asyncio.sleep(access.READ_ONLY_DELAY_S)
                 self._receive(line)
         finally:
             tasks = [sender, *self._requests.values()]
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            await self.hang_up()
+            await self.flush_and_close()
 
     async def _next_line(self) -> bytes | None:
         try:
@@ -292,7 +292,7 @@ class _Client:
             return None
         except asyncio.LimitOverrunError:
             text = f"a line of more than {LINE_MAX_BYTES} bytes"
-            self.send(Reply(NO_ID, State.REFUSED, Reason(Code.BAD_REQUEST, text)))
+            self.send(Reply(NO_ID, ReplyState.REFUSED, Reason(Code.BAD_REQUEST, text)))
             return None
         except OSError:
             return None
@@ -303,14 +303,16 @@ class _Client:
             request = decode_request(line)
             args = parse_args(request)
         except ProtocolError as bad:
-            self.send(Reply(id_of_line(line), State.REFUSED, prefixed("bad request", bad.refusal)))
+            self.send(
+                Reply(id_of_line(line), ReplyState.REFUSED, prefixed("bad request", bad.refusal))
+            )
             return
         if self.read_only and not access.is_read_only(request):
             cause = f"{request.verb}: this user has read-only access"
             self.send(
                 Reply(
                     request.id,
-                    State.REFUSED,
+                    ReplyState.REFUSED,
                     Reason(Code.PERMISSION_DENIED, cause, "run it as root"),
                 )
             )
@@ -325,12 +327,12 @@ class _Client:
             task = asyncio.create_task(self._answer(request))
             self._requests[request.id] = task
             return
-        self.send(Reply(request.id, State.REFUSED, Reason(Code.BAD_REQUEST, text)))
+        self.send(Reply(request.id, ReplyState.REFUSED, Reason(Code.BAD_REQUEST, text)))
 
     async def _answer(self, request: Request) -> None:
         """Run the handler for one request, and send a final reply even if the handler fails."""
         sink = ReplySink(request.id, self.send, self.caller)
-        reminder = asyncio.create_task(self._remind(sink))
+        reminder = asyncio.create_task(self._send_keepalives(sink))
         try:
             if request.verb == Verb.EVENTS:
                 sink.waiting("subscribed")
@@ -359,10 +361,10 @@ class _Client:
             reminder.cancel()
             self._requests.pop(request.id, None)
 
-    async def _remind(self, sink: ReplySink) -> None:
+    async def _send_keepalives(self, sink: ReplySink) -> None:
         while True:
             await asyncio.sleep(self._keepalive_s)
-            sink.remind()
+            sink.send_keepalive()
 
     async def _send_all(self) -> None:
         """Send one line at a time, so that a slow client's backlog stays in the bounded queue."""

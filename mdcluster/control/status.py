@@ -3,7 +3,7 @@
 from enum import StrEnum
 from typing import NamedTuple
 
-from mdcluster.control.arrays import Health, Waiting
+from mdcluster.control.arrays import Health, WaitInfo
 
 
 class LinkInfo(NamedTuple):
@@ -56,7 +56,7 @@ class NodeInfo(NamedTuple):
     fenced: bool = False
 
 
-class Quorum(NamedTuple):
+class QuorumInfo(NamedTuple):
     """The total, required and available number of votes, including the witness's votes."""
 
     voters: int
@@ -88,9 +88,9 @@ class ClusterStatus(NamedTuple):
     writer: str
     term: int
     lease_ms_left: int | None
-    quorum: Quorum
+    quorum: QuorumInfo
     nodes: tuple[NodeInfo, ...]
-    waiting: tuple[Waiting, ...] = ()
+    waiting: tuple[WaitInfo, ...] = ()
     version: str = ""
     feature_level: int = 2  # The default is 2 because daemons of that level omit the field.
     to_upgrade: tuple[str, ...] = ()  # the nodes that keep the feature level from rising
@@ -101,14 +101,14 @@ class ClusterStatus(NamedTuple):
     continues_without: str = ""  # the node named in `--continue-without`, while that is in force
     io_lease_ms_left: int | None = None  # None on a spectator, which never writes
     health: Health | None = None  # None if the daemon is too old to report health
-    problems: tuple[Waiting, ...] = ()
+    problems: tuple[WaitInfo, ...] = ()
 
 
 class WhyData(NamedTuple):
     """The blocked operations that `node` knows of. `writer` is '' while there is no writer."""
 
-    waiting: tuple[Waiting, ...]
+    waiting: tuple[WaitInfo, ...]
     node: str = ""
     writer: str = ""
     answered: tuple[str, ...] = ()  # the other nodes whose waits are included
-    problems: tuple[Waiting, ...] = ()  # health problems of arrays that `waiting` does not list
+    problems: tuple[WaitInfo, ...] = ()  # health problems of arrays that `waiting` does not list

@@ -12,8 +12,8 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from mdcluster.control.errors import ProtocolError
+from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.protocol import Request
-from mdcluster.control.shape import build, plain
 
 MISSING = "missing"
 """The placeholder in `CreateArgs.devices` that leaves a role vacant."""
@@ -206,14 +206,14 @@ class ExclusiveArgs(NamedTuple):
     array: str
 
 
-class StillArgs(NamedTuple):
+class ArrayModeArgs(NamedTuple):
     """Arguments of the verbs `readonly`, `readwrite`, `pause` and `resume`."""
 
     proposal: str
     array: str
 
 
-class ActionWord(StrEnum):
+class SyncActionName(StrEnum):
     """The values of md's `sync_action` that an administrator may set."""
 
     CHECK = "check"
@@ -226,7 +226,7 @@ class ActionArgs(NamedTuple):
 
     proposal: str
     array: str
-    action: ActionWord
+    action: SyncActionName
 
 
 class GrowArgs(NamedTuple):
@@ -284,7 +284,7 @@ class ManageArgs(NamedTuple):
     readwrite: tuple[str, ...] = ()  # re-added devices whose write-mostly flag is cleared
 
 
-class Managed(NamedTuple):
+class ManageResult(NamedTuple):
     """The completed steps of `manage`. A keyword such as `faulty` gives one step per device."""
 
     done: tuple[MemberStep, ...] = ()
@@ -337,7 +337,7 @@ class NodeArgs(NamedTuple):
     node: str
 
 
-class ContinueArgs(NamedTuple):
+class ContinueWithoutArgs(NamedTuple):
     """Arguments of `continue_without`. `force` accepts in-sync members that cannot be checked."""
 
     proposal: str
@@ -373,7 +373,7 @@ ChangeArgs = (
     | StopArgs
     | ActivateArgs
     | ExclusiveArgs
-    | StillArgs
+    | ArrayModeArgs
     | ActionArgs
     | GrowArgs
     | MemberArgs
@@ -384,7 +384,7 @@ ChangeArgs = (
     | ResolveForkArgs
     | EraseArgs
     | NodeArgs
-    | ContinueArgs
+    | ContinueWithoutArgs
     | ReloadArgs
     | ShutdownArgs
     | SyncSpeedArgs
@@ -411,10 +411,10 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.EXCLUSIVE: ExclusiveArgs,
     Verb.SHARED: ExclusiveArgs,
     Verb.FORGET: StopArgs,
-    Verb.READONLY: StillArgs,
-    Verb.READWRITE: StillArgs,
-    Verb.PAUSE: StillArgs,
-    Verb.RESUME: StillArgs,
+    Verb.READONLY: ArrayModeArgs,
+    Verb.READWRITE: ArrayModeArgs,
+    Verb.PAUSE: ArrayModeArgs,
+    Verb.RESUME: ArrayModeArgs,
     Verb.ACTION: ActionArgs,
     Verb.GROW: GrowArgs,
     Verb.FAIL: MemberArgs,
@@ -431,7 +431,7 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.TRANSFER: NodeArgs,
     Verb.FENCE_ACK: NodeArgs,
     Verb.ADMIT: NodeArgs,
-    Verb.CONTINUE_WITHOUT: ContinueArgs,
+    Verb.CONTINUE_WITHOUT: ContinueWithoutArgs,
     Verb.RELOAD: ReloadArgs,
     Verb.SHUTDOWN: ShutdownArgs,
     Verb.MEMBER_IO: NoArgs,
@@ -450,7 +450,7 @@ def parse_args(request: Request) -> Args:
     """Return a request's arguments. Raise ProtocolError for bad arguments or an unknown verb."""
     if request.verb not in tuple(Verb):
         raise ProtocolError(f"unknown verb {request.verb[:80]!r}; the verbs are: {', '.join(Verb)}")
-    args = build(ARGS[Verb(request.verb)], request.args, request.verb)
+    args = from_json(ARGS[Verb(request.verb)], request.args, request.verb)
     proposal = getattr(args, "proposal", None)
     if proposal == "":
         raise ProtocolError(f"{request.verb}.proposal: expected a unique id")
@@ -461,7 +461,7 @@ def parse_args(request: Request) -> Args:
     return args
 
 
-_FIRST_DEFAULTS: Final[dict[type, int]] = {
+_FIRST_RELEASE_OPTIONAL_COUNTS: Final[dict[type, int]] = {
     ArrayArgs: 1,
     EventsArgs: 1,
     HistoryArgs: 1,
@@ -478,11 +478,13 @@ _FIRST_DEFAULTS: Final[dict[type, int]] = {
 """The number of optional arguments that each class had in the first release. Never change it."""
 
 
-def request_of(number: int, verb: Verb, args: Args, *, dry_run: bool = False) -> Request:
+def build_request(number: int, verb: Verb, args: Args, *, dry_run: bool = False) -> Request:
     assert isinstance(args, ARGS[verb]), (verb, args)
-    given = plain(args)
+    given = to_json(args)
     # An older daemon refuses unknown arguments, so omit newer arguments that have their default.
-    for name, default in list(args._field_defaults.items())[_FIRST_DEFAULTS.get(type(args), 0) :]:
+    for name, default in list(args._field_defaults.items())[
+        _FIRST_RELEASE_OPTIONAL_COUNTS.get(type(args), 0) :
+    ]:
         if getattr(args, name) == default:
             del given[name]
     return Request(number, verb, given, dry_run)

@@ -1,11 +1,11 @@
 """Effects: the actions that the core asks the runtime to perform.
 
-* Effects run in order, from one queue. An effect behind a `PersistPromise` or `PersistEntry` waits
+* Effects run in order, from one queue. An effect behind a `PersistHardState` or `PersistEntry` waits
   until that record is durable, so a node never sends state that it could forget.
-* `SetTimer`, `OpenGate`, `ShutGate`, `AllowFeeding`, `AllowReads` and urgent sends bypass the
+* `SetTimer`, `OpenWriteGate`, `CloseWriteGate`, `AllowFeeding`, `AllowReads` and urgent sends bypass the
   queue. Urgent messages, such as heartbeats and vote requests, promise nothing durable.
 * Slow effects (driver calls, fencing) start in order, and each ends with an event. Those of one
-  array run one at a time, except that later effects do not wait for `HoldRange` or `LimitSync`.
+  array run one at a time, except that later effects do not wait for `SetSuspendedRange` or `LimitSync`.
   The first drains writes that may need the next `Apply`, and the second copies for a long time.
 * A `Send` to the node itself returns as `Received` when it reaches the head of the queue.
 """
@@ -13,23 +13,18 @@
 from dataclasses import dataclass
 
 from mdcluster.core.messages import Message
-from mdcluster.core.model import (
-    ZERO,
-    AdoptArray,
+from mdcluster.core.model.array import LeaveRecord, SyncKind
+from mdcluster.core.model.changes import AdoptArray, DeviceClaim, DryRunPlan, NewMember
+from mdcluster.core.model.cluster import Entry, HardState
+from mdcluster.core.model.ids import (
+    ZERO_VERSION,
     ArrayId,
-    Claim,
+    CommitVersion,
     DeviceId,
-    Entry,
-    LeaveRecord,
-    Life,
-    NewMember,
+    Incarnation,
     NodeId,
-    Plan,
-    Promise,
-    Stamp,
-    SyncKind,
 )
-from mdcluster.core.quorum.records import Snapshot, WitnessRecord
+from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
 
 NEVER = -1
 ALWAYS = 1 << 62
@@ -46,14 +41,14 @@ class Send:
 
 
 @dataclass(frozen=True, slots=True)
-class PersistPromise:
-    promise: Promise
+class PersistHardState:
+    hard_state: HardState
 
 
 @dataclass(frozen=True, slots=True)
 class PersistEntry:
     entry: Entry
-    projected: Stamp
+    on_members: CommitVersion
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +61,7 @@ class AccessWitness:
 
     witness: NodeId
     record: WitnessRecord | None
-    snapshot: Snapshot | None
+    snapshot: WitnessSnapshot | None
     fetch: bool
 
 
@@ -81,7 +76,7 @@ class SetTimer:
 
 
 @dataclass(frozen=True, slots=True)
-class OpenGate:
+class OpenWriteGate:
     """Keep the write gate open for `term` until `until_ms` on this node's clock."""
 
     term: int
@@ -89,7 +84,7 @@ class OpenGate:
 
 
 @dataclass(frozen=True, slots=True)
-class ShutGate:
+class CloseWriteGate:
     pass
 
 
@@ -125,7 +120,7 @@ class AllowReads:
 class WriteSuperblocks:
     """Write the ring record, then the superblock, to every non-faulty member.
 
-    An in-sync or partly recovered member whose newest record is older than `projected` is an old
+    An in-sync or partly recovered member whose newest record is older than `on_members` is an old
     copy. It is reported as failed, since writing it would make it look current
     (`rules/old_copies.py` has the exception for a forced start). A released array gets plain
     superblocks and loses its cluster area. A member that is already plain counts as written.
@@ -135,7 +130,7 @@ class WriteSuperblocks:
     """
 
     entry: Entry
-    projected: Stamp = ZERO
+    on_members: CommitVersion = ZERO_VERSION
     late_writes: bool = False
 
 
@@ -186,10 +181,10 @@ class PrepareDevices:
 
     op: int
     array: ArrayId
-    claims: tuple[Claim, ...]
+    claims: tuple[DeviceClaim, ...]
     stopping: bool
     readonly: bool = False
-    named: bool = False
+    paths_are_local: bool = False
     check_unused: bool = False  # only report whether the array is in use
     size_sectors: int = 0  # for a reshape, the size that every member must have on this node
 
@@ -204,7 +199,7 @@ class Apply:
     """Bring the local md array to the entry's state. This ends with `Applied`.
 
     The array runs if the state lists this incarnation, and stops otherwise. md stops using failed
-    members, but blocked writes stay blocked until `Unblock` and `Activate`.
+    members, but blocked writes stay blocked until `UnblockMembers` and `ResumeWrites`.
     """
 
     entry: Entry
@@ -215,7 +210,7 @@ class LeaveArray:
     """Stop the array on this node. This ends with `ArrayLeft`.
 
     `force` stops it even if it is open, and blocked writes fail with an I/O error. Without `force`,
-    an array in use keeps running unchanged, and the result is `ArrayKept`.
+    an array in use keeps running unchanged, and the result is `ArrayInUse`.
     """
 
     array: ArrayId
@@ -223,7 +218,7 @@ class LeaveArray:
 
 
 @dataclass(frozen=True, slots=True)
-class Unblock:
+class UnblockMembers:
     """Clear md's `blocked` flag on these members, whose failure is committed."""
 
     array: ArrayId
@@ -231,22 +226,22 @@ class Unblock:
 
 
 @dataclass(frozen=True, slots=True)
-class SampleStates:
-    """Read the states of all members from md. This ends with `Sampled`."""
+class SampleMemberStates:
+    """Read the states of all members from md. This ends with `MemberStatesSampled`."""
 
     array: ArrayId
 
 
 @dataclass(frozen=True, slots=True)
-class Activate:
+class ResumeWrites:
     """Set md's array state to `active`, which unblocks all waiting writes at once."""
 
     array: ArrayId
 
 
 @dataclass(frozen=True, slots=True)
-class HoldRange:
-    """Suspend writes in exactly this range, which may be empty, drain it, and report `Held`."""
+class SetSuspendedRange:
+    """Suspend writes in exactly this range, which may be empty, drain it, and report `RangeSuspended`."""
 
     array: ArrayId
     lo_sectors: int
@@ -254,21 +249,21 @@ class HoldRange:
 
 
 @dataclass(frozen=True, slots=True)
-class Hasten:
+class FailEarly:
     """Stop waiting for these failed members in the `Apply` that is in progress.
 
-    A hung disk can delay requests for minutes, and all other nodes are dropping it too. `free`
+    A hung disk can delay requests for minutes, and all other nodes are dropping it too. `applied_everywhere`
     means that they have finished. Writes that only these members refused may then complete, which
     md may need before it can move a suspended range or stop a sync.
     """
 
     array: ArrayId
     failed: tuple[DeviceId, ...]
-    free: bool
+    applied_everywhere: bool
 
 
 @dataclass(frozen=True, slots=True)
-class HoldAll:
+class SuspendAllWrites:
     """Suspend all writes of all arrays when the node loses its I/O lease, or resume them."""
 
     on: bool
@@ -317,7 +312,7 @@ class ZeroSlot:
     """Clear the bitmap slot of a dead incarnation. This ends with `SlotZeroed`."""
 
     array: ArrayId
-    life: Life
+    incarnation: Incarnation
     index: int
 
 
@@ -358,23 +353,23 @@ class StopSync:
 
 @dataclass(frozen=True, slots=True)
 class Fence:
-    """Ask the fence providers to fence an incarnation. This ends with `Fenced` or `FenceWaits`.
+    """Ask the fence providers to fence an incarnation. This ends with `Fenced` or `FencePending`.
 
-    Times are on this node's clock. The resulting event repeats `heard_ms`.
+    Times are on this node's clock. The resulting event repeats `last_request_ms`.
     """
 
-    life: Life
+    incarnation: Incarnation
     name: str  # the node's name in clusterips
-    heard_ms: int  # no I/O lease request that could be granted has arrived since this time
-    succeeded_ms: int  # when a later incarnation of the node was first seen, or `NEVER`
-    closed: bool = False  # the node's daemon has exited, but its host kept running
+    last_request_ms: int  # no I/O lease request that could be granted has arrived since this time
+    successor_seen_ms: int  # when a later incarnation of the node was first seen, or `NEVER`
+    daemon_exited: bool = False  # the node's daemon has exited, but its host kept running
     delay_ms: int = 0  # the remaining fence delay, during which providers may only observe
     deferred: bool = False  # the node is already fenced, except from members that were unreachable
     restart_ms: int = 0  # the window of the node's announced restart, or 0
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ClientReply:
     """Tell a local client that its proposal is 'done', 'refused' or still 'waiting', and why.
 
     Another answer follows 'waiting'. `plan` is the result of a dry run.
@@ -383,26 +378,26 @@ class Answer:
     proposal: str
     state: str
     text: str
-    plan: Plan | None = None
+    plan: DryRunPlan | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Stopped:
+class ShutdownComplete:
     """Report that the shutdown is complete, so the process may exit.
 
     The arrays in `running` are in use, so md keeps running them, without a sync. The runtime stores
-    the records in `left` in the journal and then on the members, once no write is in flight.
+    the records in `leave_records` in the journal and then on the members, once no write is in flight.
     """
 
     running: tuple[ArrayId, ...] = ()
-    left: tuple[LeaveRecord, ...] = ()
+    leave_records: tuple[LeaveRecord, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class ReadLeaveRecords:
-    """Read leave records from the members of the arrays that list `life`."""
+    """Read leave records from the members of the arrays that list `incarnation`."""
 
-    life: Life
+    incarnation: Incarnation
 
 
 @dataclass(frozen=True, slots=True)
@@ -418,13 +413,13 @@ class Notify:
 
 Effect = (
     Send
-    | PersistPromise
+    | PersistHardState
     | PersistEntry
     | AccessWitness
     | ReadLeaveRecords
     | SetTimer
-    | OpenGate
-    | ShutGate
+    | OpenWriteGate
+    | CloseWriteGate
     | AllowFeeding
     | ExtendWatchdog
     | AllowReads
@@ -436,12 +431,12 @@ Effect = (
     | ForgetPrepared
     | Apply
     | LeaveArray
-    | Unblock
-    | SampleStates
-    | Activate
-    | HoldRange
-    | Hasten
-    | HoldAll
+    | UnblockMembers
+    | SampleMemberStates
+    | ResumeWrites
+    | SetSuspendedRange
+    | FailEarly
+    | SuspendAllWrites
     | PinReads
     | ProbeMember
     | SetBits
@@ -451,7 +446,7 @@ Effect = (
     | LimitSync
     | StopSync
     | Fence
-    | Answer
-    | Stopped
+    | ClientReply
+    | ShutdownComplete
     | Notify
 )

@@ -7,7 +7,8 @@ from collections.abc import Callable
 
 from mdcluster.core.effects import Effect, Notify, Send
 from mdcluster.core.messages import Message
-from mdcluster.core.model import Life, NodeId, Voter
+from mdcluster.core.model.cluster import Voter
+from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.timing import Timing
 
 TimerKey = tuple[str, ...]
@@ -63,7 +64,7 @@ class Jitter:
 class Env:
     """The shared context of one node's core."""
 
-    def __init__(self, me: Life, name: str, timing: Timing, seed: int) -> None:
+    def __init__(self, me: Incarnation, name: str, timing: Timing, seed: int) -> None:
         self.me = me
         self.name = name
         self.timing = timing
@@ -72,7 +73,7 @@ class Env:
         self.voter_of: Callable[[NodeId], Voter | None] = lambda _: None
         self.sites: dict[str, str] = {}
         """The site of each node that has one, by node name."""
-        self.may_lose_bits: Callable[[Life], bool] = lambda _: False
+        self.may_lose_bits: Callable[[Incarnation], bool] = lambda _: False
         """Whether an incarnation's writes can land before their bitmap bits. Set by the daemon."""
         self.has_metadata_write: Callable[[], bool] = lambda: False
         """Whether a metadata write is in flight, even past its deadline. Set by the daemon."""
@@ -90,7 +91,7 @@ class Env:
     def notify(self, kind: str, **facts: str | int) -> None:
         self._out.append(Notify(kind, tuple(facts.items())))
 
-    def after(self, key: TimerKey, delay_ms: int) -> None:
+    def set_timer_in(self, key: TimerKey, delay_ms: int) -> None:
         self.timers.set(key, self.now_ms + delay_ms)
 
     def name_of(self, node: NodeId) -> str:

@@ -2,27 +2,19 @@
 
 from dataclasses import dataclass
 
-from mdcluster.core.features import LEVEL
 from mdcluster.core.messages import Message
-from mdcluster.core.model import (
-    ArrayId,
-    Change,
-    DeviceId,
-    Doubt,
-    LeaveRecord,
-    Life,
-    NodeId,
-    Stamp,
-    SyncLimits,
-    Witness,
-)
-from mdcluster.core.quorum.records import Snapshot, WitnessRecord
-from mdcluster.core.ranges import Ranges
+from mdcluster.core.model.array import LeaveRecord, SyncLimits
+from mdcluster.core.model.changes import Change, FailureKind
+from mdcluster.core.model.cluster import Witness
+from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
+from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
 from mdcluster.core.timing import Timing
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class NodeSpec:
     """A node's line in clusterips, reduced to the fields that the core needs."""
 
     name: str
@@ -37,11 +29,11 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class PeerUp:
-    """A peer has connected. `start` counts its daemon's starts, which reveals a daemon restart."""
+    """A peer has connected. `start_number` counts its daemon's starts, which reveals a daemon restart."""
 
-    life: Life
+    incarnation: Incarnation
     name: str
-    start: int = 0
+    start_number: int = 0
     level: int = LEVEL  # the highest feature level that the peer supports
 
 
@@ -54,7 +46,7 @@ class PeerDown:
 class Received:
     """A message has arrived. A node's message to itself arrives once earlier state is durable."""
 
-    sender: Life
+    sender: Incarnation
     message: Message
 
 
@@ -67,10 +59,10 @@ class Tick:
 
 
 @dataclass(frozen=True, slots=True)
-class LinesChanged:
+class ClusteripsChanged:
     """The clusterips file was reloaded."""
 
-    lines: tuple[Line, ...]
+    node_specs: tuple[NodeSpec, ...]
     digest: str
 
 
@@ -103,7 +95,7 @@ class SitesFound:
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class ChangeRequested:
     """A local client proposes a change. A repeated `proposal` ID is a retry."""
 
     proposal: str
@@ -112,7 +104,7 @@ class Asked:
 
 
 @dataclass(frozen=True, slots=True)
-class Wondered:
+class DryRunRequested:
     """A local client requests a dry run of these changes, which all concern the same entry."""
 
     proposal: str
@@ -128,13 +120,13 @@ class FenceAcked:
 
 
 @dataclass(frozen=True, slots=True)
-class ShutdownAsked:
+class ShutdownRequested:
     """The daemon must shut down cleanly: transfer the writer role and stop its arrays."""
 
 
 @dataclass(frozen=True, slots=True)
-class RestartAsked:
-    """The daemon will restart, which may take `window_ms`. A `ShutdownAsked` follows."""
+class RestartRequested:
+    """The daemon will restart, which may take `window_ms`. A `ShutdownRequested` follows."""
 
     window_ms: int
 
@@ -163,7 +155,7 @@ class SuperblocksWritten:
     """
 
     array: ArrayId
-    stamp: Stamp
+    version: CommitVersion
     written: tuple[DeviceId, ...]
     failed: tuple[tuple[DeviceId, str], ...]
     refused: str = ""
@@ -188,7 +180,7 @@ class Erased:
 class Prepared:
     op: int
     problem: str
-    found: tuple[tuple[DeviceId, Stamp], ...]
+    found: tuple[tuple[DeviceId, CommitVersion], ...]
     missing: tuple[tuple[DeviceId, str], ...]
 
 
@@ -197,7 +189,7 @@ class Applied:
     """The result of `Apply`. `member_lost` means that md has dropped a member the entry needs."""
 
     key: str
-    stamp: Stamp
+    version: CommitVersion
     problem: str
     member_lost: bool = False
     block_bytes: int = 0  # the array's logical block size on this node; 0 if it is not running
@@ -219,7 +211,7 @@ class ArrayLeft:
 
 
 @dataclass(frozen=True, slots=True)
-class ArrayKept:
+class ArrayInUse:
     """A stop without force found the array in use, so it keeps running. `why` names the user."""
 
     array: ArrayId
@@ -227,7 +219,7 @@ class ArrayKept:
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class RangeSuspended:
     """The range is suspended, and the writes that were in flight have drained.
 
     The core may confirm the range only if `clean` is set: no member is blocked or has
@@ -245,8 +237,8 @@ class Held:
 
 
 @dataclass(frozen=True, slots=True)
-class Sampled:
-    """The result of `SampleStates`. `clean` means that no member failure is blocking writes."""
+class MemberStatesSampled:
+    """The result of `SampleMemberStates`. `clean` means that no member failure is blocking writes."""
 
     array: ArrayId
     clean: bool
@@ -302,7 +294,7 @@ class BitsSet:
 @dataclass(frozen=True, slots=True)
 class SlotZeroed:
     array: ArrayId
-    life: Life
+    incarnation: Incarnation
     problem: str
 
 
@@ -314,34 +306,34 @@ class Probed:
 
 @dataclass(frozen=True, slots=True)
 class MemberFailed:
-    """md reports a failed read or write on a member. A failed write blocks until `Activate`."""
+    """md reports a failed read or write on a member. A failed write blocks until `ResumeWrites`."""
 
     array: ArrayId
     device: DeviceId
     why: str
-    doubt: Doubt = Doubt.NONE
+    kind: FailureKind = FailureKind.NONE
 
 
 @dataclass(frozen=True, slots=True)
 class Fenced:
     """The incarnation has certainly stopped, and none of its writes can still land.
 
-    `heard_ms` repeats the request's value. The result is void if the node was heard after that.
+    `last_request_ms` repeats the request's value. The result is void if the node was heard after that.
     """
 
-    life: Life
+    incarnation: Incarnation
     how: str
-    heard_ms: int
+    last_request_ms: int
     deferred: bool = False  # the request was to complete a deferred fence
 
 
 @dataclass(frozen=True, slots=True)
-class FenceWaits:
+class FencePending:
     """No provider has fenced the incarnation yet. `why` says what each provider waits for."""
 
-    life: Life
+    incarnation: Incarnation
     why: str
-    heard_ms: int
+    last_request_ms: int
     retry_ms: int = 0  # the time until a provider's wait ends; 0 if unknown
     stopped: bool = False  # the host is off or reset, but its last writes may still land
     unreachable: tuple[DeviceId, ...] = ()  # members on which preemption met a path error
@@ -351,14 +343,14 @@ class FenceWaits:
 
 @dataclass(frozen=True, slots=True)
 class FenceStarted:
-    """A provider has begun an irrevocable action on the host. `Fenced` or `FenceWaits` follows."""
+    """A provider has begun an irrevocable action on the host. `Fenced` or `FencePending` follows."""
 
-    life: Life
+    incarnation: Incarnation
     what: str
 
 
 @dataclass(frozen=True, slots=True)
-class ArrayAdopted:
+class AdoptedElsewhere:
     """Another cluster has adopted a member that this array has not failed."""
 
     array: ArrayId
@@ -398,7 +390,7 @@ class WitnessAccessed:
     witness: NodeId
     problem: str
     records: tuple[WitnessRecord, ...] = ()
-    snapshot: Snapshot | None = None
+    snapshot: WitnessSnapshot | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -419,17 +411,17 @@ Event = (
     | PeerDown
     | Received
     | Tick
-    | LinesChanged
+    | ClusteripsChanged
     | KeysRevoked
     | LimitsChanged
     | SitesFound
     | LeaveRecordsRead
     | TimingChanged
-    | Asked
-    | Wondered
+    | ChangeRequested
+    | DryRunRequested
     | FenceAcked
-    | ShutdownAsked
-    | RestartAsked
+    | ShutdownRequested
+    | RestartRequested
     | PersistFailed
     | PersistRecovered
     | SuperblocksWritten
@@ -439,9 +431,9 @@ Event = (
     | Applied
     | StoppedUncleanly
     | ArrayLeft
-    | ArrayKept
-    | Held
-    | Sampled
+    | ArrayInUse
+    | RangeSuspended
+    | MemberStatesSampled
     | SyncReached
     | SyncStopped
     | BitsSet
@@ -450,12 +442,12 @@ Event = (
     | MemberFailed
     | BadSectors
     | Fenced
-    | FenceWaits
+    | FencePending
     | WitnessConfigured
     | WitnessAccessed
     | PeerWaived
     | FenceStarted
-    | ArrayAdopted
+    | AdoptedElsewhere
     | MembersOverwritten
     | Preempted
 )

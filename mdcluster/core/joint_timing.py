@@ -11,11 +11,12 @@ HELLO refuses a peer with another value.
 
 from dataclasses import dataclass, fields, replace
 
-from mdcluster.core.model import ClusterState, TimingValues
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.ids import TimingValues
 from mdcluster.core.timing import Timing
 
-_COMMITTED = tuple(f.name for f in fields(Timing) if f.name != "watchdog_ms")
-_SHORTER = frozenset({"heartbeat_ms", "grace_ms", "hold_target_ms", "retry_min_ms"})
+_COMMITTED_FIELDS = tuple(f.name for f in fields(Timing) if f.name != "watchdog_ms")
+_MINIMISED_FIELDS = frozenset({"heartbeat_ms", "grace_ms", "hold_target_ms", "retry_min_ms"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,28 +45,28 @@ class JointTiming(Timing):
     def expiry_ms(self) -> int:
         """The time after which all leases and grace periods under either timings have ended."""
         return max(
-            self.outlast(max(side.lease_ms, side.io_lease_ms) + side.grace_ms)
+            self.on_any_clock(max(side.lease_ms, side.io_lease_ms) + side.grace_ms)
             for side in self.sides
         )
 
 
 def joint(old: Timing, new: Timing) -> JointTiming:
     values = {
-        name: (min if name in _SHORTER else max)(getattr(old, name), getattr(new, name))
-        for name in _COMMITTED
+        name: (min if name in _MINIMISED_FIELDS else max)(getattr(old, name), getattr(new, name))
+        for name in _COMMITTED_FIELDS
     }
     return JointTiming(**values, watchdog_ms=old.watchdog_ms, sides=(old, new))
 
 
 def values_of(timing: Timing) -> TimingValues:
-    return tuple((name, getattr(timing, name)) for name in _COMMITTED)
+    return tuple((name, getattr(timing, name)) for name in _COMMITTED_FIELDS)
 
 
 def with_values(local: Timing, values: TimingValues) -> Timing:
     """Return `local` with its timings replaced by the committed `values`."""
-    return replace(local, **{name: value for name, value in values if name in _COMMITTED})
+    return replace(local, **{name: value for name, value in values if name in _COMMITTED_FIELDS})
 
 
-def in_force(cluster: ClusterState, local: Timing) -> Timing:
+def effective_timing(cluster: ClusterState, local: Timing) -> Timing:
     old = with_values(local, cluster.timing)
     return joint(old, with_values(local, cluster.next_timing)) if cluster.next_timing else old

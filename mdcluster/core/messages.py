@@ -7,23 +7,20 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, get_args
 
-from mdcluster.core.cures import WireCures
-from mdcluster.core.features import added
-from mdcluster.core.model import (
+from mdcluster.core.model.changes import Change, DeviceClaim, DryRunPlan
+from mdcluster.core.model.cluster import Entry, Witness
+from mdcluster.core.model.cures import WireCures
+from mdcluster.core.model.features import added
+from mdcluster.core.model.ids import (
     U32,
-    ZERO,
+    ZERO_VERSION,
     ArrayId,
-    Change,
-    Claim,
+    CommitVersion,
     DeviceId,
-    Entry,
-    Life,
+    Incarnation,
     NodeId,
-    Plan,
-    Stamp,
+    Text,
     TimingValues,
-    Witness,
-    Words,
 )
 
 # --- election ----------------------------------------------------------------------------
@@ -34,23 +31,23 @@ class PreVote:
     """Ask whether the receiver would vote for the sender in `term`, without changing its state."""
 
     term: U32
-    lines_digest: str
+    clusterips_digest: str
 
 
 @dataclass(frozen=True, slots=True)
 class PreVoteReply:
     term: U32
     granted: bool
-    why: Words
+    why: Text
 
 
 @dataclass(frozen=True, slots=True)
 class RequestVote:
-    """A request for a vote. `transfer` is the term of the writer that named the sender, or 0."""
+    """A request for a vote. `transfer_term` is the term of the writer that named the sender, or 0."""
 
     term: U32
-    lines_digest: str
-    transfer: int
+    clusterips_digest: str
+    transfer_term: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,10 +56,12 @@ class Vote:
 
     term: U32
     granted: bool
-    why: Words
-    vector: tuple[Entry, ...]
-    projected: tuple[tuple[str, Stamp], ...]
-    total: int = added(0, since=4)  # the number of entries in all parts of a split vote, or 0
+    why: Text
+    entries: tuple[Entry, ...]
+    on_members: tuple[tuple[str, CommitVersion], ...]
+    total_entries: int = added(
+        0, since=4
+    )  # the number of entries in all parts of a split vote, or 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,34 +76,36 @@ class Transfer:
 
 
 @dataclass(frozen=True, slots=True)
-class Beat:
+class Heartbeat:
     """The writer's heartbeat to every node.
 
-    `granted_ask` is the number of the receiver's I/O lease request that is granted, or 0. `behind`
+    `granted_request` is the number of the receiver's I/O lease request that is granted, or 0. `behind`
     means that the receiver's daemon has not caught up yet, or that a pending change may list it.
     """
 
+    TAG: ClassVar[str] = "Beat"
     term: U32
     round: int
-    granted_ask: int
+    granted_request: int
     suspects: tuple[NodeId, ...]
     behind: bool = added(False, since=5, optional=True)
 
 
 @dataclass(frozen=True, slots=True)
-class BeatAck:
-    """The reply to a heartbeat, which is also I/O lease request number `ask`.
+class HeartbeatAck:
+    """The reply to a heartbeat, which is also I/O lease request number `lease_request`.
 
-    `digest` is a hash of the commit versions that the sender has applied. `trouble` says why the
+    `digest` is a hash of the commit versions that the sender has applied. `storage_error` says why the
     sender cannot write its state directory, which delays all its non-urgent messages.
     """
 
+    TAG: ClassVar[str] = "BeatAck"
     term: U32
     round: int
-    ask: int
+    lease_request: int
     digest: int
-    file_digest: str
-    trouble: Words = ""
+    clusterips_digest: str
+    storage_error: Text = ""
     writing: bool = added(False, since=6, optional=True)  # the sender has a gated write in flight
 
 
@@ -122,14 +123,15 @@ class WitnessReport:
 
 
 @dataclass(frozen=True, slots=True)
-class Query:
-    """The writer's request for a `Report`, sent to each node that has not reported in this term."""
+class ReportRequest:
+    """The writer's request for a `NodeReport`, sent to each node that has not reported in this term."""
 
+    TAG: ClassVar[str] = "Query"
     term: U32
 
 
 @dataclass(frozen=True, slots=True)
-class HoldReport:
+class SuspendedRangeReport:
     array: ArrayId
     serial: int
     lo_sectors: int
@@ -138,20 +140,23 @@ class HoldReport:
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class NodeReport:
     """A node's arrays, commit versions and suspended ranges, sent once its own copying has ended.
 
-    Of the nodes that set `serial_holds`, only one at a time may move a suspended range. Kernels
+    Of the nodes that set `serial_suspend`, only one at a time may move a suspended range. Kernels
     before 6.7 drain writes with the array's `reconfig_mutex` held (`mddev_suspend` in
     drivers/md/md.c), and an I/O error at that moment hangs md forever.
     """
 
+    TAG: ClassVar[str] = "Report"
     term: U32
-    applied: tuple[tuple[str, Stamp], ...]
+    applied: tuple[tuple[str, CommitVersion], ...]
     running: tuple[ArrayId, ...]
-    holds: tuple[HoldReport, ...]
-    serial_holds: bool
-    registers: bool = added(False, optional=True)  # the sender has a reservation key on its members
+    suspended_ranges: tuple[SuspendedRangeReport, ...]
+    serial_suspend: bool
+    uses_reservations: bool = added(
+        False, optional=True
+    )  # the sender has a reservation key on its members
 
 
 # --- commits -----------------------------------------------------------------------------
@@ -172,15 +177,16 @@ class ProposeReply:
     term: U32
     proposal: str
     state: str
-    text: Words
+    text: Text
     code: str = added("", optional=True)  # the reason code of a refusal (`reasons.py`)
     cures: WireCures = added((), since=6, optional=True)
 
 
 @dataclass(frozen=True, slots=True)
-class Consult:
+class DryRun:
     """A request for a dry run of these changes, in order. They all concern the same entry."""
 
+    TAG: ClassVar[str] = "Consult"
     term: U32
     proposal: str
     changes: tuple[Change, ...]
@@ -188,13 +194,14 @@ class Consult:
 
 
 @dataclass(frozen=True, slots=True)
-class Advice:
+class DryRunReply:
     """The result of a dry run. If the changes would be refused, `plan` is None."""
 
+    TAG: ClassVar[str] = "Advice"
     term: U32
     proposal: str
-    refusal: Words
-    plan: Plan | None
+    refusal: Text
+    plan: DryRunPlan | None
     code: str = added("", optional=True)  # the reason code of a refusal (`reasons.py`)
     cures: WireCures = added((), since=6, optional=True)
 
@@ -211,7 +218,7 @@ class ReplicateAck:
 
     term: U32
     key: str
-    stamp: Stamp
+    version: CommitVersion
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,23 +228,25 @@ class Prepare:
     term: U32
     op: int
     array: ArrayId
-    claims: tuple[Claim, ...]
+    claims: tuple[DeviceClaim, ...]
     stopping: bool = False  # stop the array, or refuse if it is in use
     readonly: bool = False  # admit no more writes, or refuse if the array is in use
-    named: bool = False  # the user gave the paths on the receiver, so each must lead to its device
+    paths_are_local: bool = (
+        False  # the user gave the paths on the receiver, so each must lead to its device
+    )
     check_unused: bool = added(False)  # change nothing, but refuse if the array is in use
     size_sectors: int = added(0, since=5)  # for a reshape, the size that every member must have
 
 
 @dataclass(frozen=True, slots=True)
 class PrepareReply:
-    """The reply to `Prepare`. `found` has each device's commit version, or `ZERO` if it is new."""
+    """The reply to `Prepare`. `found` has each device's commit version, or `ZERO_VERSION` if it is new."""
 
     term: U32
     op: int
-    problem: Words
-    found: tuple[tuple[DeviceId, Stamp], ...]
-    missing: tuple[tuple[DeviceId, Words], ...]
+    problem: Text
+    found: tuple[tuple[DeviceId, CommitVersion], ...]
+    missing: tuple[tuple[DeviceId, Text], ...]
     pause_ms: int = added(0, since=4, optional=True)  # how long a split paused the sender's writes
 
 
@@ -249,11 +258,11 @@ class Abandon:
     op: int
 
 
-class Others(StrEnum):
-    """How far the other nodes are in applying an entry. This decides on the `Hasten` effect."""
+class PeerProgress(StrEnum):
+    """How far the other nodes are in applying an entry. This decides on the `FailEarly` effect."""
 
     BEHIND = ""
-    AT_IT = "at it"
+    APPLYING = "at it"
     """All other nodes are applying the same state, however long that takes."""
     DONE = "done"
 
@@ -262,14 +271,14 @@ class Others(StrEnum):
 class ApplyEntry:
     """Tell a node to apply a committed entry.
 
-    The superblock of every non-faulty member has at least version `projected`. `others` is the
+    The superblock of every non-faulty member has at least version `on_members`. `peer_progress` is the
     progress of the array's other nodes with this commit and all earlier commits.
     """
 
     term: U32
     entry: Entry
-    projected: Stamp
-    others: Others = Others.BEHIND
+    on_members: CommitVersion
+    peer_progress: PeerProgress = PeerProgress.BEHIND
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,22 +287,25 @@ class ApplyAck:
 
     term: U32
     key: str
-    stamp: Stamp
-    problem: Words
-    under_way: Stamp = ZERO  # the version still being applied, which a slow disk can delay for long
+    version: CommitVersion
+    problem: Text
+    in_progress: CommitVersion = (
+        ZERO_VERSION  # the version still being applied, which a slow disk can delay for long
+    )
 
 
 @dataclass(frozen=True, slots=True)
-class Release:
-    """Unblock writes, because every node that runs the array has applied `stamp` or is fenced.
+class UnblockWrites:
+    """Unblock writes, because every node that runs the array has applied `version` or is fenced.
 
     With `early`, some node has done neither but can no longer complete a write. Writes that a
     member failure blocked continue, but ranges stay suspended, as that node's copying may yet land.
     """
 
+    TAG: ClassVar[str] = "Release"
     term: U32
     key: str
-    stamp: Stamp
+    version: CommitVersion
     early: bool = added(False, since=5)
 
 
@@ -314,16 +326,17 @@ class Probe:
 class ProbeReply:
     term: U32
     op: int
-    problem: Words
+    problem: Text
 
 
 @dataclass(frozen=True, slots=True)
-class Hold:
+class SuspendRange:
     """Suspend writes in exactly [`lo_sectors`, `hi_sectors`). An empty range suspends nothing.
 
     The sync is complete and flushed below `complete_sectors`.
     """
 
+    TAG: ClassVar[str] = "Hold"
     term: U32
     array: ArrayId
     serial: int
@@ -333,15 +346,16 @@ class Hold:
 
 
 @dataclass(frozen=True, slots=True)
-class HoldAck:
-    """The reply to `Hold`. `problem` is '' on success, or 'failure pending' if a write failed."""
+class SuspendRangeAck:
+    """The reply to `SuspendRange`. `problem` is '' on success, or 'failure pending' if a write failed."""
 
+    TAG: ClassVar[str] = "HoldAck"
     term: U32
     array: ArrayId
     serial: int
     lo_sectors: int
     hi_sectors: int
-    problem: Words
+    problem: Text
     idle: bool = added(False, since=4, optional=True)  # the sender has not written recently
 
 
@@ -349,23 +363,25 @@ class HoldAck:
 
 
 @dataclass(frozen=True, slots=True)
-class Vouch:
-    """An administrator's confirmation that `life` is dead (--fence-ack), relayed to the writer.
+class ConfirmFence:
+    """An administrator's confirmation that `incarnation` is dead (--fence-ack), relayed to the writer.
 
     It names an incarnation, so that a late message cannot end the node's next incarnation.
     """
 
+    TAG: ClassVar[str] = "Vouch"
     term: U32
-    life: Life
+    incarnation: Incarnation
 
 
 @dataclass(frozen=True, slots=True)
-class Profile:
+class NodeProfile:
     """The sender's program version and configured timings, sent to every peer."""
 
+    TAG: ClassVar[str] = "Profile"
     SINCE: ClassVar[int] = 3
     term: U32
-    version: Words
+    version: Text
     timing: TimingValues
 
 
@@ -375,15 +391,15 @@ Message = (
     | RequestVote
     | Vote
     | Transfer
-    | Beat
-    | BeatAck
+    | Heartbeat
+    | HeartbeatAck
     | WitnessReport
-    | Query
-    | Report
+    | ReportRequest
+    | NodeReport
     | Propose
     | ProposeReply
-    | Consult
-    | Advice
+    | DryRun
+    | DryRunReply
     | Replicate
     | ReplicateAck
     | Prepare
@@ -391,12 +407,12 @@ Message = (
     | Abandon
     | ApplyEntry
     | ApplyAck
-    | Release
+    | UnblockWrites
     | Probe
     | ProbeReply
-    | Hold
-    | HoldAck
-    | Vouch
-    | Profile
+    | SuspendRange
+    | SuspendRangeAck
+    | ConfirmFence
+    | NodeProfile
 )
 MESSAGES: tuple[type, ...] = get_args(Message)

@@ -64,23 +64,23 @@ class Timing:
     hold_target_ms: int = 100
     fence_delay_ms: int = 6500
 
-    def shrink(self, span_ms: int) -> int:
+    def shorten_for_drift(self, span_ms: int) -> int:
         """Return a clock reading within which at most `span_ms` of true time passes."""
         return span_ms * (PPM - self.drift_ppm) // PPM
 
-    def stretch(self, span_ms: int) -> int:
+    def lengthen_for_drift(self, span_ms: int) -> int:
         """Return how long a clock must count for at least `span_ms` of true time to pass."""
         return -(-span_ms * (PPM + self.drift_ppm) // PPM) + CLOCK_TICK_MS
 
-    def outlast(self, span_ms: int) -> int:
+    def on_any_clock(self, span_ms: int) -> int:
         """Return how long a clock must count until any other clock has counted `span_ms`."""
         return -(-span_ms * (PPM + self.drift_ppm) // (PPM - self.drift_ppm)) + CLOCK_TICK_MS
 
-    def truly_at_most(self, span_ms: int) -> int:
+    def max_true_ms(self, span_ms: int) -> int:
         """Return the true time, rounded up, in which the slowest clock counts `span_ms`."""
         return -(-span_ms * PPM // (PPM - self.drift_ppm))
 
-    def truly_at_least(self, span_ms: int) -> int:
+    def min_true_ms(self, span_ms: int) -> int:
         """Return the true time, rounded down, in which the fastest clock counts `span_ms`."""
         return (span_ms - CLOCK_TICK_MS) * PPM // (PPM + self.drift_ppm)
 
@@ -88,12 +88,12 @@ class Timing:
     def lease_usable_ms(self) -> int:
         """How long the write gate may stay open after the writer *sent* a heartbeat that a quorum
         acknowledged. The gate must already be closed at the end of this span."""
-        return self.shrink(self.lease_ms)
+        return self.shorten_for_drift(self.lease_ms)
 
     @property
     def sticky_ms(self) -> int:
         """How long a voter refuses candidates after it heard the writer, on the voter's clock."""
-        return self.stretch(self.lease_ms)
+        return self.lengthen_for_drift(self.lease_ms)
 
     @property
     def witness_lease_ms(self) -> int:
@@ -106,12 +106,12 @@ class Timing:
 
         Use `withhold_after` if the timings may have changed since the node last ran.
         """
-        return self.stretch(self.lease_ms)
+        return self.lengthen_for_drift(self.lease_ms)
 
     @property
     def io_lease_usable_ms(self) -> int:
         """How long a node may serve I/O after it *sent* a lease request that was granted."""
-        return self.shrink(self.io_lease_ms)
+        return self.shorten_for_drift(self.io_lease_ms)
 
     @property
     def watchdog_fence_ms(self) -> int | None:
@@ -126,12 +126,14 @@ class Timing:
         if self.watchdog_ms == 0:
             return None
         silent_ms = self.io_lease_ms + self.grace_ms + WATCHDOG_PERIODS * self.watchdog_ms
-        return self.outlast(silent_ms + self.device_timeout_ms)
+        return self.on_any_clock(silent_ms + self.device_timeout_ms)
 
     @property
     def watchdog_reset_ms(self) -> int:
         """How long until the watchdog has reset a silent host. Its last writes may land later."""
-        return self.outlast(self.io_lease_ms + self.grace_ms + WATCHDOG_PERIODS * self.watchdog_ms)
+        return self.on_any_clock(
+            self.io_lease_ms + self.grace_ms + WATCHDOG_PERIODS * self.watchdog_ms
+        )
 
     @property
     def watchdog_feed_ms(self) -> int:
@@ -139,9 +141,9 @@ class Timing:
         return min(self.watchdog_ms // 4, FEED_MAX_MS)
 
     @property
-    def landed_ms(self) -> int:
+    def write_settle_ms(self) -> int:
         """How long a stopped host's writes may still reach a disk, on any clock."""
-        return self.outlast(self.device_timeout_ms)
+        return self.on_any_clock(self.device_timeout_ms)
 
 
 LEVEL_2_DEFAULTS = {
@@ -179,16 +181,16 @@ _LIMITS: dict[str, tuple[int, int]] = {
     "watchdog_ms": (0, 10 * _MINUTE_MS),
     "fence_delay_ms": (0, 10 * _MINUTE_MS),
 }
-_LIMITS_ELSE = (1, 60 * _MINUTE_MS)
+_DEFAULT_LIMITS = (1, 60 * _MINUTE_MS)
 
 
 def limits(field: str) -> tuple[int, int]:
     """Return the lowest and highest allowed value of a `Timing` field."""
-    return _LIMITS.get(field, _LIMITS_ELSE)
+    return _LIMITS.get(field, _DEFAULT_LIMITS)
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
+class TimingRule:
     """One inequality, `left_ms` <= `right_ms`, that safe timings must satisfy.
 
     Raising a field in `raises`, or lowering a field in `lowers`, fixes a violation. The inequality
@@ -203,15 +205,15 @@ class Rule:
     why: str
     raises: tuple[str, ...] = ()
     lowers: tuple[str, ...] = ()
-    of_watchdog: bool = False
+    needs_watchdog: bool = False
 
-    def holds(self, timing: Timing) -> bool:
+    def is_satisfied(self, timing: Timing) -> bool:
         """Return whether the rule is satisfied. Watchdog rules always are without a watchdog."""
-        if self.of_watchdog and timing.watchdog_ms == 0:
+        if self.needs_watchdog and timing.watchdog_ms == 0:
             return True
         return self.left_ms(timing) <= self.right_ms(timing)
 
-    def stated(self, timing: Timing) -> str:
+    def describe(self, timing: Timing) -> str:
         """Return the inequality as text, such as `3 x heartbeat_ms = 360 <= lease_ms = 500`."""
         return (
             f"{self.left_text} = {self.left_ms(timing)} <= "
@@ -219,12 +221,12 @@ class Rule:
         )
 
 
-def _round_deadline(field: str, what: str) -> Rule:
+def _round_deadline(field: str, what: str) -> TimingRule:
     """Return the rule that the deadline in `field` must outlast the eviction of a silent node."""
-    return Rule(
+    return TimingRule(
         f"{field.removesuffix('_ms')} outlasts eviction",
         "evict_ms on any clock",
-        lambda t: t.outlast(t.evict_ms),
+        lambda t: t.on_any_clock(t.evict_ms),
         field,
         lambda t: int(getattr(t, field)),
         f"{what} waits for every node that runs the array. If it timed out before a silent node "
@@ -234,22 +236,22 @@ def _round_deadline(field: str, what: str) -> Rule:
     )
 
 
-RULES: tuple[Rule, ...] = (
-    Rule(
+RULES: tuple[TimingRule, ...] = (
+    TimingRule(
         "single writer",
         "longest true time of lease_usable_ms",
-        lambda t: t.truly_at_most(t.lease_usable_ms),
+        lambda t: t.max_true_ms(t.lease_usable_ms),
         "shortest true time of sticky_ms",
-        lambda t: t.truly_at_least(t.sticky_ms),
+        lambda t: t.min_true_ms(t.sticky_ms),
         "The writer stops writing lease_usable_ms after it sent a heartbeat. Each voter that "
         "acknowledged the heartbeat votes for no other node for sticky_ms after receiving it. "
         "Both allow for drift, so the old writer stops before a new one can be elected.",
         lowers=("drift_ppm",),
     ),
-    Rule(
+    TimingRule(
         "election after lease expiry",
         "sticky_ms on any clock",
-        lambda t: t.outlast(t.sticky_ms),
+        lambda t: t.on_any_clock(t.sticky_ms),
         "election_min_ms",
         lambda t: t.election_min_ms,
         "A candidate votes for itself, so it must wait out sticky_ms too. By then, voters that "
@@ -257,10 +259,10 @@ RULES: tuple[Rule, ...] = (
         raises=("election_min_ms",),
         lowers=("lease_ms", "drift_ppm"),
     ),
-    Rule(
+    TimingRule(
         "vote after restart",
         "withhold_ms on any clock",
-        lambda t: t.outlast(t.withhold_ms),
+        lambda t: t.on_any_clock(t.withhold_ms),
         "election_min_ms",
         lambda t: t.election_min_ms,
         "A restarted voter may have acknowledged a lease before it stopped, so it does not vote "
@@ -269,7 +271,7 @@ RULES: tuple[Rule, ...] = (
         raises=("election_min_ms",),
         lowers=("lease_ms", "drift_ppm"),
     ),
-    Rule(
+    TimingRule(
         "lease survives two lost heartbeats",
         "3 x heartbeat_ms",
         lambda t: 3 * t.heartbeat_ms,
@@ -279,7 +281,7 @@ RULES: tuple[Rule, ...] = (
         raises=("lease_ms",),
         lowers=("heartbeat_ms",),
     ),
-    Rule(
+    TimingRule(
         "split votes resolve",
         f"the greater of {SPREAD_MIN_MS} and heartbeat_ms",
         lambda t: max(SPREAD_MIN_MS, t.heartbeat_ms),
@@ -290,7 +292,7 @@ RULES: tuple[Rule, ...] = (
         raises=("election_max_ms",),
         lowers=("election_min_ms",),
     ),
-    Rule(
+    TimingRule(
         "suspicion tolerates a lost heartbeat",
         "2 x heartbeat_ms",
         lambda t: 2 * t.heartbeat_ms,
@@ -301,10 +303,10 @@ RULES: tuple[Rule, ...] = (
         raises=("suspect_ms",),
         lowers=("heartbeat_ms",),
     ),
-    Rule(
+    TimingRule(
         "suspicion before I/O lease expiry",
         "suspect_ms on any clock",
-        lambda t: t.outlast(t.suspect_ms),
+        lambda t: t.on_any_clock(t.suspect_ms),
         "io_lease_usable_ms",
         lambda t: t.io_lease_usable_ms,
         "Reads move to one member before a silent node suspends its I/O, so they are consistent "
@@ -312,7 +314,7 @@ RULES: tuple[Rule, ...] = (
         raises=("io_lease_ms",),
         lowers=("suspect_ms",),
     ),
-    Rule(
+    TimingRule(
         "I/O lease survives two lost heartbeats",
         "3 x heartbeat_ms",
         lambda t: 3 * t.heartbeat_ms,
@@ -322,10 +324,10 @@ RULES: tuple[Rule, ...] = (
         raises=("io_lease_ms",),
         lowers=("heartbeat_ms",),
     ),
-    Rule(
+    TimingRule(
         "eviction after I/O lease expiry",
         "io_lease_ms on any clock",
-        lambda t: t.outlast(t.io_lease_ms),
+        lambda t: t.on_any_clock(t.io_lease_ms),
         "evict_ms",
         lambda t: t.evict_ms,
         "A node that is cut off suspends its own I/O before the others evict it. Steps that need "
@@ -333,7 +335,7 @@ RULES: tuple[Rule, ...] = (
         raises=("evict_ms",),
         lowers=("io_lease_ms",),
     ),
-    Rule(
+    TimingRule(
         "grace covers draining writes",
         "hold_target_ms",
         lambda t: t.hold_target_ms,
@@ -344,10 +346,10 @@ RULES: tuple[Rule, ...] = (
         raises=("grace_ms",),
         lowers=("hold_target_ms",),
     ),
-    Rule(
+    TimingRule(
         "watchdog outlasts an election",
         "2 x (2 x election_max_ms - election_min_ms) on any clock",
-        lambda t: t.outlast(2 * (2 * t.election_max_ms - t.election_min_ms)),
+        lambda t: t.on_any_clock(2 * (2 * t.election_max_ms - t.election_min_ms)),
         "lease_usable_ms + grace_ms + watchdog_ms - watchdog_feed_ms",
         lambda t: t.lease_usable_ms + t.grace_ms + t.watchdog_ms - t.watchdog_feed_ms,
         "While there is no writer no I/O lease is renewed, and the old writer's ends with its "
@@ -356,9 +358,9 @@ RULES: tuple[Rule, ...] = (
         "one spread later than election_max_ms.",
         raises=("watchdog_ms",),
         lowers=("election_max_ms",),
-        of_watchdog=True,
+        needs_watchdog=True,
     ),
-    Rule(
+    TimingRule(
         "I/O lease covers the writer lease",
         "lease_ms",
         lambda t: t.lease_ms,
@@ -368,9 +370,9 @@ RULES: tuple[Rule, ...] = (
         "io_lease_ms for the old one, as for any node.",
         raises=("io_lease_ms",),
         lowers=("lease_ms",),
-        of_watchdog=True,
+        needs_watchdog=True,
     ),
-    Rule(
+    TimingRule(
         "watchdog in whole seconds",
         f"watchdog_ms modulo {WATCHDOG_STEP_MS}",
         lambda t: t.watchdog_ms % WATCHDOG_STEP_MS,
@@ -379,13 +381,13 @@ RULES: tuple[Rule, ...] = (
         "Linux sets watchdogs in whole seconds; a rounded value would break the fencing time.",
         raises=("watchdog_ms",),
         lowers=("watchdog_ms",),
-        of_watchdog=True,
+        needs_watchdog=True,
     ),
     _round_deadline("apply_deadline_ms", "Apply"),
     _round_deadline("prepare_deadline_ms", "Prepare"),
     _round_deadline("probe_deadline_ms", "A probe of a failed member"),
     _round_deadline("hold_deadline_ms", "A request to suspend writes"),
-    Rule(
+    TimingRule(
         "probe within apply deadline",
         "probe_deadline_ms",
         lambda t: t.probe_deadline_ms,
@@ -396,17 +398,17 @@ RULES: tuple[Rule, ...] = (
         raises=("apply_deadline_ms",),
         lowers=("probe_deadline_ms",),
     ),
-    Rule(
+    TimingRule(
         "write deadline before device timeout",
         "write_deadline_ms on any clock",
-        lambda t: t.outlast(t.write_deadline_ms),
+        lambda t: t.on_any_clock(t.write_deadline_ms),
         "device_timeout_ms",
         lambda t: t.device_timeout_ms,
         "The cluster must fail a slow member before the kernel gives up on the write.",
         raises=("device_timeout_ms",),
         lowers=("write_deadline_ms",),
     ),
-    Rule(
+    TimingRule(
         "hold target below its deadline",
         "2 x hold_target_ms",
         lambda t: 2 * t.hold_target_ms,
@@ -416,7 +418,7 @@ RULES: tuple[Rule, ...] = (
         raises=("hold_deadline_ms",),
         lowers=("hold_target_ms",),
     ),
-    Rule(
+    TimingRule(
         "backoff grows",
         "retry_min_ms",
         lambda t: t.retry_min_ms,
@@ -435,9 +437,9 @@ def violations(timing: Timing) -> list[str]:
     if found:  # the inequalities are meaningless for out-of-range values
         return found
     return [
-        f"{rule.name}: {rule.stated(timing)} does not hold; {_mend_text(rule, timing)}. {rule.why}"
+        f"{rule.name}: {rule.describe(timing)} does not hold; {_fix_text(rule, timing)}. {rule.why}"
         for rule in RULES
-        if not rule.holds(timing)
+        if not rule.is_satisfied(timing)
     ]
 
 
@@ -459,7 +461,7 @@ def proof(timing: Timing) -> list[str]:
         else f"watchdog_fence_ms = {fence_ms}: io_lease_ms + grace_ms + {WATCHDOG_PERIODS} x "
         "watchdog_ms (a late keepalive, the kernel's keepalive at process exit, the reset) + "
         "device_timeout_ms, plus drift of both clocks, since the node's last request.",
-        f"landed_ms = {timing.landed_ms}: device_timeout_ms plus drift; the time for which a "
+        f"landed_ms = {timing.write_settle_ms}: device_timeout_ms plus drift; the time for which a "
         "stopped host's writes can still reach the disks.",
         f"suspect_ms = {timing.suspect_ms}: keep it below the failure detection time of the file "
         "system or cluster stack on top, which may then replay the node's journal.",
@@ -468,10 +470,10 @@ def proof(timing: Timing) -> list[str]:
     ]
     lines += [f"VIOLATED {text}" for text in _out_of_limits(timing)]
     for rule in RULES:
-        if rule.of_watchdog and timing.watchdog_ms == 0:
+        if rule.needs_watchdog and timing.watchdog_ms == 0:
             continue
-        verdict = "holds" if rule.holds(timing) else f"VIOLATED, {_mend_text(rule, timing)}"
-        lines.append(f"{rule.name}: {rule.stated(timing)}: {verdict}. {rule.why}")
+        verdict = "holds" if rule.is_satisfied(timing) else f"VIOLATED, {_fix_text(rule, timing)}"
+        lines.append(f"{rule.name}: {rule.describe(timing)}: {verdict}. {rule.why}")
     return lines
 
 
@@ -488,36 +490,36 @@ def withhold_after(timing: Timing, lease_before_ms: int) -> int:
     from 5000 to 500 and two of three nodes restart. With the new `withhold_ms`, they would elect a
     writer while the third node's write gate is still open under the old lease.
     """
-    return timing.stretch(max(timing.lease_ms, lease_before_ms))
+    return timing.lengthen_for_drift(max(timing.lease_ms, lease_before_ms))
 
 
-def mends(rule: Rule, timing: Timing) -> list[tuple[str, int]]:
+def suggest_fixes(rule: TimingRule, timing: Timing) -> list[tuple[str, int]]:
     """Return (field, nearest value) pairs, each of which alone would fix the broken rule."""
     changes = [(name, _nearest(rule, timing, name, limits(name)[1])) for name in rule.raises]
     changes += [(name, _nearest(rule, timing, name, limits(name)[0])) for name in rule.lowers]
     return [(name, value) for name, value in changes if value is not None]
 
 
-def _nearest(rule: Rule, timing: Timing, name: str, far: int) -> int | None:
+def _nearest(rule: TimingRule, timing: Timing, name: str, far: int) -> int | None:
     """Return the nearest value of field `name`, towards `far`, that satisfies the rule, or None."""
     bad, good = int(getattr(timing, name)), far
     if rule.name == "watchdog in whole seconds":
         step_ms = bad // WATCHDOG_STEP_MS * WATCHDOG_STEP_MS
         return step_ms if far < bad else min(step_ms + WATCHDOG_STEP_MS, far)
-    if not rule.holds(replace(timing, **{name: good})):
+    if not rule.is_satisfied(replace(timing, **{name: good})):
         return None
     while abs(good - bad) > 1:
         middle = (good + bad) // 2
-        if rule.holds(replace(timing, **{name: middle})):
+        if rule.is_satisfied(replace(timing, **{name: middle})):
             good = middle
         else:
             bad = middle
     return good
 
 
-def _mend_text(rule: Rule, timing: Timing) -> str:
+def _fix_text(rule: TimingRule, timing: Timing) -> str:
     changes = []
-    for name, value in mends(rule, timing):
+    for name, value in suggest_fixes(rule, timing):
         now = getattr(timing, name)
         verb, bound = ("raise", "at least") if value > now else ("lower", "at most")
         changes.append(f"{verb} {name} from {now} to {bound} {value}")

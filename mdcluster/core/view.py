@@ -3,17 +3,11 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from mdcluster.core.features import LEVEL
-from mdcluster.core.model import (
-    ArrayId,
-    ArrayState,
-    ClusterState,
-    Entry,
-    Life,
-    NodeId,
-    Stamp,
-)
-from mdcluster.core.waits import Wait
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId
+from mdcluster.core.model.waits import Wait
 from mdcluster.core.why import waits
 
 if TYPE_CHECKING:
@@ -24,7 +18,7 @@ if TYPE_CHECKING:
 class NodeView:
     """The state of one node at one moment. It is built only on request."""
 
-    me: Life
+    me: Incarnation
     name: str
     role: str  # 'follower', 'pre-candidate', 'candidate', 'writer' or 'spectator'
     term: int
@@ -32,15 +26,15 @@ class NodeView:
     ready: bool
     lease_until_ms: int
     io_lease_until_ms: int
-    holding_all: bool
+    all_suspended: bool
     cluster: ClusterState
     entries: tuple[Entry, ...]  # the stored entries, which may not be committed yet
-    applied: tuple[tuple[str, Stamp], ...]
-    released: tuple[tuple[str, Stamp], ...]
+    applied: tuple[tuple[str, CommitVersion], ...]
+    unblocked: tuple[tuple[str, CommitVersion], ...]
     states: tuple[ArrayState, ...]  # the applied states, except of arrays that the node is leaving
     suspects: frozenset[NodeId]
-    fenced: tuple[Life, ...]
-    passes: tuple[tuple[ArrayId, int, int], ...]  # each sync's array, position and end; writer only
+    fenced: tuple[Incarnation, ...]
+    syncs: tuple[tuple[ArrayId, int, int], ...]  # each sync's array, position and end; writer only
     waiting: tuple[Wait, ...]
     names: tuple[tuple[NodeId, str], ...]
     up: frozenset[NodeId]
@@ -50,41 +44,47 @@ class NodeView:
     witness_usable: bool = False  # the witness votes for this node's side of a partition
     witness_warning: str = ""
     waived: NodeId | None = None  # the peer that --continue-without has declared dead
-    silent: frozenset[Life] = frozenset()  # incarnations that may not be serving their arrays
+    silent: frozenset[Incarnation] = (
+        frozenset()
+    )  # incarnations that may not be serving their arrays
 
 
 def view_of(node: "Node", *, with_waits: bool = True) -> NodeView:
     """Take a snapshot between two steps. Collecting the waits costs O(arrays * nodes)."""
-    ledger, replica, election = node.ledger, node.replica, node.election
+    stable_state, replica, election = node.stable_state, node.replica, node.election
     membership = node.membership
     return NodeView(
         me=node.env.me,
         name=node.env.name,
         role=node.role,
-        term=ledger.term,
+        term=stable_state.term,
         writer=election.writer,
         ready=election.ready,
         lease_until_ms=election.lease_until_ms,
         io_lease_until_ms=membership.io_lease_until_ms,
-        holding_all=membership.holding_all,
-        cluster=ledger.cluster,
-        entries=tuple(ledger.entries[k] for k in sorted(ledger.entries)),
+        all_suspended=membership.all_suspended,
+        cluster=stable_state.cluster,
+        entries=tuple(stable_state.entries[k] for k in sorted(stable_state.entries)),
         applied=tuple(sorted(replica.applied.items())),
-        released=tuple(sorted(replica.released.items())),
-        states=tuple(replica.states[k] for k in sorted(replica.states) if replica.follows(k)),
+        unblocked=tuple(sorted(replica.unblocked.items())),
+        states=tuple(
+            replica.states[k] for k in sorted(replica.states) if replica.accepts_commits(k)
+        ),
         suspects=membership.suspects,
         fenced=tuple(sorted(membership.fenced)),
-        passes=tuple(
-            (array, *pass_.progress()) for array, pass_ in sorted(node.keeper.passes.items())
+        syncs=tuple(
+            (array, *sync.progress()) for array, sync in sorted(node.reconciler.sync_jobs.items())
         ),
         waiting=tuple(waits(node)) if with_waits else (),
         names=tuple(sorted(node.env.names.items())),
         up=frozenset(membership.up),
-        witness_usable=node.witness.shows_writer,
+        witness_usable=node.witness.shows_writer_heartbeats,
         witness_warning=node.witness_setup.warning,
         waived=node.waiver.peer,
         silent=membership.silent(),
         levels=tuple(node.upgrade.levels.items()),
         versions=tuple((n, profile.version) for n, profile in node.upgrade.profiles.items()),
-        to_upgrade=tuple(node.upgrade.behind(LEVEL)) if ledger.cluster.level < LEVEL else (),
+        to_upgrade=tuple(node.upgrade.nodes_below_level(LEVEL))
+        if stable_state.cluster.level < LEVEL
+        else (),
     )

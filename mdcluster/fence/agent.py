@@ -25,40 +25,48 @@ from typing import Any
 
 from tenacity import AsyncRetrying, retry_if_result, stop_after_delay, wait_exponential
 
-from mdcluster.config.fencing import Agent
-from mdcluster.config.listing import secret_options, without_secrets
+from mdcluster.config.fencing import AgentSettings
+from mdcluster.config.flat_settings import secret_options, without_secrets
 from mdcluster.core.effects import NEVER, Fence
-from mdcluster.core.model import Life
-from mdcluster.fence.metadata import READ_DEADLINE_S, Metadata, read_metadata, seconds_as_ms
+from mdcluster.core.model.ids import Incarnation
+from mdcluster.fence.agent_metadata import (
+    READ_DEADLINE_S,
+    AgentMetadata,
+    read_metadata,
+    seconds_as_ms,
+)
 from mdcluster.fence.monitor import STATUS_OFF, STATUS_ON, AgentMonitor
-from mdcluster.fence.program import Outcome, run_bounded
-from mdcluster.fence.provider import RESTART_MS, Confirmed, Observer, Waits, reprieve
-from mdcluster.gate import boottime_ms
-
-__all__ = ["RESTART_MS", "STATUS_OFF", "AgentFence"]
+from mdcluster.fence.program import RunResult, run_bounded
+from mdcluster.fence.provider import (
+    Confirmed,
+    FenceObserver,
+    NotConfirmed,
+    reason_to_spare,
+)
+from mdcluster.write_gate import boottime_ms
 
 PAUSE_MIN_MS = 2_000
 PAUSE_MAX_MS = 60_000
-LIVES_MAX = 256
-RUNS = 3
+INCARNATIONS_MAX = 256
+RUN_DEADLINES_MAX = 3
 """An attempt lasts at most this many run deadlines: power-off, status polling and a last poll."""
-END_S = 5.0
+KILL_TIMEOUT_S = 5.0
 """The time allowed after an attempt's deadlines for killing the agent and its child processes."""
-QUIET_MS = 2_000
+SETTLE_AFTER_ANSWER_MS = 2_000
 """The minimum settle time for a node that answered during the agent's run, to see it go silent."""
 
 
 @dataclass(slots=True)
-class _Failed:
+class _FailedAttempt:
     why: str
-    again_ms: int
+    retry_at_ms: int
     pause_ms: int
 
 
 @dataclass(frozen=True, slots=True)
-class _Off:
+class _PowerOff:
     at_ms: int
-    heard_ms: int  # `Fence.heard_ms` of the request that caused the power-off
+    heard_ms: int  # `Fence.last_request_ms` of the request that caused the power-off
 
 
 class AgentFence:
@@ -72,33 +80,33 @@ class AgentFence:
 
     def __init__(
         self,
-        agent: Agent,
+        agent: AgentSettings,
         settle_ms: int | Callable[[], int],
         clock_ms: Callable[[], int] = boottime_ms,
         *,
-        observer: Observer | None = None,
-        inspect: bool = False,
+        observer: FenceObserver | None = None,
+        read_agent_metadata: bool = False,
     ) -> None:
         self._agent = agent
         self._settle_ms = settle_ms if callable(settle_ms) else lambda: settle_ms
         self._clock_ms = clock_ms
-        self._observer = observer or Observer()
-        self._metadata = None if inspect else Metadata()
+        self._observer = observer or FenceObserver()
+        self._metadata = None if read_agent_metadata else AgentMetadata()
         self._monitor: AgentMonitor | None = None
-        self._due_ms: dict[tuple[Life, int], int] = {}
-        self._off: dict[Life, _Off] = {}
-        self._failed: dict[Life, _Failed] = {}
-        self._powering_on: dict[str, asyncio.Task[Outcome]] = {}
+        self._delay_ends_ms: dict[tuple[Incarnation, int], int] = {}
+        self._power_offs: dict[Incarnation, _PowerOff] = {}
+        self._failed: dict[Incarnation, _FailedAttempt] = {}
+        self._powering_on: dict[str, asyncio.Task[RunResult]] = {}
 
     @property
     def deadline_s(self) -> float:
         run_s = max(map(self._run_deadline_s, self._agent.nodes), default=0)
-        return max(RUNS * run_s, READ_DEADLINE_S) + END_S
+        return max(RUN_DEADLINES_MAX * run_s, READ_DEADLINE_S) + KILL_TIMEOUT_S
 
     def _run_deadline_s(self, name: str) -> float:
-        return (self._metadata or Metadata()).deadline_ms(self._agent, name) / 1000
+        return (self._metadata or AgentMetadata()).deadline_ms(self._agent, name) / 1000
 
-    async def metadata(self) -> Metadata | None:
+    async def metadata(self) -> AgentMetadata | None:
         """Return the agent's cached metadata, or None while the agent cannot be run."""
         if self._metadata is None:
             self._metadata = await read_metadata(self._agent.command) or self._metadata
@@ -120,8 +128,8 @@ class AgentFence:
         self, connected: Callable[[], Collection[str]], term: Callable[[], int]
     ) -> None:
         """Run an `AgentMonitor`, which checks the agent against running nodes, until cancelled."""
-        metadata = await self.metadata() or Metadata()
-        if self._agent.verify and not metadata.refusal(self._agent):
+        metadata = await self.metadata() or AgentMetadata()
+        if self._agent.verify and not metadata.why_unusable(self._agent):
             inherited = self._monitor
             self._monitor = AgentMonitor(
                 self.status, lambda: self._agent.nodes.keys() & connected(), term, self._clock_ms
@@ -130,81 +138,94 @@ class AgentFence:
                 self._monitor.inherit(inherited, self._agent.nodes)
             await self._monitor.run()
 
-    async def status(self, name: str) -> Outcome:
+    async def status(self, name: str) -> RunResult:
         """Ask the agent for a host's power state, without changing that state."""
         return await self._run(name, "status")
 
-    async def fence(self, ask: Fence) -> Confirmed | Waits:
-        if self._may_have_spoken(ask):
-            del self._off[ask.life]
-        if ask.life in self._off:
-            return self._settle(ask)
-        if waits := self._why_not(ask) or await self._untrusted(ask):
-            return waits
-        self._observer.started(ask, f"{self._agent.command.name} is switching it off")
+    async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
+        if self._heard_since_power_off(ask):
+            del self._power_offs[ask.incarnation]
+        if ask.incarnation in self._power_offs:
+            return self._confirm_when_settled(ask)
+        if confirmed := self._reason_to_wait(ask) or await self._check_agent_trusted(ask):
+            return confirmed
+        self._observer.action_started(ask, f"{self._agent.command.name} is switching it off")
         if why := await self._switch_off(ask.name):
             return self._note_failure(ask, why)
-        self._failed.pop(ask.life, None)
-        _make_room(self._off)
-        self._off[ask.life] = _Off(self._clock_ms(), ask.heard_ms)
+        self._failed.pop(ask.incarnation, None)
+        _evict_oldest(self._power_offs)
+        self._power_offs[ask.incarnation] = _PowerOff(self._clock_ms(), ask.last_request_ms)
         if self._agent.action == "reboot":  # The fence is valid even if the power-on fails.
             self._powering_on[ask.name] = asyncio.create_task(self._run_logged(ask.name, "on"))
-        return self._settle(ask)
+        return self._confirm_when_settled(ask)
 
-    def _may_have_spoken(self, ask: Fence) -> bool:
+    def _heard_since_power_off(self, ask: Fence) -> bool:
         """Return whether the incarnation may have been heard after its reported power-off.
 
         A restart or a closed daemon does not count, since the sender may be the next incarnation.
         """
-        off = self._off.get(ask.life)
-        heard = off is not None and ask.heard_ms > off.at_ms
-        return heard and ask.succeeded_ms == NEVER and not ask.closed
+        off = self._power_offs.get(ask.incarnation)
+        heard = off is not None and ask.last_request_ms > off.at_ms
+        return heard and ask.successor_seen_ms == NEVER and not ask.daemon_exited
 
-    def _why_not(self, ask: Fence) -> Waits | None:
+    def _reason_to_wait(self, ask: Fence) -> NotConfirmed | None:
         if ask.name not in self._agent.nodes:
-            return Waits(f"there is no [fence.agent.nodes.{ask.name}] in the settings")
-        if self._agent.names_plug(ask.name) and (twins := self._agent.twins_of(ask.name)):
-            return Waits(f"{twins[0]} has the same plug; correct the settings, and reload them")
+            return NotConfirmed(f"there is no [fence.agent.nodes.{ask.name}] in the settings")
+        if self._agent.has_plug_option(ask.name) and (
+            twins := self._agent.nodes_with_same_options(ask.name)
+        ):
+            return NotConfirmed(
+                f"{twins[0]} has the same plug; correct the settings, and reload them"
+            )
         now_ms = self._clock_ms()
-        if waits := reprieve(ask, now_ms):
-            return waits
-        _make_room(self._due_ms)
+        if confirmed := reason_to_spare(ask, now_ms):
+            return confirmed
+        _evict_oldest(self._delay_ends_ms)
         delay_ms = seconds_as_ms(self._agent.options_of(ask.name), "delay")
-        left_ms = self._due_ms.setdefault((ask.life, ask.heard_ms), now_ms + delay_ms) - now_ms
+        left_ms = (
+            self._delay_ends_ms.setdefault(
+                (ask.incarnation, ask.last_request_ms), now_ms + delay_ms
+            )
+            - now_ms
+        )
         if left_ms > 0:
-            return Waits(f"{ask.name} has {left_ms} ms left to answer (option delay)", left_ms)
-        failed = self._failed.get(ask.life)
-        if failed is not None and (left_ms := failed.again_ms - now_ms) > 0:
-            return Waits(f"{failed.why}; retrying in {-(-left_ms // 1000)} s", left_ms)
+            return NotConfirmed(
+                f"{ask.name} has {left_ms} ms left to answer (option delay)", left_ms
+            )
+        failed = self._failed.get(ask.incarnation)
+        if failed is not None and (left_ms := failed.retry_at_ms - now_ms) > 0:
+            return NotConfirmed(f"{failed.why}; retrying in {-(-left_ms // 1000)} s", left_ms)
         return None
 
-    async def _untrusted(self, ask: Fence) -> Waits | None:
-        """Return `Waits` unless the agent can be trusted to fence this node right now.
+    async def _check_agent_trusted(self, ask: Fence) -> NotConfirmed | None:
+        """Return `NotConfirmed` unless the agent can be trusted to fence this node right now.
 
-        Even a successful check returns `Waits` if it ran the agent, since the node may have
+        Even a successful check returns `NotConfirmed` if it ran the agent, since the node may have
         returned in the meantime and the core must decide again.
         """
         command = self._agent.command
         if self._metadata is None:
             if await self.metadata() is None:
                 return self._note_failure(ask, f"{command} cannot be run, or hangs on metadata")
-            return Waits(f"{command.name} is about to run", 1)
-        if refusal := self._metadata.refusal(self._agent):
-            return Waits(refusal)
+            return NotConfirmed(f"{command.name} is about to run", 1)
+        if refusal := self._metadata.why_unusable(self._agent):
+            return NotConfirmed(refusal)
         if self._monitor is None or not self._monitor.distrusts(ask):
             return None
         if (await self._run_logged(ask.name, "status")).code == STATUS_ON:
             self._monitor.forget(ask.name)
-            return Waits(f"{command.name} is about to run", 1)
+            return NotConfirmed(f"{command.name} is about to run", 1)
         why = f"{command.name} is not trusted: it reported {ask.name} as off while it was running"
         return self._note_failure(ask, why)
 
-    def _settle(self, ask: Fence) -> Confirmed | Waits:
-        off = self._off[ask.life]
-        answered = off.heard_ms < ask.heard_ms <= off.at_ms
-        left_ms = off.at_ms + max(self._settle_ms(), QUIET_MS * answered) - self._clock_ms()
+    def _confirm_when_settled(self, ask: Fence) -> Confirmed | NotConfirmed:
+        off = self._power_offs[ask.incarnation]
+        answered = off.heard_ms < ask.last_request_ms <= off.at_ms
+        left_ms = (
+            off.at_ms + max(self._settle_ms(), SETTLE_AFTER_ANSWER_MS * answered) - self._clock_ms()
+        )
         if left_ms > 0:
-            return Waits(
+            return NotConfirmed(
                 f"{ask.name} is off; {left_ms} ms more for its writes in flight "
                 "(fence.agent.settle_ms)",
                 left_ms,
@@ -212,25 +233,25 @@ class AgentFence:
             )
         return Confirmed(f"{self._agent.command.name} has switched {ask.name} off")
 
-    def _note_failure(self, ask: Fence, why: str) -> Waits:
-        before = self._failed.get(ask.life)
+    def _note_failure(self, ask: Fence, why: str) -> NotConfirmed:
+        before = self._failed.get(ask.incarnation)
         pause_ms = min(2 * before.pause_ms, PAUSE_MAX_MS) if before else PAUSE_MIN_MS
-        _make_room(self._failed)
-        self._failed[ask.life] = _Failed(why, self._clock_ms() + pause_ms, pause_ms)
-        return Waits(why)
+        _evict_oldest(self._failed)
+        self._failed[ask.incarnation] = _FailedAttempt(why, self._clock_ms() + pause_ms, pause_ms)
+        return NotConfirmed(why)
 
     async def _switch_off(self, name: str) -> str:
         """Power the host off. Return '' if that is confirmed, or else an error message."""
         command = self._agent.command
         off = await self._run_logged(name, "off")
         if off.code != 0:
-            return f"{command.name} could not switch {name} off: {off.told}"
-        status = await self._until_off(name) if self._agent.verify else None
+            return f"{command.name} could not switch {name} off: {off.summary}"
+        status = await self._poll_until_off(name) if self._agent.verify else None
         if status is None or status.code == STATUS_OFF:
             return ""
-        return f"{command.name} does not report {name} as off: status: {status.told}"
+        return f"{command.name} does not report {name} as off: status: {status.summary}"
 
-    async def _until_off(self, name: str) -> Outcome:
+    async def _poll_until_off(self, name: str) -> RunResult:
         """Poll the status until it is "off" or the deadline passes. A power-off takes time."""
         asking = AsyncRetrying(
             retry=retry_if_result(lambda status: status.code != STATUS_OFF),
@@ -238,20 +259,22 @@ class AgentFence:
             stop=stop_after_delay(self._run_deadline_s(name)),
             retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
         )
-        outcome: Outcome = await asking(self._run_logged, name, "status")
-        return outcome
+        result: RunResult = await asking(self._run_logged, name, "status")
+        return result
 
-    async def _run_logged(self, name: str, action: str) -> Outcome:
-        outcome = Outcome(None, "cancelled")
+    async def _run_logged(self, name: str, action: str) -> RunResult:
+        result = RunResult(None, "cancelled")
         try:
-            outcome = await self._run(name, action)
-            return outcome
+            result = await self._run(name, action)
+            return result
         finally:
-            self._observer.ran(name, self._agent.command.name, action, outcome.told)
+            self._observer.command_finished(name, self._agent.command.name, action, result.summary)
 
-    async def _run(self, name: str, action: str) -> Outcome:
+    async def _run(self, name: str, action: str) -> RunResult:
         command = self._agent.command
-        options = (self._metadata or Metadata()).without_unset_flags(self._agent.options_of(name))
+        options = (self._metadata or AgentMetadata()).without_unset_flags(
+            self._agent.options_of(name)
+        )
         lines = {"action": action, "nodename": name, **options}
         if seconds_as_ms(lines, "delay"):
             lines["delay"] = "0"
@@ -260,9 +283,9 @@ class AgentFence:
         try:
             return await run_bounded(command, text.encode(), self._run_deadline_s(name), redact)
         except OSError as error:
-            return Outcome(None, f"{command} cannot be run: {error.strerror}")
+            return RunResult(None, f"{command} cannot be run: {error.strerror}")
 
 
-def _make_room(memory: dict[Any, Any]) -> None:
-    if len(memory) >= LIVES_MAX:
+def _evict_oldest(memory: dict[Any, Any]) -> None:
+    if len(memory) >= INCARNATIONS_MAX:
         del memory[next(iter(memory))]

@@ -8,13 +8,15 @@ from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
 from mdcluster.fence.agent import AgentFence
-from mdcluster.fence.bytime import RebootFence, WatchdogFence
+from mdcluster.fence.passive import RebootFence, WatchdogFence
 from mdcluster.fence.process import ProcessFence
-from mdcluster.fence.provider import FenceProvider, Observer
+from mdcluster.fence.provider import FenceObserver, FenceProvider
 
 
-def providers(
-    settings: Settings, observer: Observer | None = None, reservation: FenceProvider | None = None
+def build_providers(
+    settings: Settings,
+    observer: FenceObserver | None = None,
+    reservation: FenceProvider | None = None,
 ) -> list[FenceProvider]:
     """Return the configured providers in order. Only a running daemon can supply `reservation`."""
     makers: dict[str, Callable[[], FenceProvider | None]] = {
@@ -28,22 +30,25 @@ def providers(
     return [provider for provider in made if provider is not None]
 
 
-def _agent(settings: Settings, observer: Observer | None) -> AgentFence:
+def _agent(settings: Settings, observer: FenceObserver | None) -> AgentFence:
     assert settings.fence.agent is not None, "the settings were checked"
     return AgentFence(
-        settings.fence.agent, lambda: settle_ms(settings), observer=observer, inspect=True
+        settings.fence.agent,
+        lambda: settle_ms(settings),
+        observer=observer,
+        read_agent_metadata=True,
     )
 
 
 def settle_ms(settings: Settings) -> int:
     """Return how long a host's writes can still land after the agent has powered the host off.
 
-    The default is `Timing.landed_ms`, because a power-off does not empty a device's command queue.
+    The default is `Timing.write_settle_ms`, because a power-off does not empty a device's command queue.
     """
     agent = settings.fence.agent
     if agent is None or agent.settle_ms is None:
-        return settings.timing.landed_ms
-    return settings.timing.outlast(agent.settle_ms) if agent.settle_ms else 0
+        return settings.timing.write_settle_ms
+    return settings.timing.on_any_clock(agent.settle_ms) if agent.settle_ms else 0
 
 
 def check_names(settings: Settings, names: Iterable[str]) -> None:
@@ -57,16 +62,16 @@ def check_names(settings: Settings, names: Iterable[str]) -> None:
             )
 
 
-def absent(settings: Settings) -> Iterator[str]:
+def host_fencing_problems(settings: Settings) -> Iterator[str]:
     """Yield the problems of this host that would make its watchdog or fence agent ineffective."""
     watchdog, agent = settings.fence.watchdog, settings.fence.agent
     if watchdog is not None:
-        yield from _kept_alive()
+        yield from _systemd_watchdog_warnings()
     if agent is not None and not os.access(agent.command, os.X_OK):
         yield f"[fence.agent] command: {agent.command} is not an executable program"
 
 
-def _kept_alive() -> Iterator[str]:
+def _systemd_watchdog_warnings() -> Iterator[str]:
     """Yield a warning for each systemd setting that lets the host outlive its watchdog timeout."""
     # By default, systemd takes over the watchdog during a reboot.
     if systemd_property("RebootWatchdogUSec") not in ("", "0"):
@@ -92,12 +97,12 @@ def systemd_property(name: str, *unit: str) -> str:
     return told.strip()
 
 
-def described(settings: Settings) -> Iterator[str]:
+def describe_fencing(settings: Settings) -> Iterator[str]:
     """Yield the lines that tell an administrator how a silent node will be fenced."""
     timing, agent = settings.timing, settings.fence.agent
     texts = {
         "reservation": "its key has been preempted on every member that it may use",
-        "reboot": f"its host rebooted at least {timing.landed_ms} ms ago",
+        "reboot": f"its host rebooted at least {timing.write_settle_ms} ms ago",
         "watchdog": f"its watchdog has reset it: {timing.watchdog_fence_ms} ms of silence",
         "process": "its process, on this machine, has released its lock",
     }

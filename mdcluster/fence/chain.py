@@ -4,11 +4,13 @@ import asyncio
 from collections.abc import Sequence
 
 from mdcluster.core.effects import Fence
-from mdcluster.core.events import Fenced, FenceWaits
-from mdcluster.fence.bytime import WatchdogFence
+from mdcluster.core.events import Fenced, FencePending
+from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import Confirmed, FenceProvider
 
-MANUAL = "manual: make sure that the node is powered off, then run mdcadm --fence-ack NODE"
+MANUAL_FENCE_HINT = (
+    "manual: make sure that the node is powered off, then run mdcadm --fence-ack NODE"
+)
 POLL_S = 0.25
 
 
@@ -16,19 +18,19 @@ class FenceChain:
     """Tries each provider until one confirms the fence, or reports why every provider must wait."""
 
     def __init__(self, providers: Sequence[FenceProvider]) -> None:
-        self.use(providers)
+        self.set_providers(providers)
 
-    def use(self, providers: Sequence[FenceProvider]) -> None:
+    def set_providers(self, providers: Sequence[FenceProvider]) -> None:
         """Replace the providers. A running attempt keeps the providers with which it started."""
         self._providers = tuple(providers)
         self._watchdogs = tuple(p for p in providers if isinstance(p, WatchdogFence))
 
-    async def fence(self, ask: Fence) -> Fenced | FenceWaits:
+    async def fence(self, ask: Fence) -> Fenced | FencePending:
         """Try the providers in order. Poll the watchdog meanwhile, in case another one hangs."""
-        in_order = asyncio.create_task(_ask(self._providers, ask))
+        in_order = asyncio.create_task(_try_providers(self._providers, ask))
         try:
             while not (await asyncio.wait([in_order], timeout=POLL_S))[0]:
-                if isinstance(said := await _ask(self._watchdogs, ask), Fenced):
+                if isinstance(said := await _try_providers(self._watchdogs, ask), Fenced):
                     return said
             return in_order.result()
         finally:
@@ -36,7 +38,7 @@ class FenceChain:
                 await asyncio.wait([in_order])
 
 
-async def _ask(providers: Sequence[FenceProvider], ask: Fence) -> Fenced | FenceWaits:
+async def _try_providers(providers: Sequence[FenceProvider], ask: Fence) -> Fenced | FencePending:
     waits, answers = [], []
     for provider in providers:
         try:
@@ -46,13 +48,18 @@ async def _ask(providers: Sequence[FenceProvider], ask: Fence) -> Fenced | Fence
             waits.append(f"{provider.name}: no answer within {provider.deadline_s:g} s")
             continue
         if isinstance(said, Confirmed):
-            return Fenced(ask.life, f"{provider.name}: {said.how}", ask.heard_ms, ask.deferred)
+            return Fenced(
+                ask.incarnation,
+                f"{provider.name}: {said.evidence}",
+                ask.last_request_ms,
+                ask.deferred,
+            )
         waits.append(f"{provider.name}: {said.why}")
         answers.append(said)
-    return FenceWaits(
-        ask.life,
-        "; ".join([*waits, MANUAL]),
-        ask.heard_ms,
+    return FencePending(
+        ask.incarnation,
+        "; ".join([*waits, MANUAL_FENCE_HINT]),
+        ask.last_request_ms,
         min((said.retry_ms for said in answers if said.retry_ms), default=0),
         any(said.stopped for said in answers),
         tuple(device for said in answers for device in said.unreachable),

@@ -9,22 +9,26 @@ from os.path import realpath
 from pathlib import Path
 
 from mdcluster.blockdev import command_timeout_ms
-from mdcluster.config.fencing import Agent
+from mdcluster.config.fencing import AgentSettings
 from mdcluster.config.settings import Settings
-from mdcluster.fence.metadata import Metadata, read_metadata
-from mdcluster.fence.pr import Lun, ReservationError
+from mdcluster.fence.agent_metadata import AgentMetadata, read_metadata
+from mdcluster.fence.pr_commands import Lun, ReservationError
 from mdcluster.fence.registrations import listed_devices
 
-SECRET = re.compile(r"(passw(or)?d|secret([_-]key)?|token|api[_-]?key|community|hexadecimal_kg)$")
+SECRET_OPTION_PATTERN = re.compile(
+    r"(passw(or)?d|secret([_-]key)?|token|api[_-]?key|community|hexadecimal_kg)$"
+)
 
 
-def metadata_of(agent: Agent | None) -> Metadata:
+def metadata_of(agent: AgentSettings | None) -> AgentMetadata:
     found = asyncio.run(read_metadata(agent.command)) if agent is not None else None
-    return found or Metadata()
+    return found or AgentMetadata()
 
 
-def agent_warnings(agent: Agent, metadata: Metadata, settings_file: Path | None) -> Iterator[str]:
-    if refusal := metadata.refusal(agent):
+def agent_warnings(
+    agent: AgentSettings, metadata: AgentMetadata, settings_file: Path | None
+) -> Iterator[str]:
+    if refusal := metadata.why_unusable(agent):
         yield f"[fence.agent] {refusal}"
     if agent.verify and not metadata.has_status:
         yield (
@@ -38,7 +42,7 @@ def agent_warnings(agent: Agent, metadata: Metadata, settings_file: Path | None)
             f"its own timeouts end ({own_ms} ms): remove deadline_ms, or lower power_timeout"
         )
     names = {name for options in (agent.options, *agent.nodes.values()) for name in options}
-    secrets = sorted(filter(SECRET.search, names))
+    secrets = sorted(filter(SECRET_OPTION_PATTERN.search, names))
     with suppress(OSError):
         if secrets and settings_file and settings_file.stat().st_mode & stat.S_IROTH:
             yield (

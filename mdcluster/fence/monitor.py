@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 
 from mdcluster.core.effects import Fence
-from mdcluster.fence.program import Outcome
+from mdcluster.fence.program import RunResult
 
 log = logging.getLogger(__name__)
 
@@ -23,7 +23,7 @@ RETRY_MS = 600_000
 
 
 @dataclass(frozen=True, slots=True)
-class _Result:
+class _StatusResult:
     code: int | None
     at_ms: int
     term: int
@@ -35,7 +35,7 @@ class AgentMonitor:
 
     def __init__(
         self,
-        status: Callable[[str], Awaitable[Outcome]],
+        status: Callable[[str], Awaitable[RunResult]],
         connected: Callable[[], Collection[str]],
         term: Callable[[], int],
         clock_ms: Callable[[], int],
@@ -44,7 +44,7 @@ class AgentMonitor:
         self._connected = connected
         self._term = term
         self._clock_ms = clock_ms
-        self._results: dict[str, _Result] = {}
+        self._results: dict[str, _StatusResult] = {}
 
     async def run(self) -> None:
         while True:
@@ -58,13 +58,13 @@ class AgentMonitor:
             if name in self._connected() and (last is None or self._is_due(last)):
                 await self._check(name, last)
 
-    def _is_due(self, last: _Result) -> bool:
+    def _is_due(self, last: _StatusResult) -> bool:
         age_ms = self._clock_ms() - last.at_ms
         if last.code == STATUS_OFF and not last.proven_wrong:
             return age_ms >= RECHECK_MS or last.term != self._term()
         return last.code != STATUS_ON and age_ms >= RETRY_MS
 
-    async def _check(self, name: str, last: _Result | None) -> None:
+    async def _check(self, name: str, last: _StatusResult | None) -> None:
         status = await self._status(name)
         now_ms = self._clock_ms()
         wrong = False
@@ -72,19 +72,19 @@ class AgentMonitor:
             log.warning(
                 "the fence agent does not report the running node %s as on: %s; check "
                 "[fence.agent.nodes.%s] with mdcadm --test-fencing",
-                *(name, status.told, name),
+                *(name, status.summary, name),
             )
         if status.code != STATUS_ON and last is not None:
             twice = last.code == status.code == STATUS_OFF
             wrong = last.proven_wrong or (twice and now_ms - last.at_ms >= RECHECK_MS)
-        self._results[name] = _Result(status.code, now_ms, self._term(), wrong)
+        self._results[name] = _StatusResult(status.code, now_ms, self._term(), wrong)
 
     def distrusts(self, ask: Fence) -> bool:
         last = self._results.get(ask.name)
         if last is None:
             return False
         # In a later term, `heard_ms` may be the time of the election rather than of a message.
-        heard_since = last.term == self._term() and ask.heard_ms > last.at_ms
+        heard_since = last.term == self._term() and ask.last_request_ms > last.at_ms
         return last.proven_wrong or (last.code == STATUS_OFF and heard_since)
 
     def inherit(self, old: "AgentMonitor", names: Collection[str]) -> None:

@@ -29,22 +29,22 @@ ATTEMPTS = 4
 """How often a command is tried, because each pending unit attention fails one command."""
 
 
-class Status(NamedTuple):
-    """A disk's keys and reservation. `shared` means the type Exclusive Access, All Registrants."""
+class ReservationStatus(NamedTuple):
+    """A disk's keys and reservation. `all_registrants` means the type Exclusive Access, All Registrants."""
 
     keys: frozenset[int]
     reserved: bool
-    shared: bool
+    all_registrants: bool
 
 
-def scsi_status(fd: int) -> Status:
+def scsi_status(fd: int) -> ReservationStatus:
     keys, reservation = (_reserve_in(fd, action) for action in (READ_KEYS, READ_RESERVATION))
     found = frozenset(key for (key,) in struct.iter_unpack(">Q", keys))
     kind = reservation[13] & 0x0F if reservation else 0
-    return Status(found, bool(reservation), kind == SCSI_ALL_REGISTRANTS)
+    return ReservationStatus(found, bool(reservation), kind == SCSI_ALL_REGISTRANTS)
 
 
-def scsi_lacks_our_type(fd: int) -> bool:
+def scsi_lacks_all_registrants(fd: int) -> bool:
     """Return whether REPORT CAPABILITIES (SPC-4) rules out Exclusive Access, All Registrants."""
     try:
         capabilities = _reserve_in_with_header(fd, _REPORT_CAPABILITIES)
@@ -54,7 +54,7 @@ def scsi_lacks_our_type(fd: int) -> bool:
     return bool(is_mask_valid and not has_type)
 
 
-def nvme_lacks_our_type(fd: int) -> bool:
+def nvme_lacks_all_registrants(fd: int) -> bool:
     """Return whether the namespace's RESCAP field rules out Exclusive Access, All Registrants."""
     data, namespace = ctypes.create_string_buffer(4096), fcntl.ioctl(fd, NVME_IOCTL_ID)
     head = _NVME_IDENTIFY, 0, 0, namespace, 0, 0, 0, ctypes.addressof(data), 0, len(data)
@@ -81,7 +81,7 @@ def _reserve_in_with_header(fd: int, action: int) -> bytes:
     raise OSError(errno.EIO, "PERSISTENT RESERVE IN has failed")
 
 
-def nvme_status(fd: int) -> Status:
+def nvme_status(fd: int) -> ReservationStatus:
     """Read the reservation report. Fabrics use its extended form, and PCIe may use either form."""
     namespace = fcntl.ioctl(fd, NVME_IOCTL_ID)
     data = ctypes.create_string_buffer(DATA_BYTES)
@@ -92,5 +92,5 @@ def nvme_status(fd: int) -> Status:
             kind, count = struct.unpack_from("<BH", data.raw, 4)
             starts = range(size, DATA_BYTES - size + 1, size)[:count]
             keys = (struct.unpack_from("<Q", data.raw, start + key_at)[0] for start in starts)
-            return Status(frozenset(keys), kind != 0, kind == NVME_ALL_REGISTRANTS)
+            return ReservationStatus(frozenset(keys), kind != 0, kind == NVME_ALL_REGISTRANTS)
     raise OSError(errno.EIO, "the reservation report has failed")

@@ -21,12 +21,12 @@ import stat
 from pathlib import Path
 
 from mdcluster.core.effects import Fence
-from mdcluster.core.model import Life, NodeId
+from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.provider import Confirmed, Waits
+from mdcluster.fence.provider import Confirmed, NotConfirmed
 
 DEADLINE_S = 2.0
-LIVES_MAX = 32
+INCARNATIONS_MAX = 32
 _FILE_MAX_BYTES = 16 * 1024
 _LINE = re.compile(rb"mdcluster-life 1 ([0-9a-f-]{36}) ([!-~]{1,64})\n")
 _NODE = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -48,13 +48,13 @@ class ProcessLock:
         self._mapping = mapping
 
     @classmethod
-    def hold(cls, lock_dir: Path, life: Life) -> "ProcessLock":
-        """Take the lock without blocking, and append `life` to the lock file.
+    def acquire(cls, lock_dir: Path, incarnation: Incarnation) -> "ProcessLock":
+        """Take the lock without blocking, and append `incarnation` to the lock file.
 
         The file has mode 0600, because any user who could open it could keep a daemon from
         starting. Raise `LockError` if another process holds the lock or `lock_dir` is unusable.
         """
-        path = _lock_path(lock_dir, life)
+        path = _lock_path(lock_dir, incarnation)
         try:
             lock_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
             fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
@@ -63,14 +63,14 @@ class ProcessLock:
                 f"cannot create the process lock {path}: {error.strerror}; check [paths] lock_dir"
             ) from None
         try:
-            _lock_waiting_for_probers(fd)
-            _enter(fd, life)
+            _lock_with_retries(fd)
+            _append_incarnation(fd, incarnation)
             return cls(path, fd, mmap.mmap(fd, 0, prot=mmap.PROT_READ))
         except OSError as error:
             os.close(fd)
             if error.errno in (errno.EWOULDBLOCK, errno.EACCES):
                 raise LockError(
-                    f"the process lock {path} is held: another daemon runs as node {life.node}"
+                    f"the process lock {path} is held: another daemon runs as node {incarnation.node}"
                 ) from None
             raise LockError(f"the process lock {path}: {error.strerror}") from None
 
@@ -92,31 +92,31 @@ class ProcessFence:
     def __init__(self, lock_dir: Path) -> None:
         self._lock_dir = lock_dir
 
-    async def fence(self, ask: Fence) -> Confirmed | Waits:
-        return await asyncio.to_thread(look, self._lock_dir, ask.life)
+    async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
+        return await asyncio.to_thread(confirm_by_lock, self._lock_dir, ask.incarnation)
 
 
-def look(lock_dir: Path, life: Life) -> Confirmed | Waits:
-    """Confirm the fence if the lock file shows that the process of `life` has exited."""
+def confirm_by_lock(lock_dir: Path, incarnation: Incarnation) -> Confirmed | NotConfirmed:
+    """Confirm the fence if the lock file shows that the process of `incarnation` has exited."""
     try:
-        path = _lock_path(lock_dir, life)
+        path = _lock_path(lock_dir, incarnation)
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
     except FileNotFoundError:
-        return Waits(
+        return NotConfirmed(
             f"there is no process lock {path}: that node ran on another machine or with another "
             "lock_dir"
         )
     except (OSError, LockError) as error:
-        return Waits(f"the process lock of node {life.node} cannot be read: {error}")
+        return NotConfirmed(f"the process lock of node {incarnation.node} cannot be read: {error}")
     try:
-        return _judge(fd, path, life)
+        return _evaluate_lock_file(fd, path, incarnation)
     except OSError as error:
-        return Waits(f"the process lock {path} cannot be read: {error.strerror}")
+        return NotConfirmed(f"the process lock {path} cannot be read: {error.strerror}")
     finally:
         os.close(fd)  # This also releases the shared lock, if the test has taken it.
 
 
-def alone(lock_dir: Path, me: NodeId) -> bool:
+def is_only_daemon(lock_dir: Path, me: NodeId) -> bool:
     """Return whether this machine runs no other node's daemon, as it would in a trial cluster."""
     for path in lock_dir.glob("*.lock"):
         if path.stem != me and _NODE.fullmatch(path.stem):
@@ -132,34 +132,36 @@ def alone(lock_dir: Path, me: NodeId) -> bool:
     return True
 
 
-def _judge(fd: int, path: Path, life: Life) -> Confirmed | Waits:
+def _evaluate_lock_file(fd: int, path: Path, incarnation: Incarnation) -> Confirmed | NotConfirmed:
     if not stat.S_ISREG(os.fstat(fd).st_mode):
-        return Waits(f"{path} is not a regular file")
+        return NotConfirmed(f"{path} is not a regular file")
     # Test the lock before reading: while the test holds it, no daemon can add itself to the file.
     free = _try_shared(fd)
-    lives = [Life(NodeId(node), boot_id) for node, boot_id in _lives(fd)]
-    if life not in lives:
-        return Waits(f"{path} does not name that incarnation of the node")
-    if life != lives[-1]:
+    incarnations = [Incarnation(NodeId(node), boot_id) for node, boot_id in _incarnations(fd)]
+    if incarnation not in incarnations:
+        return NotConfirmed(f"{path} does not name that incarnation of the node")
+    if incarnation != incarnations[-1]:
         return Confirmed(f"its process is gone: a later incarnation has taken {path}")
     if free:
         return Confirmed(f"its process is gone: nobody holds {path}")
-    return Waits(f"its process is alive and holds {path}; kill it, or wait until it answers")
+    return NotConfirmed(f"its process is alive and holds {path}; kill it, or wait until it answers")
 
 
-def _lives(fd: int) -> list[tuple[str, str]]:
+def _incarnations(fd: int) -> list[tuple[str, str]]:
     found = _LINE.findall(os.pread(fd, _FILE_MAX_BYTES, 0))
     return [(node.decode(), boot_id.decode()) for node, boot_id in found]
 
 
-def _enter(fd: int, life: Life) -> None:
-    """Append `life` to the lock file. Old entries are trimmed once per `LIVES_MAX` starts."""
-    line = f"mdcluster-life 1 {life.node} {life.boot_id}\n".encode()
-    lives = _lives(fd)
-    if len(lives) < 2 * LIVES_MAX:
+def _append_incarnation(fd: int, incarnation: Incarnation) -> None:
+    """Append `incarnation` to the lock file. Old entries are trimmed once per `INCARNATIONS_MAX` starts."""
+    line = f"mdcluster-life 1 {incarnation.node} {incarnation.boot_id}\n".encode()
+    incarnations = _incarnations(fd)
+    if len(incarnations) < 2 * INCARNATIONS_MAX:
         os.pwrite(fd, line, os.fstat(fd).st_size)
         return
-    kept = b"".join(f"mdcluster-life 1 {n} {b}\n".encode() for n, b in lives[-LIVES_MAX:])
+    kept = b"".join(
+        f"mdcluster-life 1 {n} {b}\n".encode() for n, b in incarnations[-INCARNATIONS_MAX:]
+    )
     os.ftruncate(fd, 0)
     os.pwrite(fd, kept + line, 0)
 
@@ -174,7 +176,7 @@ def _try_shared(fd: int) -> bool:
     return True
 
 
-def _lock_waiting_for_probers(fd: int) -> None:
+def _lock_with_retries(fd: int) -> None:
     """Take the exclusive lock. Retry briefly, because a fence test holds it shared for a moment."""
     for attempt in range(20):
         try:
@@ -186,8 +188,8 @@ def _lock_waiting_for_probers(fd: int) -> None:
             os.sched_yield()
 
 
-def _lock_path(lock_dir: Path, life: Life) -> Path:
+def _lock_path(lock_dir: Path, incarnation: Incarnation) -> Path:
     """Return the lock file's path. The UUID comes from the network, so it is validated first."""
-    if not _NODE.fullmatch(life.node):
-        raise LockError(f"{life.node[:60]!r} is not a node UUID")
-    return lock_dir / f"{life.node}.lock"
+    if not _NODE.fullmatch(incarnation.node):
+        raise LockError(f"{incarnation.node[:60]!r} is not a node UUID")
+    return lock_dir / f"{incarnation.node}.lock"

@@ -12,31 +12,31 @@ from pathlib import Path
 INPUT_MAX = 4096
 """The limit for standard input. PIPE_BUF bytes fit into a pipe before the program reads them."""
 OUTPUT_MAX = 64 * 1024
-TOLD_MAX = 300
-TERM_S = 1.0
+QUOTED_CHARS_MAX = 300
+KILL_WAIT_S = 1.0
 """The wait after SIGTERM, and again after SIGKILL. A process stuck in the kernel is left behind."""
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
-    """The result of a run. `code` is the exit code, or None if killed. `told` is a summary line."""
+class RunResult:
+    """The result of a run. `code` is the exit code, or None if killed. `summary` is a summary line."""
 
     code: int | None
-    told: str
+    summary: str
     output: bytes = b""
 
 
 async def run_bounded(
-    command: Path, given: bytes, deadline_s: float, redact: Callable[[str], str] = str
-) -> Outcome:
-    """Run a program with `given` (at most `INPUT_MAX` bytes) on its standard input.
+    command: Path, stdin: bytes, deadline_s: float, redact: Callable[[str], str] = str
+) -> RunResult:
+    """Run a program with `stdin` (at most `INPUT_MAX` bytes) on its standard input.
 
     The program's process group is killed if the output exceeds `OUTPUT_MAX`, the deadline passes or
     the caller is cancelled. `redact` filters the output line that the outcome quotes. Raise
     `OSError` if the program cannot be started.
     """
-    source, (output, sink) = _filled_pipe(given), os.pipe()
+    source, (output, sink) = _filled_pipe(stdin), os.pipe()
     try:
         process = await asyncio.create_subprocess_exec(
             *_at_normal_priority(command),
@@ -54,21 +54,23 @@ async def run_bounded(
         os.close(source)
         os.close(sink)
     # With asyncio's own pipes, `wait()` would also wait for any child process that inherited them.
-    reader = _Reader(output, lambda: _signal(process.pid, signal.SIGKILL))
+    reader = _OutputReader(output, lambda: _signal(process.pid, signal.SIGKILL))
     try:
         async with asyncio.timeout(deadline_s):
             await process.wait()
     except TimeoutError:
-        return Outcome(None, f"timed out after {deadline_s:g} s, killed{reader.quoted(redact)}")
+        return RunResult(
+            None, f"timed out after {deadline_s:g} s, killed{reader.last_line(redact)}"
+        )
     finally:
-        await _end(process)
+        await _terminate(process)
         reader.close()
-    if reader.flooded:
-        return Outcome(None, f"more than {OUTPUT_MAX} bytes of output, killed")
+    if reader.overflowed:
+        return RunResult(None, f"more than {OUTPUT_MAX} bytes of output, killed")
     code = process.returncode
     if code is None or code < 0:
-        return Outcome(None, f"killed by signal {-(code or 0)}{reader.quoted(redact)}")
-    return Outcome(code, f"exit code {code}{reader.quoted(redact)}", reader.data)
+        return RunResult(None, f"killed by signal {-(code or 0)}{reader.last_line(redact)}")
+    return RunResult(code, f"exit code {code}{reader.last_line(redact)}", reader.data)
 
 
 def _at_normal_priority(command: Path) -> list[str | Path]:
@@ -92,14 +94,14 @@ def _filled_pipe(given: bytes) -> int:
     return source
 
 
-async def _end(process: asyncio.subprocess.Process) -> None:
+async def _terminate(process: asyncio.subprocess.Process) -> None:
     """Unless the process has exited, send SIGTERM and then SIGKILL to its whole process group."""
     if process.returncode is not None:
         return
     for number in (signal.SIGTERM, signal.SIGKILL):
         _signal(process.pid, number)
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(TERM_S):
+            async with asyncio.timeout(KILL_WAIT_S):
                 await process.wait()
 
 
@@ -108,14 +110,14 @@ def _signal(group: int, number: signal.Signals) -> None:
         os.killpg(group, number)
 
 
-class _Reader:
+class _OutputReader:
     """Collects a program's output, and calls `kill` if the output exceeds `OUTPUT_MAX`."""
 
     def __init__(self, fd: int, kill: Callable[[], None]) -> None:
         self._fd = fd
         self._kill = kill
         self.data = b""
-        self.flooded = False
+        self.overflowed = False
         self._loop = asyncio.get_running_loop()
         os.set_blocking(fd, False)
         self._loop.add_reader(fd, self._on_readable)
@@ -126,21 +128,21 @@ class _Reader:
         except BlockingIOError:
             return
         self.data += data
-        self.flooded = len(self.data) > OUTPUT_MAX
-        if self.flooded:
+        self.overflowed = len(self.data) > OUTPUT_MAX
+        if self.overflowed:
             self._kill()
-        if self.flooded or not data:
+        if self.overflowed or not data:
             self._loop.remove_reader(self._fd)
 
     def close(self) -> None:
-        if not self.flooded:
+        if not self.overflowed:
             self._on_readable()
         self._loop.remove_reader(self._fd)
         os.close(self._fd)
 
-    def quoted(self, redact: Callable[[str], str]) -> str:
+    def last_line(self, redact: Callable[[str], str]) -> str:
         """Return the last line of output in parentheses, redacted, truncated and printable."""
         lines = self.data.decode("utf-8", "replace").split("\n")
         text = next((line.strip() for line in reversed(lines) if line.strip()), "")
-        shown = "".join(c if c.isprintable() else "?" for c in redact(text)[:TOLD_MAX])
+        shown = "".join(c if c.isprintable() else "?" for c in redact(text)[:QUOTED_CHARS_MAX])
         return f" ({shown})" if shown else ""

@@ -18,13 +18,13 @@ from glob import iglob
 from pathlib import Path
 from typing import TypeVar
 
-from mdcluster.core.model import Life, NodeId
+from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.pr import Lun, ReservationError, key_of
-from mdcluster.fence.pr_status import Status
-from mdcluster.gate import boottime_ms
+from mdcluster.fence.pr_commands import Lun, ReservationError, key_of
+from mdcluster.fence.pr_status import ReservationStatus
 from mdcluster.workers import Workers
+from mdcluster.write_gate import boottime_ms
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -48,48 +48,50 @@ class Registrations:
 
     def __init__(
         self,
-        me: Life,
+        me: Incarnation,
         patterns: Collection[str],
         timing: Timing,
-        marks: Path | None,
+        marker_dir: Path | None,
         *,
         in_use: Callable[[], Collection[str]],
-        admitted: Callable[[], bool],
+        knows_writer: Callable[[], bool],
         lun: Callable[[str], Lun] = Lun,
     ) -> None:
         self._me = me
         self._key = key_of(me.node)
         self.patterns = patterns
         self._timing = timing
-        self._marks = marks
+        self._marker_dir = marker_dir
         self._in_use = in_use
-        self._admitted = admitted
+        self._knows_writer = knows_writer
         self._lun = lun
         self._workers = Workers()
         self._listed: dict[str, str] = {}
-        self._listed_for: tuple[str, ...] = ()
-        self._registered: dict[str, set[str]] = {}  # each device's registered `Lun.instance` values
-        self.reserved_ms: dict[str, int] = {}
+        self._listed_patterns: tuple[str, ...] = ()
+        self._registered: dict[
+            str, set[str]
+        ] = {}  # each device's registered `Lun.instance_id` values
+        self.reserved_since_ms: dict[str, int] = {}
         """For each device path, the time since which its reservation is known to exist."""
 
-    def covers(self, path: str) -> bool:
+    def is_listed(self, path: str) -> bool:
         """Return whether `[fence] reservations` lists the device. The costly globbing is cached."""
         device, patterns = os.path.realpath(path), tuple(self.patterns)
-        name = self._listed.get(device) if patterns == self._listed_for else None
+        name = self._listed.get(device) if patterns == self._listed_patterns else None
         if name is None or os.path.realpath(name) != device:
-            self._listed, self._listed_for = listed_devices(patterns), patterns
+            self._listed, self._listed_patterns = listed_devices(patterns), patterns
         return device in self._listed
 
-    async def is_locked(self, path: str) -> bool:
+    async def is_locked_out(self, path: str) -> bool:
         try:
-            return await self._run(path, lambda lun: lun.is_locked())
+            return await self._run(path, lambda lun: lun.is_locked_out())
         except MdclusterError:
             return False
 
     async def is_unreachable(self, path: str) -> bool:
         """Return whether a read fails. A reservation conflict or a hanging read does not count."""
         try:
-            await self._run(path, lambda lun: lun.is_locked())
+            await self._run(path, lambda lun: lun.is_locked_out())
         except ReservationError:
             return True
         except MdclusterError:
@@ -111,7 +113,7 @@ class Registrations:
         except MdclusterError:
             return False
 
-    async def lockout(self) -> str:
+    async def preempted_member(self) -> str:
         """Return the path of a member in use from which this host has been preempted, or ""."""
         checks = {asyncio.create_task(self._is_preempted(one)): one for one in self._in_use()}
         done = (await asyncio.wait(checks, timeout=LOCKOUT_CHECK_S))[0] if checks else set()
@@ -122,28 +124,28 @@ class Registrations:
 
         A device that was already registered during this boot is skipped, unless `verify` is set.
         """
-        if not self.covers(path):
+        if not self.is_listed(path):
             raise ReservationError(f"{path} is not listed in [fence] reservations")
-        mark = self._mark(path)
+        mark = self._marker_path(path)
         if mark is not None and mark.exists() and not verify:
             return
-        locked = await self.is_locked(path)
-        if locked and not self._admitted():
+        locked = await self.is_locked_out(path)
+        if locked and not self._knows_writer():
             raise ReservationError(f"{path} is reserved, and this node has no writer to admit it")
         in_use = os.path.realpath(path) in map(os.path.realpath, self._in_use())
-        unlock = locked and not in_use and not await self.lockout()
+        unlock = locked and not in_use and not await self.preempted_member()
         # Until the writer knows of this boot, it may still preempt the key to fence the previous
         # boot. Such an early registration gets no marker file, so that it can be repeated.
-        final = verify or in_use or self._admitted()
-        await self._run(path, partial(self._register, unlock=unlock, final=final))
+        final = verify or in_use or self._knows_writer()
+        await self._run(path, partial(self._register, unlock=unlock, write_marker=final))
 
     async def refresh(self, path: str) -> None:
         """Register new paths, and register again if the target has forgotten its keys."""
 
         def refresh(lun: Lun) -> None:
-            paths = {one.instance for one in lun.paths()}
+            paths = {one.instance_id for one in lun.paths()}
             if not paths <= self._registered.get(path, set()) or self._key not in _status(lun).keys:
-                self._register(lun, unlock=False, final=True)
+                self._register(lun, unlock=False, write_marker=True)
 
         await self._run(path, refresh)
 
@@ -167,49 +169,49 @@ class Registrations:
                     one.register(key, 0)
                 raise ReservationError(fenced)
             if key not in before.keys:
-                self.reserved_ms.pop(lun.path, None)
-        self._registered[lun.path] = {one.instance for one, _ in known}
+                self.reserved_since_ms.pop(lun.path, None)
+        self._registered[lun.path] = {one.instance_id for one, _ in known}
         return [one for one, _ in known]
 
-    def _register(self, lun: Lun, *, unlock: bool, final: bool) -> None:
-        mark = self._mark(lun.path)
+    def _register(self, lun: Lun, *, unlock: bool, write_marker: bool) -> None:
+        mark = self._marker_path(lun.path)
         paths = self._register_paths(lun, unlock=unlock and not (mark and mark.exists()))
         for path in paths:
             # Rescan each path only once: a rescan while a controller is down sets its size to 0.
-            rescanned = mark and mark.with_name(f"{self._me.boot_id}-{path.instance}.rescanned")
+            rescanned = mark and mark.with_name(f"{self._me.boot_id}-{path.instance_id}.rescanned")
             if not (rescanned and rescanned.exists()):
                 path.reread_cache_mode()
                 _touch(rescanned)
-        lun.follow_cache_mode()
-        _touch(mark if final else None)
+        lun.update_map_cache_mode()
+        _touch(mark if write_marker else None)
 
     async def reserve(self, path: str) -> None:
         await self.register(path)
         if not await self._run(path, self._reserve):
-            self.reserved_ms.pop(path, None)
+            self.reserved_since_ms.pop(path, None)
             raise ReservationError(
                 f"{path}: this host's key is gone, or other software has reserved the device"
             )
-        self.reserved_ms.setdefault(path, boottime_ms())
+        self.reserved_since_ms.setdefault(path, boottime_ms())
 
     def _reserve(self, lun: Lun) -> bool:
         status = _status(lun)
         if not status.reserved:
-            self.reserved_ms.pop(lun.path, None)
+            self.reserved_since_ms.pop(lun.path, None)
             self._register_paths(lun, unlock=False)
             if _on_any_path(lun, lambda one: one.reserve(self._key)):
                 return True
             status = _status(lun)
         # Linux's NVMe target lets only the first holder repeat a reservation, so check the status.
-        return status.shared and self._key in status.keys
+        return status.all_registrants and self._key in status.keys
 
     async def keep_reserved(self, path: str, users: Collection[NodeId]) -> None:
         """Keep the device reserved. Renew a lost reservation only once all `users` have keys."""
         await self.register(path)
         status = await self._run(path, _status)
-        if status.reserved and path in self.reserved_ms:
+        if status.reserved and path in self.reserved_since_ms:
             return
-        self.reserved_ms.pop(path, None)
+        self.reserved_since_ms.pop(path, None)
         if not status.reserved and (out := [x for x in users if key_of(x) not in status.keys]):
             raise ReservationError(f"{path} is not reserved: {len(out)} node(s) have no key on it")
         await self.reserve(path)
@@ -220,10 +222,10 @@ class Registrations:
     async def preempt(
         self,
         path: str,
-        victim: Life,
+        victim: Incarnation,
         *,
         abort: bool = True,
-        rebooted: Callable[[Life], bool] = lambda _: False,
+        rebooted: Callable[[Incarnation], bool] = lambda _: False,
     ) -> bool:
         """Lock `victim` out. Return False if it had no key, in which case nothing was aborted."""
         await self.reserve(path)
@@ -251,12 +253,15 @@ class Registrations:
 
     def forget(self, path: str) -> None:
         """Forget the registration and reservation of a device that has left the cluster."""
-        self.reserved_ms.pop(path, None)
-        if mark := self._mark(path):
+        self.reserved_since_ms.pop(path, None)
+        if mark := self._marker_path(path):
             mark.unlink(missing_ok=True)
 
-    def _mark(self, path: str) -> Path | None:
-        return self._marks and self._marks / f"{self._me.boot_id}-{self._lun(path).instance}"
+    def _marker_path(self, path: str) -> Path | None:
+        return (
+            self._marker_dir
+            and self._marker_dir / f"{self._me.boot_id}-{self._lun(path).instance_id}"
+        )
 
     async def _run(self, path: str, call: Callable[[Lun], T]) -> T:
         deadline_ms = self._timing.probe_deadline_ms
@@ -273,19 +278,19 @@ def _touch(mark: Path | None) -> None:
 
 
 def _on_each_path(lun: Lun, call: Callable[[Lun], T]) -> list[tuple[Lun, T]]:
-    return list(_answers(lun, call))
+    return list(_results_by_path(lun, call))
 
 
 def _on_any_path(lun: Lun, call: Callable[[Lun], bool]) -> bool:
     """Try `call` on each path until it succeeds, because some paths may not be registered yet."""
-    return any(answer for _, answer in _answers(lun, call))
+    return any(answer for _, answer in _results_by_path(lun, call))
 
 
-def _status(lun: Lun) -> Status:
-    return next(_answers(lun, lambda one: one.status()))[1]
+def _status(lun: Lun) -> ReservationStatus:
+    return next(_results_by_path(lun, lambda one: one.status()))[1]
 
 
-def _answers(lun: Lun, call: Callable[[Lun], T]) -> Iterator[tuple[Lun, T]]:
+def _results_by_path(lun: Lun, call: Callable[[Lun], T]) -> Iterator[tuple[Lun, T]]:
     """Yield (path, result) for each path that answers. Raise `ReservationError` if none does."""
     errors, paths = [], lun.paths()
     for one in paths:

@@ -3,7 +3,7 @@
 A reserved member accepts I/O only from registered hosts, and a preempted host does not register
 again (see `registrations.py`). The fence is confirmed when the node is locked out of all required
 members, and its earlier writes were aborted or have had `landed_ms` to land. A lockout counts only
-while its reservation has existed without a gap. `Targets.stages` gives the order of preemption.
+while its reservation has existed without a gap. `PreemptionTargets.stages` gives the order of preemption.
 """
 
 import asyncio
@@ -12,14 +12,14 @@ from dataclasses import dataclass
 from functools import partial
 
 from mdcluster.core.effects import NEVER, Fence
-from mdcluster.core.model import DeviceId, Life
-from mdcluster.core.reservations import Targets
+from mdcluster.core.liveness.reservations import PreemptionTargets
+from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.pr import ReservationError
-from mdcluster.fence.provider import Confirmed, Observer, Waits, reprieve
+from mdcluster.fence.pr_commands import ReservationError
+from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, reason_to_spare
 from mdcluster.fence.registrations import Registrations
-from mdcluster.gate import boottime_ms
+from mdcluster.write_gate import boottime_ms
 
 COMMANDS_MAX = 16
 """The most sequential device commands in one attempt. Each command gets `probe_deadline_ms`."""
@@ -37,11 +37,11 @@ class Preemption:
 
 @dataclass(frozen=True, slots=True)
 class _Lockout:
-    """A completed preemption. It is valid while the reservation dated `reserved_ms` lasts."""
+    """A completed preemption. It is valid while the reservation dated `reserved_since_ms` lasts."""
 
     path: str
-    reserved_ms: int | None
-    landed_ms: int  # the time from which no write of the node can be in flight
+    reserved_since_ms: int | None
+    settled_at_ms: int  # the time from which no write of the node can be in flight
 
 
 async def _assume_up(_name: str) -> bool:
@@ -61,51 +61,51 @@ class ReservationFence:
     def __init__(
         self,
         registrations: Registrations,
-        targets: Callable[[Life], Targets],
-        find: Callable[[DeviceId], Awaitable[str]],
+        targets: Callable[[Incarnation], PreemptionTargets],
+        find_path: Callable[[DeviceId], Awaitable[str]],
         timing: Timing,
-        observer: Observer,
+        observer: FenceObserver,
         clock_ms: Callable[[], int] = boottime_ms,
         host_up: Callable[[str], Awaitable[bool]] = _assume_up,
         abort: bool | None = None,
         *,
-        rebooted: Callable[[Life], bool] = lambda _: False,
+        rebooted: Callable[[Incarnation], bool] = lambda _: False,
     ) -> None:
         self._rebooted = rebooted
         self.abort = abort
         self._host_up = host_up
         self._registrations = registrations
         self._targets = targets
-        self._find = find
+        self._find_path = find_path
         self._timing = timing
         self._observer = observer
         self._clock_ms = clock_ms
-        self._lockouts: dict[tuple[Life, DeviceId], _Lockout] = {}
+        self._lockouts: dict[tuple[Incarnation, DeviceId], _Lockout] = {}
         self._background: set[asyncio.Task[Preemption]] = set()
 
     @property
     def deadline_s(self) -> float:
         return COMMANDS_MAX * self._timing.probe_deadline_ms / 1000
 
-    async def fence(self, ask: Fence) -> Confirmed | Waits:
-        if ask.succeeded_ms != NEVER and (said := self._after_reboot(ask)):
+    async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
+        if ask.successor_seen_ms != NEVER and (said := self._after_reboot(ask)):
             return said
-        if waits := reprieve(ask, self._clock_ms()):
-            return waits
-        targets = self._targets(ask.life)
+        if confirmed := reason_to_spare(ask, self._clock_ms()):
+            return confirmed
+        targets = self._targets(ask.incarnation)
         if targets.obstacle:
-            return Waits(targets.obstacle)
+            return NotConfirmed(targets.obstacle)
         if ask.deferred:
-            targets = Targets(
+            targets = PreemptionTargets(
                 targets.deferred, arrays=tuple(frozenset([d]) for d in targets.deferred)
             )
-        elif not self._is_locked_out(ask.life, targets.required):
-            self._observer.started(ask, "its reservation keys are being preempted")
-        checked = await asyncio.gather(*map(self._check, targets.required))
+        elif not self._is_locked_out(ask.incarnation, targets.required):
+            self._observer.action_started(ask, "its reservation keys are being preempted")
+        checked = await asyncio.gather(*map(self._ensure_reserved, targets.required))
         results = {d: one for d, one in zip(targets.required, checked, strict=True) if one.problem}
         # During the checks, the writer's lease may have expired or another node may have come up.
-        if obstacle := self._targets(ask.life).obstacle:
-            return Waits(obstacle)
+        if obstacle := self._targets(ask.incarnation).obstacle:
+            return NotConfirmed(obstacle)
         for device in () if results else targets.optional:
             task = asyncio.create_task(self._preempt(ask, device))
             self._background.add(task)
@@ -113,48 +113,52 @@ class ReservationFence:
         results |= await self._lock_out(ask, targets.without(results))
         if problems := [one.problem for one in results.values() if one.problem]:
             unreachable = tuple(device for device, one in results.items() if one.unreachable)
-            return Waits(
+            return NotConfirmed(
                 f"{ask.name} is not fenced: {'; '.join(problems[:4])}",
                 max((one.left_ms for one in results.values()), default=0),
                 unreachable=unreachable,
                 locked_out=tuple(device for device, one in results.items() if one.locked_out),
                 host_up=bool(unreachable) and not ask.deferred and await self._host_up(ask.name),
             )
-        if not ask.deferred and not set(self._targets(ask.life).required) <= set(targets.required):
-            return Waits("a member was added meanwhile", 1)
+        if not ask.deferred and not set(self._targets(ask.incarnation).required) <= set(
+            targets.required
+        ):
+            return NotConfirmed("a member was added meanwhile", 1)
         return Confirmed(f"{ask.name} is locked out of {len(targets.required)} members")
 
-    def _after_reboot(self, ask: Fence) -> Confirmed | Waits | None:
+    def _after_reboot(self, ask: Fence) -> Confirmed | NotConfirmed | None:
         """Use only earlier preemptions, because the key now belongs to the host's next boot."""
-        targets = self._targets(ask.life)
+        targets = self._targets(ask.incarnation)
         devices = targets.deferred if ask.deferred else targets.required
-        if not self._is_locked_out(ask.life, devices):
+        if not self._is_locked_out(ask.incarnation, devices):
             return None
-        last = max((self._result(ask.life, d) for d in devices), key=lambda one: one.left_ms)
+        last = max((self._result(ask.incarnation, d) for d in devices), key=lambda one: one.left_ms)
         if last.problem:
-            return Waits(last.problem, last.left_ms, locked_out=devices)
+            return NotConfirmed(last.problem, last.left_ms, locked_out=devices)
         return Confirmed(f"{ask.name} was locked out of {len(devices)} members before its reboot")
 
-    def _is_locked_out(self, life: Life, devices: tuple[DeviceId, ...]) -> bool:
-        lockouts = [self._lockouts.get((life, device)) for device in devices]
-        reserved_ms = self._registrations.reserved_ms
+    def _is_locked_out(self, incarnation: Incarnation, devices: tuple[DeviceId, ...]) -> bool:
+        lockouts = [self._lockouts.get((incarnation, device)) for device in devices]
+        reserved_ms = self._registrations.reserved_since_ms
         return bool(lockouts) and all(
-            one and one.reserved_ms is not None and one.reserved_ms == reserved_ms.get(one.path)
+            one
+            and one.reserved_since_ms is not None
+            and one.reserved_since_ms == reserved_ms.get(one.path)
             for one in lockouts
         )
 
-    async def _check(self, device: DeviceId) -> Preemption:
+    async def _ensure_reserved(self, device: DeviceId) -> Preemption:
         """Make sure that the member is reserved, so that a preemption can succeed on it."""
         path = ""
         try:
-            path = await self._find(device)
+            path = await self._find_path(device)
             await self._registrations.reserve(path)
         except MdclusterError as error:
             unreachable = not path or await self._registrations.is_unreachable(path)
             return Preemption(locked_out=False, problem=str(error), unreachable=unreachable)
         return Preemption(locked_out=False)
 
-    async def _lock_out(self, ask: Fence, targets: Targets) -> dict[DeviceId, Preemption]:
+    async def _lock_out(self, ask: Fence, targets: PreemptionTargets) -> dict[DeviceId, Preemption]:
         """Preempt the node stage by stage, and stop after a stage in which a preemption fails."""
         results: dict[DeviceId, Preemption] = {}
         for stage in targets.stages:
@@ -165,9 +169,11 @@ class ReservationFence:
 
     async def _preempt(self, ask: Fence, device: DeviceId) -> Preemption:
         try:
-            path = await self._find(device)
+            path = await self._find_path(device)
             abort = self._registrations.can_abort(path) if self.abort is None else self.abort
-            preempt = partial(self._registrations.preempt, path, ask.life, rebooted=self._rebooted)
+            preempt = partial(
+                self._registrations.preempt, path, ask.incarnation, rebooted=self._rebooted
+            )
             try:
                 removed = await preempt(abort=abort)
             except ReservationError:
@@ -178,19 +184,21 @@ class ReservationFence:
         except MdclusterError as error:
             return Preemption(locked_out=False, problem=str(error))
         if removed:
-            self._observer.ran(ask.name, self.name, "preempt", f"removed its key from {path}")
-        if removed or not self._is_locked_out(ask.life, (device,)):
+            self._observer.command_finished(
+                ask.name, self.name, "preempt", f"removed its key from {path}"
+            )
+        if removed or not self._is_locked_out(ask.incarnation, (device,)):
             # A key that was already gone may have just been removed without an abort, so wait.
-            wait_ms = 0 if removed and abort else self._timing.landed_ms
-            reserved_ms = self._registrations.reserved_ms.get(path)
-            self._lockouts[ask.life, device] = _Lockout(
+            wait_ms = 0 if removed and abort else self._timing.write_settle_ms
+            reserved_ms = self._registrations.reserved_since_ms.get(path)
+            self._lockouts[ask.incarnation, device] = _Lockout(
                 path, reserved_ms, self._clock_ms() + wait_ms
             )
-        return self._result(ask.life, device)
+        return self._result(ask.incarnation, device)
 
-    def _result(self, life: Life, device: DeviceId) -> Preemption:
-        lockout = self._lockouts[life, device]
-        left_ms = lockout.landed_ms - self._clock_ms()
+    def _result(self, incarnation: Incarnation, device: DeviceId) -> Preemption:
+        lockout = self._lockouts[incarnation, device]
+        left_ms = lockout.settled_at_ms - self._clock_ms()
         if left_ms <= 0:
             return Preemption(locked_out=True)
         problem = f"it is locked out of {lockout.path}; {left_ms} ms more for writes in flight"

@@ -7,15 +7,15 @@ from pathlib import Path
 
 from mdcluster.config.settings import Settings
 from mdcluster.core.timing import Timing
+from mdcluster.fence.agent_metadata import AgentMetadata, seconds_as_ms
 from mdcluster.fence.build import settle_ms
-from mdcluster.fence.metadata import Metadata, seconds_as_ms
-from mdcluster.fence.provider import RESTART_MS
+from mdcluster.fence.provider import RESTART_GRACE_MS
 
 TAKEOVER_MS = 2_000
 """The time allowed from a confirmed fence until writes to the suspended range resume."""
-SWITCH_MS = 5_000
+POWER_OFF_MS = 5_000
 """The time allowed for a fence agent to log in and cut the power."""
-O2CB_BEAT_MS = 2_000
+O2CB_HEARTBEAT_MS = 2_000
 O2CB_THRESHOLD = 31
 """o2cb's default dead threshold. o2cb resets a host (threshold - 1) intervals after its last
 complete heartbeat, and a stall begins one interval after it (fs/ocfs2/cluster/heartbeat.h)."""
@@ -25,7 +25,7 @@ SANLOCK_STALL_MS = 6_000
 and are renewed every 2."""
 
 
-def stalls_ms(settings: Settings, metadata: Metadata) -> dict[str, int]:
+def stall_ms_by_provider(settings: Settings, metadata: AgentMetadata) -> dict[str, int]:
     """Return the worst-case write stall of each provider, if its first attempt succeeds.
 
     In the worst case the writer dies, the first election fails, and the writer's connection closes
@@ -34,12 +34,12 @@ def stalls_ms(settings: Settings, metadata: Metadata) -> dict[str, int]:
     """
     timing, agent = settings.timing, settings.fence.agent
     start_ms = _fence_start_ms(timing)
-    reboot_ms = timing.landed_ms if settings.driver.kind == "kernel" else 0
+    reboot_ms = timing.write_settle_ms if settings.driver.kind == "kernel" else 0
     found = {}
     if settings.fence.reservations:
         # Assume a preemption without an abort, after which writes in flight must still land.
-        found["reservation"] = start_ms + timing.probe_deadline_ms + timing.landed_ms
-    if agent is not None and agent.nodes and not metadata.refusal(agent):
+        found["reservation"] = start_ms + timing.probe_deadline_ms + timing.write_settle_ms
+    if agent is not None and agent.nodes and not metadata.why_unusable(agent):
         found["agent"] = start_ms + max(
             seconds_as_ms(agent.options_of(node), "delay")
             + max(metadata.deadline_ms(agent, node) + settle_ms(settings), reboot_ms)
@@ -56,24 +56,24 @@ def power_off_ms(settings: Settings) -> int | None:
     found = [timing.watchdog_reset_ms] if timing.watchdog_ms else []
     if agent is not None and agent.nodes:
         delay_ms = max(seconds_as_ms(agent.options_of(node), "delay") for node in agent.nodes)
-        found.append(_elections_ms(timing) + _fence_start_ms(timing) + delay_ms + SWITCH_MS)
+        found.append(_elections_ms(timing) + _fence_start_ms(timing) + delay_ms + POWER_OFF_MS)
     return min(found, default=None)
 
 
 def _fence_start_ms(timing: Timing) -> int:
-    return max(RESTART_MS, timing.fence_delay_ms, timing.evict_ms)
+    return max(RESTART_GRACE_MS, timing.fence_delay_ms, timing.evict_ms)
 
 
 def _elections_ms(timing: Timing) -> int:
     return 2 * (2 * timing.election_max_ms - timing.election_min_ms)
 
 
-def longest_stall_ms(settings: Settings, metadata: Metadata) -> int | None:
+def longest_stall_ms(settings: Settings, metadata: AgentMetadata) -> int | None:
     """Return the longest write stall after a host dies, or None if fencing is manual.
 
     A watchdog cannot fail, so its time bounds the stall whatever the other providers do.
     """
-    found = stalls_ms(settings, metadata)
+    found = stall_ms_by_provider(settings, metadata)
     return found.get("watchdog", max(found.values(), default=None))
 
 
@@ -83,7 +83,7 @@ def describe_stall(stall_ms: int | None) -> str:
 
 
 def o2cb_threshold_for(stall_ms: int) -> int:
-    return -(-stall_ms // O2CB_BEAT_MS) + 2
+    return -(-stall_ms // O2CB_HEARTBEAT_MS) + 2
 
 
 def stall_warnings(
@@ -111,7 +111,7 @@ def stall_warnings(
     if threshold and threshold < (needed := o2cb_threshold_for(stall_ms)):
         yield (
             f"{stall}, and OCFS2's o2cb resets the survivors after "
-            f"{(threshold - 2) * O2CB_BEAT_MS // 1000} s: set O2CB_HEARTBEAT_THRESHOLD={needed} "
+            f"{(threshold - 2) * O2CB_HEARTBEAT_MS // 1000} s: set O2CB_HEARTBEAT_THRESHOLD={needed} "
             f"or more on all nodes{otherwise}"
         )
     if limit_ms is not None:  # This overrides sanlock.conf, as lockspaces can set other timeouts.

@@ -1,6 +1,6 @@
 """This host's watchdog, which is fed only for as long as the core allows.
 
-Other nodes count this host as fenced a fixed time after its I/O lease ends (see `bytime.py`). These
+Other nodes count this host as fenced a fixed time after its I/O lease ends (see `passive.py`). These
 rules make sure that the host has been reset by then:
 
 * Opening, configuring and closing a watchdog each feed it. The device is therefore opened only when
@@ -29,7 +29,7 @@ from typing import Protocol
 from mdcluster.core.effects import ALWAYS
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
-from mdcluster.gate import boottime_ms
+from mdcluster.write_gate import boottime_ms
 
 log = logging.getLogger(__name__)
 
@@ -55,7 +55,7 @@ class WatchdogError(MdclusterError):
     """The watchdog device cannot be used."""
 
 
-class Device(Protocol):
+class WatchdogPort(Protocol):
     """An open watchdog device. Opening the device starts its timer."""
 
     def set_up(self) -> None:
@@ -95,7 +95,7 @@ class WatchdogDevice:
             identity = name.split(b"\0")[0].decode("ascii", "replace")
             if identity == "IPMI":
                 options |= _ipmi_options()
-            self._refuse_useless(options, identity)
+            self._check_capabilities(options, identity)
             if options & WDIOF_SETTIMEOUT:
                 self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT.pack(timeout_s))
             (got_s,) = TIMEOUT.unpack(self._ioctl(self._fd, WDIOC_GETTIMEOUT, bytes(TIMEOUT.size)))
@@ -111,7 +111,7 @@ class WatchdogDevice:
                 "another watchdog"
             )
 
-    def _refuse_useless(self, options: int, identity: str) -> None:
+    def _check_capabilities(self, options: int, identity: str) -> None:
         why = ""
         if options & WDIOF_ALARMONLY:
             why = "only raises an alarm and does not reset the host"
@@ -153,7 +153,7 @@ def _ipmi_options() -> int:
 class NoWatchdog:
     """The stand-in for `Watchdog` when no watchdog is configured."""
 
-    harmless = True
+    may_disarm = True
 
     def allow(self, until_ms: int) -> None:
         """Do nothing, because there is no device to feed."""
@@ -170,20 +170,20 @@ class Watchdog:
 
     def __init__(
         self,
-        open_device: Callable[[], Device],
+        open_device: Callable[[], WatchdogPort],
         feed_ms: int,
         clock_ms: Callable[[], int] = boottime_ms,
     ) -> None:
         self._open_device = open_device
         self._feed_s = feed_ms / 1000
         self._clock_ms = clock_ms
-        self._device: Device | None = None
+        self._device: WatchdogPort | None = None
         self._until_ms = 0
         self._starved = False
         self._timer: asyncio.TimerHandle | None = None
 
     @property
-    def harmless(self) -> bool:
+    def may_disarm(self) -> bool:
         """Whether the core allows feeding indefinitely, because this node can do no disk I/O."""
         return self._until_ms == ALWAYS
 
@@ -211,13 +211,13 @@ class Watchdog:
                 )
 
     def _start(self) -> None:
-        device = self._open_device()
+        port = self._open_device()
         try:
-            device.set_up()
+            port.set_up()
         except WatchdogError:
-            device.close(stop=self.harmless)
+            port.close(stop=self.may_disarm)
             raise
-        self._device = device
+        self._device = port
         self._tick()
 
     def _tick(self) -> None:
@@ -230,14 +230,14 @@ class Watchdog:
         try:
             if self._clock_ms() < self._until_ms:
                 self._device.feed()
-                self._tell(starved=False)
+                self._log_feeding_change(starved=False)
                 return
         except OSError as error:
             log.error("the watchdog cannot be fed: %s", error.strerror or error)
             return
-        self._tell(starved=True)
+        self._log_feeding_change(starved=True)
 
-    def _tell(self, *, starved: bool) -> None:
+    def _log_feeding_change(self, *, starved: bool) -> None:
         if starved != self._starved:
             self._starved = starved
             if starved:
@@ -257,7 +257,7 @@ class Watchdog:
             self._device = None
 
 
-def watchdog_of(path: Path | None, timing: Timing) -> Watchdog | NoWatchdog:
+def configured_watchdog(path: Path | None, timing: Timing) -> Watchdog | NoWatchdog:
     """Return the configured watchdog, unopened. Raise `WatchdogError` if the device is missing."""
     if path is None:
         return NoWatchdog()

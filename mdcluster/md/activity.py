@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
 
-from mdcluster.core.model import ArrayId, DeviceId
+from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.md.io_counters import IoCounters
 
 
@@ -28,15 +28,15 @@ class RequestCounts:
 
 
 @dataclass(frozen=True, slots=True)
-class Activity:
+class ActivitySample:
     """A sample of an array's request counts and of its members' I/O counters."""
 
     requests: RequestCounts
     members: Mapping[DeviceId, IoCounters]
-    refuses: str = ""  # why the driver fails requests without counting them, or ''
+    refusal_reason: str = ""  # why the driver fails requests without counting them, or ''
 
 
 @runtime_checkable
 class SampledDriver(Protocol):
-    def activity(self, array: ArrayId) -> Activity:
+    def activity(self, array: ArrayId) -> ActivitySample:
         """Sample the counts without blocking. Raise DriverError if the array is not running."""

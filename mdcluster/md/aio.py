@@ -71,14 +71,14 @@ class Context:
                 raise _error()
 
 
-class Contexts:
+class ContextPool:
     """A thread-safe pool of AIO contexts. It stops growing once the kernel refuses a context."""
 
     def __init__(self) -> None:
         self._free: list[Context] = []
         self._exhausted = False
 
-    def take(self) -> Context | None:
+    def acquire(self) -> Context | None:
         with suppress(IndexError):
             return self._free.pop()
         if not self._exhausted:
@@ -87,7 +87,7 @@ class Contexts:
         self._exhausted = True
         return None
 
-    def give_back(self, context: Context) -> None:
+    def release(self, context: Context) -> None:
         self._free.append(context)
 
 

@@ -23,7 +23,7 @@ def pooled_buffer(length_bytes: int) -> memoryview:
     """
     if length_bytes > POOLED_MAX_BYTES:
         return aligned_buffer(length_bytes)
-    kind = _loan_type(((length_bytes - 1) | (mmap.PAGESIZE - 1)).bit_length())
+    kind = _pooled_buffer_type(((length_bytes - 1) | (mmap.PAGESIZE - 1)).bit_length())
     try:
         memory = kind.free.pop()
     except IndexError:
@@ -39,14 +39,14 @@ def release_free_buffers() -> None:
         free.clear()
 
 
-def aligned(data: bytes | bytearray | memoryview) -> memoryview:
+def as_aligned(data: bytes | bytearray | memoryview) -> memoryview:
     """Copy `data` to page-aligned memory that no other code modifies.
 
     A read-only view of a whole `aligned_buffer` or `pooled_buffer` is returned without copying.
     """
     if isinstance(data, memoryview) and data.readonly:
         whole: object = data.obj
-        if isinstance(whole, _Loan) and whole.length_bytes == len(data):
+        if isinstance(whole, _PooledBuffer) and whole.length_bytes == len(data):
             return data
         if isinstance(whole, mmap.mmap) and len(whole) == len(data):
             return data
@@ -55,7 +55,7 @@ def aligned(data: bytes | bytearray | memoryview) -> memoryview:
     return buffer
 
 
-class _Loan:
+class _PooledBuffer:
     """The owner of a pooled buffer, which it returns to the pool when the last view is gone."""
 
     free: ClassVar[list[mmap.mmap]]
@@ -69,9 +69,9 @@ class _Loan:
 
 
 @cache
-def _loan_type(size_log2: int) -> Any:
-    """Build a `_Loan` subclass on a ctypes array, as plain classes export no buffer before 3.12."""
+def _pooled_buffer_type(size_log2: int) -> Any:
+    """Build a `_PooledBuffer` subclass on a ctypes array, as plain classes export no buffer before 3.12."""
     free: list[mmap.mmap] = []
     _free_lists.append(free)
     fields = {"free": free, "free_max": min(_FREE_MAX, _FREE_MAX_BYTES >> size_log2)}
-    return type("Loan", (ctypes.c_ubyte * (1 << size_log2), _Loan), fields)
+    return type("Loan", (ctypes.c_ubyte * (1 << size_log2), _PooledBuffer), fields)

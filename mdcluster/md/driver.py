@@ -24,18 +24,20 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
-from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Doubt, Member, SyncKind
-from mdcluster.core.ranges import Ranges
+from mdcluster.core.model.array import ArrayState, Member, SyncKind
+from mdcluster.core.model.changes import FailureKind
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ranges import Ranges
 from mdcluster.errors import MdclusterError
 
-Identity = tuple[int, int]
+DiskIdentity = tuple[int, int]
 """Identifies a disk under any path: (st_dev, st_ino) for a file, (0, st_rdev) for a device."""
-UNREADABLE_SLOT = (
+UNREADABLE_SLOT_WARNING = (
     "array %s: %s: cannot read the bitmap slot at sector %d, so the whole array will be "
     "resynced; check that disk"
 )
 """The warning that both drivers log when `MdDriver.merge_bits` cannot read a bitmap slot."""
-LAST_COPY_GONE = "{} has the last copy of some data, and is gone; see mdcadm --why"
+LAST_COPY_GONE_MESSAGE = "{} has the last copy of some data, and is gone; see mdcadm --why"
 """The refusal of a new member while a last copy is gone, as md could not apply that commit."""
 
 
@@ -79,10 +81,10 @@ class ArrayStatus:
     openers: int
     raid_disks: int
     size_sectors: int  # the space used on each member (md's component_size)
-    shown_sectors: int  # the part of `size_sectors` that is exposed to applications
-    shut: bool = False  # whether the array is read-only for applications (`set_read_only`)
+    visible_sectors: int  # the part of `size_sectors` that is exposed to applications
+    read_only: bool = False  # whether the array is read-only for applications (`set_read_only`)
     device: str = ""  # the kernel's name for the array, or '' with the embedded driver
-    bitmap: bool = True  # whether writes are recorded in this node's bitmap slot
+    has_bitmap: bool = True  # whether writes are recorded in this node's bitmap slot
     nbd_socket: str = ""  # the socket that serves an embedded array
     block_bytes: int = 0  # the logical block size that applications see, or 0 if unknown
     unreadable: Ranges = ()  # the ranges last passed to `set_unreadable` or `assemble`
@@ -122,11 +124,11 @@ class DriverEvents(Protocol):
     """Callbacks that the driver makes, always on the event loop's thread."""
 
     def member_failed(
-        self, array: ArrayId, device: DeviceId, why: str, doubt: Doubt = Doubt.NONE
+        self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind = FailureKind.NONE
     ) -> None:
-        """Report a member error, and report it again if a `doubt` arises later.
+        """Report a member error, and report it again if a `kind` arises later.
 
-        Failed writes stay blocked, unless `doubt` says that md may have completed some of them.
+        Failed writes stay blocked, unless `kind` says that md may have completed some of them.
         """
 
 
@@ -157,10 +159,10 @@ class MdDriver(Protocol):
         """The kernel names of running cluster arrays that were not passed to `inherit`."""
 
     @property
-    def in_use(self) -> dict[DeviceId, Identity]:
+    def in_use(self) -> dict[DeviceId, DiskIdentity]:
         """The members that are attached to md on this host, except those passed to `fail`."""
 
-    def in_use_by(self, array: ArrayId) -> dict[DeviceId, Identity]:
+    def in_use_by(self, array: ArrayId) -> dict[DeviceId, DiskIdentity]:
         """Return the part of `in_use` that belongs to one array."""
 
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
@@ -294,8 +296,8 @@ class MdDriver(Protocol):
         sync, or if more than `raid_disks` members have a role, counting attached faulty members.
         """
 
-    async def set_size(self, array: ArrayId, size_sectors: int, shown_sectors: int) -> None:
-        """Use `size_sectors` of each member (component_size), and expose `shown_sectors` of it.
+    async def set_size(self, array: ArrayId, size_sectors: int, visible_sectors: int) -> None:
+        """Use `size_sectors` of each member (component_size), and expose `visible_sectors` of it.
 
         A resize takes two calls. Each node first uses the larger size and exposes the smaller one.
         Once all nodes have done so, both become the new size. All other calls see the new sizes on

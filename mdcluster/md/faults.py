@@ -1,6 +1,6 @@
 """Injection of I/O errors and delays into the embedded driver, for tests only.
 
-Tests pass a `Faults` to the driver's constructor; no command or setting enables it. Rules run in
+Tests pass a `FaultInjector` to the driver's constructor; no command or setting enables it. Rules run in
 the I/O thread, after the write gate check and right before the system call, so that a test can
 freeze a node between the two.
 """
@@ -59,14 +59,14 @@ class Rule:
         return self.direction in (None, access.direction) and self.purpose in (None, access.purpose)
 
 
-class Faults:
+class FaultInjector:
     """A thread-safe set of fault injection rules."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._rules: list[Rule] = []
 
-    def visit(self, access: Access) -> None:
+    def run_rules(self, access: Access) -> None:
         """Run the actions of all rules that match `access`. They may block or raise OSError."""
         with self._lock:
             due = [rule for rule in self._rules if rule.matches(access)]
@@ -76,7 +76,7 @@ class Faults:
         for rule in due:
             rule.action(access)
 
-    def before(
+    def add_hook(
         self,
         path: str,
         action: Action,
@@ -105,13 +105,13 @@ class Faults:
         def refuse(access: Access) -> None:
             raise OSError(error, f"{os.strerror(error)} (injected)", access.path)
 
-        return self.before(path, refuse, direction=direction, purpose=purpose, times=times)
+        return self.add_hook(path, refuse, direction=direction, purpose=purpose, times=times)
 
     def disappear(self, path: str) -> Rule:
         """Fail all accesses with ENXIO, as for a removed device, until the rule is lifted."""
         return self.fail(path, error=errno.ENXIO)
 
-    def lift(self, rule: Rule) -> None:
+    def remove_rule(self, rule: Rule) -> None:
         """Remove a rule. Accesses that are already blocked in its action stay blocked."""
         with self._lock:
             if rule in self._rules:
@@ -127,12 +127,12 @@ class Freeze:
 
     def __init__(self) -> None:
         self.reached = threading.Event()
-        self._go = threading.Event()
+        self._thawed = threading.Event()
 
     def __call__(self, access: Access) -> None:
         self.reached.set()
-        self._go.wait()
+        self._thawed.wait()
 
     def thaw(self) -> None:
         """Let the blocked accesses, and all later ones, proceed."""
-        self._go.set()
+        self._thawed.set()

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 from mdcluster import blockdev
-from mdcluster.core.model import ArrayId, DeviceId
+from mdcluster.core.model.ids import ArrayId, DeviceId
 
 
 @dataclass(slots=True)

@@ -16,20 +16,20 @@ from typing import Any, Final
 from mdcluster.md import aio, io_threads
 from mdcluster.md.io_counters import IoCounters
 
-THREADS: Final = 4
+THREADS_MAX: Final = 4
 """The maximum number of I/O threads that one member uses at a time."""
 _RETRY_S: Final = 0.05
-_contexts = aio.Contexts()
+_contexts = aio.ContextPool()
 
 
-class LateError(OSError):
+class RequestTimeoutError(OSError):
     """An access missed its deadline."""
 
     def __init__(self, why: str, path: str, access: "asyncio.Future[Any]") -> None:
         super().__init__(errno.ETIMEDOUT, why, path)
         self._access = access
 
-    async def landed(self) -> Any:
+    async def final_result(self) -> Any:
         """Wait without a deadline for the access to finish. Return its result or raise."""
         return await asyncio.shield(self._access)
 
@@ -38,17 +38,19 @@ class IoRequest:
     """One call for an I/O thread. Cancelling `future` does not stop the call."""
 
     future: "asyncio.Future[Any]"  # receives the call's outcome, or LateError at the deadline
-    since_s: float
+    started_s: float
     ended_s = 0.0
     transfer: aio.Transfer | None = None  # the AIO equivalent of `call`, if it may be batched
 
     def __init__(self, call: Callable[..., Any], *arguments: Any) -> None:
         self.call = call
         self.arguments = arguments
-        self.writes = self.copies = self.begun = False
+        self.is_write = self.is_sync_write = self.begun = False
         self.result: Any = None
         self.error: Exception | None = None
-        self.late: asyncio.Future[Any] | None = None  # receives the outcome after a missed deadline
+        self.late_result: asyncio.Future[Any] | None = (
+            None  # receives the outcome after a missed deadline
+        )
         self.group: IoGroup | None = None
 
     def run(self) -> None:
@@ -60,7 +62,7 @@ class IoRequest:
 
     def resolve(self, error: Exception | None) -> None:
         """Deliver the result or `error` to the waiting task and to the request's group."""
-        future = self.late or self.future
+        future = self.late_result or self.future
         if not future.done():
             if error is None:
                 future.set_result(self.result)
@@ -109,8 +111,8 @@ class IoQueue:
         self._completions = io_threads.completions_of(self._loop)
         self._timer: asyncio.TimerHandle | None = None
         self._progress: asyncio.Event | None = None
-        self._moved_s = 0.0
-        self._given_up = False
+        self._last_progress_s = 0.0
+        self._is_shut_down = False
         self._lock = threading.Lock()  # serialises starting threads and taking waiting requests
         self._waiting: deque[IoRequest] = deque()
         self._threads = 0
@@ -119,27 +121,27 @@ class IoQueue:
     def submit(self, request: IoRequest) -> IoRequest:
         """Queue the request and return it. Its future never resolves before this call returns."""
         request.future = self._loop.create_future()
-        request.since_s = self._loop.time()
+        request.started_s = self._loop.time()
         self.outstanding[request] = None
-        if self._given_up:
+        if self._is_shut_down:
             self._refuse([request])
             return request
         if self._timer is None:
-            self._arm(request.since_s)
+            self._arm_timer(request.started_s)
         self._waiting.append(request)
         if not self._waking:
             self._wake()
         return request
 
-    def give_up(self) -> None:
+    def shut_down(self) -> None:
         """Fail the requests that no thread has started, and all later requests."""
-        self._given_up = True
+        self._is_shut_down = True
         with self._lock:
             waiting = list(self._waiting)
             self._waiting.clear()
         self._refuse(waiting)
 
-    async def returned(self, matches: Callable[[IoRequest], bool]) -> None:
+    async def wait_for_requests(self, matches: Callable[[IoRequest], bool]) -> None:
         """Wait without a deadline until no matching request is outstanding."""
         while any(map(matches, self.outstanding)):
             self._progress = self._progress or asyncio.Event()
@@ -147,15 +149,15 @@ class IoQueue:
 
     def _refuse(self, requests: list[IoRequest]) -> None:
         for request in requests:
-            request.error = self._unused()
+            request.error = self._shut_down_error()
         self._loop.call_soon(self._complete, requests)
 
-    def _unused(self) -> OSError:
+    def _shut_down_error(self) -> OSError:
         return OSError(errno.ENODEV, "the member is no longer in use", self._path)
 
     def _wake(self) -> None:
         with self._lock:
-            if self._waking or self._threads >= THREADS or not self._waiting:
+            if self._waking or self._threads >= THREADS_MAX or not self._waiting:
                 return
             self._waking = True
             self._threads += 1
@@ -170,19 +172,19 @@ class IoQueue:
     def _work(self) -> None:
         self._waking = False
         while True:
-            context = _contexts.take() if len(self._waiting) > 1 else None
+            context = _contexts.acquire() if len(self._waiting) > 1 else None
             batch = self._take(aio.BATCH_MAX if context else 1)
-            if self._waiting and self._threads < THREADS:
+            if self._waiting and self._threads < THREADS_MAX:
                 self._wake()
             if context is not None and len(batch) > 1:
                 self._run_batch(context, batch)
                 continue
             if context is not None:
-                _contexts.give_back(context)
+                _contexts.release(context)
             if not batch:
                 return
             batch[0].run()
-            self._ended(batch)
+            self._post_completion(batch)
 
     def _take(self, limit: int) -> list[IoRequest]:
         with self._lock:
@@ -193,9 +195,9 @@ class IoQueue:
             batch = [waiting.popleft()]
             while len(batch) < limit and batch[0].transfer and waiting and waiting[0].transfer:
                 batch.append(waiting.popleft())
-        self._moved_s = now_s = self._loop.time()
+        self._last_progress_s = now_s = self._loop.time()
         for request in batch:
-            request.since_s = now_s
+            request.started_s = now_s
             request.begun = True
         return batch
 
@@ -203,7 +205,7 @@ class IoQueue:
         transfers = [request.transfer for request in batch if request.transfer]
         left = dict(enumerate(batch))
         try:
-            self._before_batch(any(request.writes for request in batch))
+            self._before_batch(any(request.is_write for request in batch))
         except OSError:
             transfers = []
         for results in context.run(transfers):
@@ -213,10 +215,10 @@ class IoQueue:
                     batch[index].error = OSError(-result, os.strerror(-result))
                 if result < 0 or result == len(transfers[index].buffer):
                     ended.append(left.pop(index))
-            self._ended(ended)
+            self._post_completion(ended)
             for request in left.values():  # Restart the deadlines, since the device made progress.
-                request.since_s = self._moved_s
-        _contexts.give_back(context)
+                request.started_s = self._last_progress_s
+        _contexts.release(context)
         self._run_each(list(left.values()))
 
     def _run_each(self, requests: list[IoRequest]) -> None:
@@ -224,15 +226,15 @@ class IoQueue:
         for request in requests:
             request.begun = False
         for request in requests:
-            if self._given_up:
-                request.error = self._unused()
+            if self._is_shut_down:
+                request.error = self._shut_down_error()
             else:
-                request.since_s, request.begun = self._loop.time(), True
+                request.started_s, request.begun = self._loop.time(), True
                 request.run()
-            self._ended([request])
+            self._post_completion([request])
 
-    def _ended(self, requests: list[IoRequest]) -> None:
-        self._moved_s = now_s = self._loop.time()
+    def _post_completion(self, requests: list[IoRequest]) -> None:
+        self._last_progress_s = now_s = self._loop.time()
         for request in requests:
             request.ended_s = now_s
         self._completions.post(self._complete, requests)
@@ -242,8 +244,10 @@ class IoQueue:
             del self.outstanding[request]
             if request.begun:
                 self.counters.requests += 1
-                self.counters.time_ms += 1000 * max(request.ended_s - request.since_s, 0)
-                self.counters.errors += isinstance(request.error, OSError) and not request.late
+                self.counters.time_ms += 1000 * max(request.ended_s - request.started_s, 0)
+                self.counters.errors += (
+                    isinstance(request.error, OSError) and not request.late_result
+                )
             request.resolve(request.error)
         if self._progress is not None:
             self._progress.set()
@@ -251,7 +255,7 @@ class IoQueue:
         if not self.outstanding:
             self._on_idle()
 
-    def _arm(self, since_s: float) -> None:
+    def _arm_timer(self, since_s: float) -> None:
         due_s = since_s + self._deadline_ms / 1000
         self._timer = self._loop.call_at(due_s, self._check_deadlines, due_s)
 
@@ -261,22 +265,28 @@ class IoQueue:
         stalled = now_s - due_s >= deadline_s / 4  # A late timer means that this process stalled.
         starts_s = []
         for request in self.outstanding:
-            if request.late is not None:
+            if request.late_result is not None:
                 continue
             if stalled:
-                request.since_s = now_s
-            since_s = request.since_s if request.begun else max(request.since_s, self._moved_s)
+                request.started_s = now_s
+            since_s = (
+                request.started_s
+                if request.begun
+                else max(request.started_s, self._last_progress_s)
+            )
             if now_s < since_s + deadline_s:
                 starts_s.append(since_s)
             else:
                 self._expire(request)
         if starts_s:
-            self._arm(min(starts_s))
+            self._arm_timer(min(starts_s))
 
     def _expire(self, request: IoRequest) -> None:
         late = self._loop.create_future()
         self.counters.errors += 1
-        if request.writes:
+        if request.is_write:
             self._on_late_write(late)
-        request.resolve(LateError(f"no answer within {self._deadline_ms} ms", self._path, late))
-        request.late = late
+        request.resolve(
+            RequestTimeoutError(f"no answer within {self._deadline_ms} ms", self._path, late)
+        )
+        request.late_result = late

@@ -4,7 +4,7 @@ Members are opened with O_DIRECT where possible, because writes from other hosts
 page cache. Like md, this module locks block devices with O_EXCL against mount, mkfs and mdadm.
 
 An access that misses its deadline (see `mdcluster.md.io_queue`) counts as failed. A timed-out
-write may still reach the disk, so `LateWrites` tracks it until it returns.
+write may still reach the disk, so `TimedOutWrites` tracks it until it returns.
 """
 
 import asyncio
@@ -16,27 +16,21 @@ import stat
 import struct
 from collections import Counter
 from collections.abc import Callable
-from concurrent.futures import Executor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import Any, Final
 
 from mdcluster.md.aio import Transfer
-from mdcluster.md.buffers import aligned, aligned_buffer
-from mdcluster.md.driver import DriverError, Identity
-from mdcluster.md.faults import Access, Direction, Faults, Purpose
+from mdcluster.md.buffers import aligned_buffer
+from mdcluster.md.driver import DiskIdentity, DriverError
+from mdcluster.md.faults import Access, Direction, FaultInjector, Purpose
 from mdcluster.md.io_counters import IoCounters
-from mdcluster.md.io_queue import THREADS, IoQueue, IoRequest, LateError
-
-__all__ = [
-    "ALIGN_MAX_BYTES", "CLOSE_S", "SECTOR_BYTES", "THREADS", "IoSettings", "LateError",
-    "LateWrites", "MemberIo", "aligned", "aligned_buffer",
-]  # fmt: skip
+from mdcluster.md.io_queue import IoQueue, IoRequest
 
 SECTOR_BYTES: Final = 512
 ALIGN_MAX_BYTES: Final = 4096
-CLOSE_S: Final = 1.0
+CLOSE_TIMEOUT_S: Final = 1.0
 """How long `close` waits for an unresponsive device."""
 _BLKGETSIZE64: Final = 0x80081272
 _PUNCH_HOLE: Final = 0x03  # FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE
@@ -45,13 +39,13 @@ _BATCHED_MAX_BYTES: Final = 64 << 10
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
-class LateWrites:
+class TimedOutWrites:
     """Per-device counts of the writes that missed their deadline and have not returned yet."""
 
     def __init__(self) -> None:
-        self._counts: Counter[Identity] = Counter()
+        self._counts: Counter[DiskIdentity] = Counter()
 
-    def add(self, identity: Identity, future: "asyncio.Future[Any]") -> None:
+    def add(self, identity: DiskIdentity, future: "asyncio.Future[Any]") -> None:
         """Count a timed-out write to the device until its `future` resolves."""
         self._counts[identity] += 1
 
@@ -60,7 +54,7 @@ class LateWrites:
 
         future.add_done_callback(returned)
 
-    def count(self, identity: Identity) -> int:
+    def count(self, identity: DiskIdentity) -> int:
         return self._counts[identity]
 
 
@@ -69,10 +63,14 @@ class IoSettings:
     """The I/O settings that all members of a driver share."""
 
     deadline_ms: int
-    late: LateWrites
-    faults: Faults | None
-    alone: Callable[[], bool]  # False if another daemon on this host may have locked the members
-    before_write: Callable[[str, Identity], None] | None = None  # raises OSError to veto a write
+    timed_out_writes: TimedOutWrites
+    faults: FaultInjector | None
+    is_only_daemon: Callable[
+        [], bool
+    ]  # False if another daemon on this host may have locked the members
+    before_write: Callable[[str, DiskIdentity], None] | None = (
+        None  # raises OSError to veto a write
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,43 +78,28 @@ class _Opened:
     fd: int
     size_bytes: int
     align_bytes: int
-    identity: Identity
-    claim_fd: int = -1
+    identity: DiskIdentity
+    lock_fd: int = -1
 
 
 class MemberIo:
     """An open member. Offsets are sectors from its start, and failed I/O raises OSError."""
 
-    def __init__(
-        self,
-        path: str,
-        opened: _Opened,
-        pool: Executor | IoSettings | None = None,
-        settings: IoSettings | None = None,
-    ) -> None:
-        """Accept (path, opened, settings), or version 0.2's (path, opened, pool, settings).
-
-        The member shuts `pool` down when it closes, but always runs its I/O in the shared threads.
-        """
-        if isinstance(pool, IoSettings):
-            pool, settings = None, pool
-        if settings is None:
-            raise TypeError("MemberIo() needs the argument 'settings'")
+    def __init__(self, path: str, opened: _Opened, settings: IoSettings) -> None:
         self.path = path
         self.size_bytes = opened.size_bytes
         self.align_bytes = opened.align_bytes
         self.identity = opened.identity
-        self._fd, self._claim_fd = opened.fd, opened.claim_fd
+        self._fd, self._lock_fd = opened.fd, opened.lock_fd
         self._settings = settings
         self.can_punch = True  # becomes False once the device rejects hole punching
-        self._pool = pool
         self._closing = False
         self._closed: asyncio.Future[None] | None = None
 
     @cached_property
     def _queue(self) -> IoQueue:
         """The request queue, created lazily so that the constructor needs no event loop."""
-        on_late_write = partial(self._settings.late.add, self.identity)
+        on_late_write = partial(self._settings.timed_out_writes.add, self.identity)
         deadline_ms = self._settings.deadline_ms
         return IoQueue(
             self.path, deadline_ms, on_late_write, self._close_if_idle, self._before_batch
@@ -141,15 +124,15 @@ class MemberIo:
         try:
             opened = await IoQueue(path, settings.deadline_ms).submit(request).future
         except OSError as error:
-            if request.late is not None:
-                request.late.add_done_callback(_close_late)
+            if request.late_result is not None:
+                request.late_result.add_done_callback(_close_after_timeout)
                 raise DriverError(
                     f"{path}: opening it took longer than {settings.deadline_ms} ms"
                 ) from None
             raise DriverError(f"{path}: cannot be opened: {error.strerror or error}") from error
         member = cls(path, opened, settings)
         try:
-            member.refuse_if_late()
+            member.check_no_timed_out_writes()
         except DriverError:
             await member.close()
             raise
@@ -157,12 +140,14 @@ class MemberIo:
 
     async def update_size(self) -> None:
         """Read the device's size again, in case the device was enlarged."""
-        size_bytes, _ = await self._queue.submit(IoRequest(_look, self._fd, self.path)).future
+        size_bytes, _ = await self._queue.submit(
+            IoRequest(_size_and_identity, self._fd, self.path)
+        ).future
         self.size_bytes = max(self.size_bytes, size_bytes)
 
-    def refuse_if_late(self) -> None:
+    def check_no_timed_out_writes(self) -> None:
         """Raise DriverError while a timed-out write may still reach the device."""
-        if late := self._settings.late.count(self.identity):
+        if late := self._settings.timed_out_writes.count(self.identity):
             raise DriverError(
                 f"{self.path}: {late} timed-out write(s) are still in flight and may yet reach "
                 "the disk; wait for them, or restart this host"
@@ -194,10 +179,10 @@ class MemberIo:
         if writes:
             self._check_owner()
         if self.identity[0]:  # Only image files have a non-zero first field.
-            _check_whole(self._fd, self.size_bytes, self.path)
+            _check_image_file(self._fd, self.size_bytes, self.path)
 
     def _read(self, offset_sectors: int, into: memoryview, purpose: Purpose) -> None:
-        self._before(Direction.READ, purpose, offset_sectors, len(into))
+        self._before_access(Direction.READ, purpose, offset_sectors, len(into))
         _read_all(self._fd, into, offset_sectors * SECTOR_BYTES, self.path)
 
     async def write(
@@ -226,7 +211,7 @@ class MemberIo:
         check: Callable[[], None] | None = None,
     ) -> IoRequest:
         request = IoRequest(self._write, offset_sectors, data, purpose, durable, check)
-        request.writes, request.copies = True, purpose is Purpose.COPY
+        request.is_write, request.is_sync_write = True, purpose is Purpose.COPY
         if not durable and check is None and self._may_batch(data, purpose):
             request.transfer = Transfer(self._fd, True, offset_sectors * SECTOR_BYTES, data)
         return self._queue.submit(request)
@@ -242,18 +227,18 @@ class MemberIo:
         self._check_owner()
         if check is not None:
             check()
-        self._before(Direction.WRITE, purpose, offset_sectors, len(data))
+        self._before_access(Direction.WRITE, purpose, offset_sectors, len(data))
         _write_all(self._fd, data, offset_sectors * SECTOR_BYTES, durable, self.path)
 
     def start_punch(self, offset_sectors: int, length_sectors: int) -> IoRequest:
         """Submit a request that zeroes the range, by punching a hole if the device supports it."""
         request = IoRequest(self._punch, offset_sectors, length_sectors * SECTOR_BYTES)
-        request.writes = True
+        request.is_write = True
         return self._queue.submit(request)
 
     def _punch(self, offset_sectors: int, length_bytes: int) -> None:
         self._check_owner()
-        self._before(Direction.WRITE, Purpose.DATA, offset_sectors, length_bytes)
+        self._before_access(Direction.WRITE, Purpose.DATA, offset_sectors, length_bytes)
         offset_bytes = offset_sectors * SECTOR_BYTES
         error = _punch_hole(self._fd, offset_bytes, length_bytes)
         if error in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
@@ -268,7 +253,7 @@ class MemberIo:
         """Make all completed writes durable, with fdatasync."""
 
         def flush() -> None:
-            self._visit(Direction.FLUSH, purpose, 0, 0)
+            self._inject_faults(Direction.FLUSH, purpose, 0, 0)
             os.fdatasync(self._fd)
 
         await self._queue.submit(IoRequest(flush)).future
@@ -276,45 +261,45 @@ class MemberIo:
     @property
     def writes_in_flight(self) -> int:
         """The number of writes that have not returned, including timed-out writes."""
-        return sum(request.writes for request in self._queue.outstanding)
+        return sum(request.is_write for request in self._queue.outstanding)
 
-    async def writes_returned(self) -> None:
+    async def wait_for_writes(self) -> None:
         """Wait without a deadline until no submitted write can still reach the disk."""
-        await self._queue.returned(lambda request: request.writes)
+        await self._queue.wait_for_requests(lambda request: request.is_write)
 
-    async def copies_returned(self) -> None:
+    async def wait_for_sync_writes(self) -> None:
         """Wait without a deadline until no write of a sync can still reach the disk."""
-        await self._queue.returned(lambda request: request.copies)
+        await self._queue.wait_for_requests(lambda request: request.is_sync_write)
 
-    def give_up(self) -> None:
+    def shut_down(self) -> None:
         """Fail the accesses that no thread has started, and all later accesses."""
-        self._queue.give_up()
-        if self._pool is not None:
-            self._pool.shutdown(wait=False, cancel_futures=True)
+        self._queue.shut_down()
 
     async def close(self) -> None:
         """Refuse new accesses, and close the device once the outstanding accesses have returned."""
-        self.give_up()
+        self.shut_down()
         self._closing = True
-        claim_fd, self._claim_fd = self._claim_fd, -1
+        claim_fd, self._lock_fd = self._lock_fd, -1
         closes = [_close(claim_fd)] if claim_fd >= 0 else []
         self._close_if_idle()
         closes += [self._closed] if self._closed is not None else []
         if closes:
-            await asyncio.wait(closes, timeout=CLOSE_S)
+            await asyncio.wait(closes, timeout=CLOSE_TIMEOUT_S)
 
-    def _visit(self, direction: Direction, purpose: Purpose, offset: int, length: int) -> None:
-        faults = self._settings.faults
-        if faults is not None:
-            faults.visit(Access(self.path, direction, purpose, offset, offset + length))
+    def _inject_faults(
+        self, direction: Direction, purpose: Purpose, offset: int, length: int
+    ) -> None:
+        injector = self._settings.faults
+        if injector is not None:
+            injector.run_rules(Access(self.path, direction, purpose, offset, offset + length))
 
-    def _before(
+    def _before_access(
         self, direction: Direction, purpose: Purpose, offset_sectors: int, length_bytes: int
     ) -> None:
         if self._settings.faults is not None:
-            self._visit(direction, purpose, offset_sectors, length_bytes // SECTOR_BYTES)
+            self._inject_faults(direction, purpose, offset_sectors, length_bytes // SECTOR_BYTES)
         if self.identity[0]:  # Only image files have a non-zero first field.
-            _check_whole(self._fd, self.size_bytes, self.path)
+            _check_image_file(self._fd, self.size_bytes, self.path)
 
     def _check_owner(self) -> None:
         if self._settings.before_write is not None:
@@ -326,12 +311,12 @@ class MemberIo:
             self._closed = _close(fd)
 
 
-def _close_late(future: "asyncio.Future[_Opened]") -> None:
+def _close_after_timeout(future: "asyncio.Future[_Opened]") -> None:
     if not future.cancelled() and future.exception() is None:
         opened = future.result()
         _close(opened.fd)
-        if opened.claim_fd >= 0:
-            _close(opened.claim_fd)
+        if opened.lock_fd >= 0:
+            _close(opened.lock_fd)
 
 
 def _close(fd: int) -> "asyncio.Future[None]":
@@ -345,21 +330,21 @@ def _close(fd: int) -> "asyncio.Future[None]":
         with suppress(OSError):  # Linux frees the descriptor even if close() fails.
             os.close(fd)
 
-    return IoQueue(f"descriptor {fd}", int(CLOSE_S * 1000)).submit(IoRequest(close)).future
+    return IoQueue(f"descriptor {fd}", int(CLOSE_TIMEOUT_S * 1000)).submit(IoRequest(close)).future
 
 
 def _open(path: str, read_only: bool, settings: IoSettings) -> _Opened:
     if settings.faults is not None:
-        settings.faults.visit(Access(path, Direction.READ, Purpose.DATA))
-    opened = _open_unclaimed(path, read_only)
+        settings.faults.run_rules(Access(path, Direction.READ, Purpose.DATA))
+    opened = _open_unlocked(path, read_only)
     try:
-        return replace(opened, claim_fd=_claim(path, settings.alone))
+        return replace(opened, lock_fd=_lock_exclusive(path, settings.is_only_daemon))
     except OSError:
         os.close(opened.fd)
         raise
 
 
-def _claim(path: str, alone: Callable[[], bool]) -> int:
+def _lock_exclusive(path: str, alone: Callable[[], bool]) -> int:
     """Lock a block device with O_EXCL. Return -1 for a file, or if another daemon may hold it."""
     if not stat.S_ISBLK(os.stat(path).st_mode):
         return -1
@@ -374,7 +359,7 @@ def _claim(path: str, alone: Callable[[], bool]) -> int:
         raise OSError(errno.EBUSY, text, path) from None
 
 
-def _open_unclaimed(path: str, read_only: bool) -> _Opened:
+def _open_unlocked(path: str, read_only: bool) -> _Opened:
     flags = (os.O_RDONLY if read_only else os.O_RDWR) | os.O_CLOEXEC
     for direct in (os.O_DIRECT, 0):
         try:
@@ -384,7 +369,7 @@ def _open_unclaimed(path: str, read_only: bool) -> _Opened:
                 continue  # The file system does not support O_DIRECT.
             raise
         try:
-            size_bytes, identity = _look(fd, path)
+            size_bytes, identity = _size_and_identity(fd, path)
             align_bytes = _probe_align(fd) if direct else SECTOR_BYTES
             if not align_bytes and identity[0] == 0:  # A block device must not use the page cache.
                 text = f"has blocks of more than {ALIGN_MAX_BYTES} bytes"
@@ -398,7 +383,7 @@ def _open_unclaimed(path: str, read_only: bool) -> _Opened:
     raise OSError(errno.EINVAL, "cannot be read with or without O_DIRECT", path)
 
 
-def _look(fd: int, path: str) -> tuple[int, Identity]:
+def _size_and_identity(fd: int, path: str) -> tuple[int, DiskIdentity]:
     status = os.fstat(fd)
     if stat.S_ISREG(status.st_mode):
         return status.st_size, (status.st_dev, status.st_ino)
@@ -408,7 +393,7 @@ def _look(fd: int, path: str) -> tuple[int, Identity]:
     raise OSError(errno.ENOTBLK, "is neither a block device nor a regular file", path)
 
 
-def _check_whole(fd: int, size_bytes: int, path: str) -> None:
+def _check_image_file(fd: int, size_bytes: int, path: str) -> None:
     """Raise OSError if an image file was truncated or deleted, as for a disk that has vanished.
 
     A write would extend a truncated file with zeros in place of data, or be lost in a deleted file.

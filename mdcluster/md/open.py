@@ -7,77 +7,77 @@ from pathlib import Path
 
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
-from mdcluster.core.model import Life
-from mdcluster.md.driver import DriverError, GateCheck, Identity, MdDriver
+from mdcluster.core.model.ids import Incarnation
+from mdcluster.md.driver import DiskIdentity, DriverError, GateCheck, MdDriver
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.kernel.driver import KernelDriver
-from mdcluster.md.kernel.failure import GatePolicy
-from mdcluster.md.kernel.gates import Gates, has_multipath
+from mdcluster.md.kernel.error_gates.gates import ErrorGates, has_multipath
+from mdcluster.md.kernel.error_gates.state import GatePolicy
 
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
 """A UUID that the kernel generates at each boot; see random(4)."""
-_VERSION_AT = 14
+_UUID_VERSION_INDEX = 14
 """The index of the version digit in a UUID string."""
 
 
 @dataclass(frozen=True, slots=True)
-class Md:
+class OpenedDriver:
     """A driver, and the boot ID of the incarnation that runs its arrays."""
 
     driver: MdDriver
     boot_id: str
-    gated: bool = False  # whether members get error gates
+    has_error_gates: bool = False  # whether members get error gates
 
 
-def open_md(
+def open_driver(
     settings: Settings,
     gate_check: GateCheck,
-    alone: Callable[[], bool] = lambda: True,
-    before_write: Callable[[str, Identity], None] | None = None,
-) -> Md:
+    is_only_daemon: Callable[[], bool] = lambda: True,
+    before_write: Callable[[str, DiskIdentity], None] | None = None,
+) -> OpenedDriver:
     """Create the configured driver, without assembling or inheriting any array.
 
-    `alone` and `before_write` are passed to `EmbeddedDriver`. Embedded arrays end with the process,
+    `is_only_daemon` and `before_write` are passed to `EmbeddedDriver`. Embedded arrays end with the process,
     so each process is a new incarnation. With the kernel driver, an incarnation lasts until reboot.
     Raise ConfigError if a directory cannot be created, or DriverError if the driver is unavailable.
     """
     if settings.driver.kind == "kernel":
         return _open_kernel(settings, gate_check)
     driver = EmbeddedDriver(
-        _private(settings.paths.nbd_dir, "nbd_dir"),
+        _make_private_dir(settings.paths.nbd_dir, "nbd_dir"),
         gate_check,
         write_deadline_ms=settings.timing.write_deadline_ms,
-        alone=alone,
+        is_only_daemon=is_only_daemon,
         before_write=before_write,
     )
-    return Md(driver, _embedded_boot_id())
+    return OpenedDriver(driver, _embedded_boot_id())
 
 
 def _embedded_boot_id() -> str:
     """Return a random UUID of version 8, which differs from the kernel's version 4 boot IDs."""
     text = str(uuid.uuid4())
-    return f"{text[:_VERSION_AT]}8{text[_VERSION_AT + 1 :]}"
+    return f"{text[:_UUID_VERSION_INDEX]}8{text[_UUID_VERSION_INDEX + 1 :]}"
 
 
-def may_lose_bits(life: Life) -> bool:
+def may_lose_bits(incarnation: Incarnation) -> bool:
     """Whether the incarnation may have used the kernel driver, where writes can precede their bits.
 
     The answer comes from the boot ID, because the writer may never have heard from that host.
     """
-    return life.boot_id[_VERSION_AT : _VERSION_AT + 1] != "8"
+    return incarnation.boot_id[_UUID_VERSION_INDEX : _UUID_VERSION_INDEX + 1] != "8"
 
 
-def _open_kernel(settings: Settings, gate_check: GateCheck) -> Md:
+def _open_kernel(settings: Settings, gate_check: GateCheck) -> OpenedDriver:
     policy = GatePolicy(settings.policy.path_retry_ms, settings.policy.no_path == "queue")
     gated = settings.driver.error_gate and has_multipath()
     driver = KernelDriver(
         gate_check,
         write_deadline_ms=settings.timing.write_deadline_ms,
-        hold_deadline_ms=settings.timing.hold_deadline_ms,
+        suspend_deadline_ms=settings.timing.hold_deadline_ms,
         notes_dir=settings.paths.run_dir,
-        gates=Gates(policy, enabled=gated),
+        gates=ErrorGates(policy, enabled=gated),
     )
-    return Md(driver, kernel_boot_id(), gated)
+    return OpenedDriver(driver, kernel_boot_id(), gated)
 
 
 def kernel_boot_id(path: Path = BOOT_ID_FILE) -> str:
@@ -88,7 +88,7 @@ def kernel_boot_id(path: Path = BOOT_ID_FILE) -> str:
         raise DriverError(f"{path}: the boot id of this kernel cannot be read: {error}") from None
 
 
-def _private(path: Path, key: str) -> Path:
+def _make_private_dir(path: Path, key: str) -> Path:
     """Create the directory for its owner only, since its sockets give access to the arrays."""
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -17,15 +17,9 @@ An earlier commit may predate the failure, and no sync would copy the writes tha
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 
-from mdcluster.core.model import (
-    ArrayId,
-    ArrayState,
-    DeviceId,
-    Life,
-    Member,
-    MemberState,
-)
-from mdcluster.core.ranges import Ranges
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
+from mdcluster.core.model.ranges import Ranges
 from mdcluster.errors import MdclusterError
 from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver, MemberStatus
 
@@ -34,7 +28,7 @@ class MissingMemberError(DriverError):
     """The committed state needs a member that was not found on this node."""
 
 
-class UnseenFailureError(DriverError):
+class UncommittedFailureError(DriverError):
     """md has set a member faulty on this node, but the committed state still uses the member."""
 
 
@@ -74,52 +68,62 @@ class Add:
 
 
 @dataclass(frozen=True, slots=True)
-class TakeIn:
+class MarkInSync:
     array: ArrayId
     devices: tuple[DeviceId, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class RaidDisks:
+class SetRaidDisksStep:
     array: ArrayId
     raid_disks: int
 
 
 @dataclass(frozen=True, slots=True)
-class Size:
+class ResizeStep:
     array: ArrayId
     size_sectors: int
-    shown_sectors: int
+    visible_sectors: int
 
 
 @dataclass(frozen=True, slots=True)
-class ReadOnly:
+class SetReadOnlyStep:
     array: ArrayId
     on: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Bitmap:
+class SetBitmapStep:
     array: ArrayId
     slot_offset_sectors: int  # -1 removes the bitmap
     chunk_sectors: int = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Unreadable:
+class SetUnreadableStep:
     array: ArrayId
     unreadable: Ranges
 
 
 Step = (
-    Start | Stop | Fail | Remove | Add | TakeIn | RaidDisks | Size | ReadOnly | Bitmap | Unreadable
+    Start
+    | Stop
+    | Fail
+    | Remove
+    | Add
+    | MarkInSync
+    | SetRaidDisksStep
+    | ResizeStep
+    | SetReadOnlyStep
+    | SetBitmapStep
+    | SetUnreadableStep
 )
 
 
 def plan(
     status: ArrayStatus | None,
     state: ArrayState,
-    me: Life,
+    me: Incarnation,
     paths: Mapping[DeviceId, str],
     *,
     slot_offset_sectors: int,
@@ -147,18 +151,18 @@ def plan(
         state = replace(state, members=members)
     steps = _member_steps(status, state, paths, spectator)
     if status.unreadable != state.unreadable:  # Do this before a member with poison becomes active.
-        steps = (Unreadable(state.uuid, state.unreadable), *steps)
-    if not spectator and status.bitmap != state.writes_bitmap:
+        steps = (SetUnreadableStep(state.uuid, state.unreadable), *steps)
+    if not spectator and status.has_bitmap != state.writes_bitmap:
         # The bitmap step unfreezes a kernel array, so it must run before any member is recovering.
         slot = slot_offset_sectors if state.writes_bitmap else -1
-        steps = (Bitmap(state.uuid, slot, state.bitmap_chunk_sectors), *steps)
-    if spectator or status.shut == state.readonly:
+        steps = (SetBitmapStep(state.uuid, slot, state.bitmap_chunk_sectors), *steps)
+    if spectator or status.read_only == state.readonly:
         return steps
-    shut = ReadOnly(state.uuid, state.readonly)
+    shut = SetReadOnlyStep(state.uuid, state.readonly)
     return (shut, *steps) if shut.on else (*steps, shut)
 
 
-def expected_status(state: ArrayState, me: Life) -> ArrayStatus | None:
+def expected_status(state: ArrayState, me: Incarnation) -> ArrayStatus | None:
     """Return the status that `me` has after applying `state`, or None if `me` does not run it."""
     if me not in state.running:
         return None
@@ -179,9 +183,9 @@ def expected_status(state: ArrayState, me: Life) -> ArrayStatus | None:
         openers=0,
         raid_disks=state.raid_disks,
         size_sectors=state.used_sectors,
-        shown_sectors=state.exposed_sectors,
-        shut=state.readonly,
-        bitmap=state.writes_bitmap,
+        visible_sectors=state.exposed_sectors,
+        read_only=state.readonly,
+        has_bitmap=state.writes_bitmap,
         unreadable=state.unreadable,
     )
 
@@ -206,27 +210,27 @@ def _needed_paths(
 def _member_steps(
     status: ArrayStatus, state: ArrayState, paths: Mapping[DeviceId, str], spectator: bool
 ) -> tuple[Step, ...]:
-    here = {m.device: m for m in _in_shape(status, state)}
+    here = {m.device: m for m in _members_after_reshape(status, state)}
     if not spectator:  # A spectator never writes, so its failed members miss no writes.
-        _refuse_unseen(here, state)
+        _refuse_uncommitted_failure(here, state)
     recovered = tuple(
         device
         for device, local in here.items()
         if (entry := state.member(device)) and _is_recovered(local, entry)
     )
-    steps = _shape_steps(status, state)
-    steps += [TakeIn(state.uuid, recovered)] if recovered else []
-    leaving = {device: _leave(state, local) for device, local in here.items()}
+    steps = _reshape_steps(status, state)
+    steps += [MarkInSync(state.uuid, recovered)] if recovered else []
+    leaving = {device: _removal_steps(state, local) for device, local in here.items()}
     new = tuple(
         m
         for m in state.writable
-        if m.device not in here or leaving[m.device] or _rises(here[m.device], m)
+        if m.device not in here or leaving[m.device] or _is_promoted_spare(here[m.device], m)
     )
     found = _needed_paths(state, new, paths, spectator)
     # Members whose role is free are added first, so that the array always has a good member.
-    for entry in sorted(new, key=lambda m: bool(_in_the_way(here, m))):
+    for entry in sorted(new, key=lambda m: bool(_conflicting_members(here, m))):
         if entry.device in found:
-            for device in _in_the_way(here, entry):
+            for device in _conflicting_members(here, entry):
                 steps += leaving.pop(device, ())
             steps.append(Add(state.uuid, entry, found[entry.device]))
     for rest in leaving.values():
@@ -234,43 +238,43 @@ def _member_steps(
     return tuple(steps)
 
 
-def _refuse_unseen(here: Mapping[DeviceId, MemberStatus], state: ArrayState) -> None:
+def _refuse_uncommitted_failure(here: Mapping[DeviceId, MemberStatus], state: ArrayState) -> None:
     for member in state.writable:
         local = here.get(member.device)
         if local is not None and local.faulty and local.blocked:
-            raise UnseenFailureError(
+            raise UncommittedFailureError(
                 f"array {state.name}: md has set {member.device} faulty on this node, which is not"
                 " committed yet"
             )
 
 
-def _shape_steps(status: ArrayStatus, state: ArrayState) -> list[Step]:
+def _reshape_steps(status: ArrayStatus, state: ArrayState) -> list[Step]:
     steps: list[Step] = []
-    if _closes_ranks(status, state):
+    if _compacts_roles(status, state):
         steps += [Remove(state.uuid, m.device) for m in status.members if m.faulty and m.role >= 0]
-    if status.raid_disks != state.raid_disks or _closes_ranks(status, state):
-        steps.append(RaidDisks(state.uuid, state.raid_disks))
+    if status.raid_disks != state.raid_disks or _compacts_roles(status, state):
+        steps.append(SetRaidDisksStep(state.uuid, state.raid_disks))
     sizes = (state.used_sectors, state.exposed_sectors)
-    if (status.size_sectors, status.shown_sectors) != sizes:
-        steps.append(Size(state.uuid, *sizes))
+    if (status.size_sectors, status.visible_sectors) != sizes:
+        steps.append(ResizeStep(state.uuid, *sizes))
     return steps
 
 
-def _in_shape(status: ArrayStatus, state: ArrayState) -> list[MemberStatus]:
-    """Return the local members with the roles that they will have after `_shape_steps`."""
-    if _closes_ranks(status, state):
-        return _ranked([m for m in status.members if not m.faulty or m.role < 0])
+def _members_after_reshape(status: ArrayStatus, state: ArrayState) -> list[MemberStatus]:
+    """Return the local members with the roles that they will have after `_reshape_steps`."""
+    if _compacts_roles(status, state):
+        return _with_compacted_roles([m for m in status.members if not m.faulty or m.role < 0])
     same = status.raid_disks == state.raid_disks
-    return list(status.members) if same else _ranked(list(status.members))
+    return list(status.members) if same else _with_compacted_roles(list(status.members))
 
 
-def _ranked(members: list[MemberStatus]) -> list[MemberStatus]:
+def _with_compacted_roles(members: list[MemberStatus]) -> list[MemberStatus]:
     ranked = sorted((m for m in members if m.role >= 0), key=lambda m: m.role)
     idle = [m for m in members if m.role < 0]
     return [*(replace(m, role=rank) for rank, m in enumerate(ranked)), *idle]
 
 
-def _closes_ranks(status: ArrayStatus, state: ArrayState) -> bool:
+def _compacts_roles(status: ArrayStatus, state: ArrayState) -> bool:
     """Whether `state` has moved the members of a raid1 into the roles of failed members."""
     if state.level != 1 or status.raid_disks != state.raid_disks:
         return False
@@ -280,15 +284,15 @@ def _closes_ranks(status: ArrayStatus, state: ArrayState) -> bool:
     def fits(members: list[MemberStatus]) -> bool:
         return all(m.role == roles.get(m.device, m.role) for m in members if m.in_sync)
 
-    return not fits(good) and fits(_ranked(good))
+    return not fits(good) and fits(_with_compacted_roles(good))
 
 
-def _leave(state: ArrayState, local: MemberStatus) -> tuple[Step, ...]:
+def _removal_steps(state: ArrayState, local: MemberStatus) -> tuple[Step, ...]:
     """Return the steps that fail or remove a local member, if `state` requires that."""
     entry = state.member(local.device)
-    if entry is not None and (_is(local, entry) or _is_recovered(local, entry)):
+    if entry is not None and (_matches_commit(local, entry) or _is_recovered(local, entry)):
         return ()
-    if entry is not None and _rises(local, entry):
+    if entry is not None and _is_promoted_spare(local, entry):
         return ()
     to_be_faulty = entry is not None and _faulty(entry)
     steps: list[Step] = []
@@ -299,7 +303,7 @@ def _leave(state: ArrayState, local: MemberStatus) -> tuple[Step, ...]:
     return tuple(steps)
 
 
-def _in_the_way(here: Mapping[DeviceId, MemberStatus], entry: Member) -> list[DeviceId]:
+def _conflicting_members(here: Mapping[DeviceId, MemberStatus], entry: Member) -> list[DeviceId]:
     """Return the members to remove before adding `entry`: the same device and its role's holder."""
     beside = entry.replacement
     return [
@@ -314,7 +318,7 @@ def _faulty(entry: Member) -> bool:
     return entry.state is MemberState.FAULTY
 
 
-def _is(local: MemberStatus, entry: Member) -> bool:
+def _matches_commit(local: MemberStatus, entry: Member) -> bool:
     """Whether the local member already has its committed role and state."""
     if _faulty(entry):
         return local.faulty
@@ -323,7 +327,7 @@ def _is(local: MemberStatus, entry: Member) -> bool:
     return entry.role < 0 or local.in_sync == (entry.state is MemberState.IN_SYNC)
 
 
-def _rises(local: MemberStatus, entry: Member) -> bool:
+def _is_promoted_spare(local: MemberStatus, entry: Member) -> bool:
     """Whether the member is a spare on this node and has a role in the committed state."""
     return local.role < 0 <= entry.role and not local.faulty
 
@@ -342,12 +346,12 @@ BeforeRun = Callable[[ArrayId], Awaitable[None]]
 """A hook between `assemble` and `run` that sets the array's suspended range and read pinning."""
 
 
-async def _nothing_to_set(_: ArrayId) -> None:
+async def _no_hook(_: ArrayId) -> None:
     """The default `BeforeRun` hook, which does nothing."""
 
 
-async def carry_out(
-    driver: MdDriver, steps: tuple[Step, ...], before_run: BeforeRun = _nothing_to_set
+async def run_steps(
+    driver: MdDriver, steps: tuple[Step, ...], before_run: BeforeRun = _no_hook
 ) -> None:
     """Run the steps in order until the first DriverError. A new plan resumes from that point.
 
@@ -364,15 +368,15 @@ async def carry_out(
             await driver.remove(step.array, step.device)
         elif isinstance(step, Add):
             await driver.add(step.array, step.member, step.path)
-        elif isinstance(step, RaidDisks):
+        elif isinstance(step, SetRaidDisksStep):
             await driver.set_raid_disks(step.array, step.raid_disks)
-        elif isinstance(step, Size):
-            await driver.set_size(step.array, step.size_sectors, step.shown_sectors)
-        elif isinstance(step, Bitmap):
+        elif isinstance(step, ResizeStep):
+            await driver.set_size(step.array, step.size_sectors, step.visible_sectors)
+        elif isinstance(step, SetBitmapStep):
             await driver.set_bitmap(step.array, step.slot_offset_sectors, step.chunk_sectors)
-        elif isinstance(step, Unreadable):
+        elif isinstance(step, SetUnreadableStep):
             await driver.set_unreadable(step.array, step.unreadable)
-        elif isinstance(step, ReadOnly):
+        elif isinstance(step, SetReadOnlyStep):
             await driver.set_read_only(step.array, step.on)
         else:
             await driver.take_in(step.array, step.devices)

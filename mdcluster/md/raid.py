@@ -12,8 +12,8 @@ Offsets on a member count from its data offset.
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from mdcluster.core.model import ArrayState
-from mdcluster.core.rules.geometry import NEAR, copies_of
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.rules.geometry import NEAR_LAYOUT_BASE, copies_of
 from mdcluster.errors import MdclusterError
 
 RAID10_NEAR2 = 0x102
@@ -72,7 +72,7 @@ class Geometry:
         return rows * self.raid_disks // self.copies * self.chunk_sectors
 
     @property
-    def groups(self) -> frozenset[frozenset[int]]:
+    def mirror_sets(self) -> frozenset[frozenset[int]]:
         """The sets of roles that mirror each other. Each set must keep one in-sync member."""
         if self.level == 1:
             return frozenset({frozenset(range(self.raid_disks))})
@@ -108,14 +108,14 @@ class Geometry:
         )
         return tuple(Copy(role, row * self.chunk_sectors + within) for row, role in places)
 
-    def array_range(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
+    def range_to_suspend(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
         """Return the array range to suspend for the sync positions [lo, hi), rounded outward."""
         if self.level == 1 or lo_sectors >= hi_sectors:
             return self._clip(lo_sectors, hi_sectors) if self.level == 1 else (0, 0)
         first = lo_sectors // self.chunk_sectors * self.raid_disks // self.copies
         return self._clip(first * self.chunk_sectors, self._end_of(hi_sectors))
 
-    def copy_range(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
+    def range_to_copy(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
         """Return the array sectors whose first copy lies in the sync positions [lo, hi).
 
         Adjacent windows get ranges without overlap or gap, so a sync is complete below `hi`.
@@ -169,7 +169,11 @@ def geometry_of(state: ArrayState) -> Geometry:
     if state.level == 1 and state.raid_disks >= 1:
         return Geometry(1, state.raid_disks, 0, state.used_sectors)
     copies = copies_of(state.layout)
-    if state.level == 10 and state.layout == NEAR + copies and 2 <= copies <= state.raid_disks:
+    if (
+        state.level == 10
+        and state.layout == NEAR_LAYOUT_BASE + copies
+        and 2 <= copies <= state.raid_disks
+    ):
         if state.chunk_sectors >= 8 and state.chunk_sectors & (state.chunk_sectors - 1) == 0:
             return Geometry(10, state.raid_disks, state.chunk_sectors, state.used_sectors, copies)
         raise GeometryError(

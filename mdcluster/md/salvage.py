@@ -10,9 +10,9 @@ import errno
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-from mdcluster.core import ranges
-from mdcluster.core.model import LOOKING, SyncKind
-from mdcluster.core.ranges import Ranges
+from mdcluster.core.model import ranges
+from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
+from mdcluster.core.model.ranges import Ranges
 
 SECTOR_BYTES: Final = 512
 PAGE_SECTORS: Final = 8
@@ -21,25 +21,25 @@ MEDIUM_ERRORS: Final = (errno.EIO, errno.ENODATA, errno.EILSEQ)
 _ALL: Final = ((0, 1 << 64),)
 
 
-class Unread(bytes):
+class PartialRead(bytes):
     """The data read from one copy, with poison in the array sectors that `failed` lists."""
 
     failed: Ranges = ()
 
     @classmethod
-    def of(cls, lo_sectors: int, hi_sectors: int) -> "Unread":
+    def of(cls, lo_sectors: int, hi_sectors: int) -> "PartialRead":
         self = cls(poison(lo_sectors, hi_sectors))
         self.failed = ((lo_sectors, hi_sectors),)
         return self
 
     @classmethod
-    def joined(cls, parts: Sequence[bytes]) -> "Unread":
+    def joined(cls, parts: Sequence[bytes]) -> "PartialRead":
         self = cls(b"".join(parts))
         self.failed = ranges.union(*map(_failed, parts))
         return self
 
 
-class Salvage(NamedTuple):
+class SalvageResult(NamedTuple):
     """The merged `data`, with poison where it is `unreadable`, and the ranges to write per copy."""
 
     data: bytes
@@ -54,9 +54,11 @@ def poison(lo_sectors: int, hi_sectors: int) -> bytes:
     return b"".join(line.ljust(SECTOR_BYTES, b"\xde") for line in lines)
 
 
-def has_poison(lo_sectors: int, data: bytes | memoryview, listed: Ranges = _ALL) -> bool:
+def has_poison(lo_sectors: int, data: bytes | memoryview, unreadable: Ranges = _ALL) -> bool:
     numbered = enumerate(_sectors(data), lo_sectors)
-    return any(one == poison(n, n + 1) and ranges.overlaps(listed, n, n + 1) for n, one in numbered)
+    return any(
+        one == poison(n, n + 1) and ranges.overlaps(unreadable, n, n + 1) for n, one in numbered
+    )
 
 
 def salvage(
@@ -64,13 +66,13 @@ def salvage(
     copies: Sequence[bytes],
     kind: SyncKind,
     unit_sectors: int,
-    listed: Ranges = _ALL,
-) -> Salvage:
+    unreadable: Ranges = _ALL,
+) -> SalvageResult:
     """Merge the copies, taking each sector from the first copy that could be read there.
 
-    `unit_sectors` is the smallest possible write. Members may hold poison in the `listed` ranges.
+    `unit_sectors` is the smallest possible write. Members may hold poison in the `unreadable` ranges.
     """
-    doubtful = [ranges.union(listed, _failed(copy)) for copy in copies]
+    doubtful = [ranges.union(unreadable, _failed(copy)) for copy in copies]
     chosen: list[bytes] = []
     lost: list[tuple[int, int]] = []
     writes: list[list[tuple[int, int]]] = [[] for _ in copies]
@@ -88,20 +90,22 @@ def salvage(
         unit = n - (n - lo_sectors) % unit_sectors
         for one, to_write in zip(found, writes, strict=True):
             differs = one not in (good, None)
-            mismatched += differs and kind in LOOKING
+            mismatched += differs and kind in SCRUB_KINDS
             # As in md, every kind of sync rewrites bad sectors, but only some fix mismatches.
             equalizes = kind not in (SyncKind.CHECK, SyncKind.RECOVER)
             if (differs and equalizes) or (one is None and good is not None):
                 to_write.append((unit, unit + unit_sectors))
-    return Salvage(
+    return SalvageResult(
         b"".join(chosen), ranges.union(lost), [ranges.union(one) for one in writes], mismatched
     )
 
 
-def for_recovering(lo_sectors: int, found: Salvage, kind: SyncKind, unit_sectors: int) -> Ranges:
+def ranges_for_recovering_member(
+    lo_sectors: int, found: SalvageResult, kind: SyncKind, unit_sectors: int
+) -> Ranges:
     """Return the ranges to write to a recovering member. A check or repair skips lost sectors."""
     whole = ((lo_sectors, lo_sectors + len(found.data) // SECTOR_BYTES),)
-    if kind not in LOOKING:
+    if kind not in SCRUB_KINDS:
         return whole
     return ranges.difference(whole, _whole_units(found.unreadable, lo_sectors, unit_sectors))
 
@@ -111,7 +115,7 @@ def _whole_units(spans: Ranges, origin: int, unit: int) -> Iterable[tuple[int, i
 
 
 def _failed(copy: bytes) -> Ranges:
-    return copy.failed if isinstance(copy, Unread) else ()
+    return copy.failed if isinstance(copy, PartialRead) else ()
 
 
 def _sectors(data: bytes | memoryview) -> list[bytes]:

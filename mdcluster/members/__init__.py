@@ -1,20 +1,16 @@
 """Access to the shared disks: finding members, verifying their identity and writing metadata."""
 
-from mdcluster.members.errors import (
-    MembersError,
-    NewerFoundError,
-    WrongDeviceError,
-)
-from mdcluster.members.look import Look
-from mdcluster.members.members import Members, Proved
-from mdcluster.members.registry import Registry
+from mdcluster.members.discovery.device_scan import DeviceScan
+from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.members.errors import MembersError, NewerCommitError, WrongDeviceError
+from mdcluster.members.members import MemberDisks, VerifyResult
 
 __all__ = [
-    "Look",
-    "Members",
+    "DeviceRegistry",
+    "DeviceScan",
+    "MemberDisks",
     "MembersError",
-    "NewerFoundError",
-    "Proved",
-    "Registry",
+    "NewerCommitError",
+    "VerifyResult",
     "WrongDeviceError",
 ]

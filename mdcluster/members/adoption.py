@@ -10,23 +10,34 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from uuid import UUID
 
-from mdcluster.core.model import AdoptArray, ArrayId, ArrayState, DeviceId, Member, MemberState
-from mdcluster.core.ranges import Ranges, union
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.changes import AdoptArray
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ranges import Ranges, union
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.adoption import IMPORTED_SLOT
-from mdcluster.core.rules.geometry import array_size_sectors, copies_of, data_sets
+from mdcluster.core.rules.geometry import array_size_sectors, copies_of, mirror_sets
 from mdcluster.core.rules.statecheck import level_problem, name_problem
+from mdcluster.members.discovery.device_scan import (
+    DeviceScan,
+    DiskIdentity,
+    identity_of,
+    lock_exclusive,
+)
 from mdcluster.members.errors import MembersError
-from mdcluster.members.look import Identity, Look, hold, identity_of
 from mdcluster.members.records import last_commit
 from mdcluster.metadata import bitmap
-from mdcluster.metadata.cluster_area import Header
-from mdcluster.metadata.clustered import dirty_extents, is_clustered
+from mdcluster.metadata.cluster_area import AreaHeader
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.errors import Where
-from mdcluster.metadata.layout import PROFILES, AreaLayout, plan_area
-from mdcluster.metadata.native import Beside, check_features, read_beside
-from mdcluster.metadata.scan import EVENT_MARGIN, has_failed, read_member
+from mdcluster.metadata.errors import DeviceLocation
+from mdcluster.metadata.layout import AREA_PROFILES, AreaLayout, plan_area
+from mdcluster.metadata.md_cluster_bitmaps import dirty_extents, is_clustered
+from mdcluster.metadata.plain_md import (
+    BitmapAndBadBlocks,
+    check_features,
+    read_bitmap_and_bad_blocks,
+)
+from mdcluster.metadata.scan import EVENT_MARGIN, marks_as_failed, read_member
 from mdcluster.metadata.superblock import (
     BLOCK,
     FEATURE_RECOVERY,
@@ -42,38 +53,46 @@ from mdcluster.metadata.superblock import (
 _SECONDS_MASK = (1 << 40) - 1
 """The bits of ctime and utime that hold seconds. The higher bits hold microseconds."""
 
-_SAME = ("set_uuid", "ctime", "level", "layout", "size_sectors", "chunksize_sectors", "raid_disks")
+_SHARED_FIELDS = (
+    "set_uuid",
+    "ctime",
+    "level",
+    "layout",
+    "size_sectors",
+    "chunksize_sectors",
+    "raid_disks",
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Plain:
+class PlainMember:
     """The metadata of a disk to adopt. Only a former cluster member has a `header`."""
 
     path: str
-    identity: Identity
+    identity: DiskIdentity
     size_bytes: int
     superblock: Superblock
-    beside: Beside
-    header: Header | None
-    has_node_bits: bool = False  # whether md-cluster left dirty bits that can be imported
+    extra_metadata: BitmapAndBadBlocks
+    header: AreaHeader | None
+    has_md_cluster_bits: bool = False  # whether md-cluster left dirty bits that can be imported
     unreadable: Ranges = ()  # ranges that may hold poison, from the former cluster's last commit
 
 
-def read_plain(path: str, force: bool) -> Plain:
+def read_plain_member(path: str, force: bool) -> PlainMember:
     """Read a disk to adopt. `force` also accepts a member of a lost cluster, with its guard bit.
 
     This call blocks, and raises MembersError or MetadataError.
     """
     identity = identity_of(path)
     try:
-        hold(path).release()
+        lock_exclusive(path).release()
     except MembersError as error:
         raise MembersError(f"{error}; stop the array first, on every host: mdadm --stop") from None
     found = read_member(path, with_rings=force)
     superblock = found.superblock
     if superblock is None:
         raise MembersError(str(found.problems[0]) if found.problems else f"{path}: no superblock")
-    if superblock.guarded and not force:
+    if superblock.has_guard_bit and not force:
         owner = f" {found.header.cluster_name}" if found.header is not None else ""
         raise MembersError(
             Reason(
@@ -83,23 +102,23 @@ def read_plain(path: str, force: bool) -> Plain:
                 "nodes still writes",
             )
         )
-    check_features(superblock, path, guarded=force)
+    check_features(superblock, path, allow_guard_bit=force)
     with DeviceReader(path) as device:
-        beside, extents = read_beside(device, superblock), None
+        blocks, extents = read_bitmap_and_bad_blocks(device, superblock), None
         if is_clustered(superblock):
             extents = dirty_extents(device, superblock)
             # md-cluster leaves the resync offset at 0 even after a clean stop.
             interrupted = superblock.resync_offset_sectors not in (0, MAX_SECTOR)
-            beside = replace(beside, dirty=extents is None or interrupted)
-    header = found.header if superblock.guarded else None
-    plain = Plain(path, identity, found.size_bytes, superblock, beside, header, bool(extents))
-    commit = last_commit(found) if superblock.guarded else None
+            blocks = replace(blocks, dirty=extents is None or interrupted)
+    header = found.header if superblock.has_guard_bit else None
+    plain = PlainMember(path, identity, found.size_bytes, superblock, blocks, header, bool(extents))
+    commit = last_commit(found) if superblock.has_guard_bit else None
     if commit and isinstance(commit.state, ArrayState) and commit.key == str(superblock.set_uuid):
         return replace(plain, unreadable=commit.state.unreadable)
     return plain
 
 
-def adoption(plains: Sequence[Plain], name: str | None) -> AdoptArray:
+def plan_adoption(plains: Sequence[PlainMember], name: str | None) -> AdoptArray:
     """Return the change that adopts these members, or raise MembersError or MetadataError.
 
     `name` overrides the name in the superblocks. The members are sorted by device number.
@@ -108,7 +127,10 @@ def adoption(plains: Sequence[Plain], name: str | None) -> AdoptArray:
         raise MembersError("no devices given to adopt")
     newest = max(plains, key=lambda one: one.superblock.events)
     members = sorted(plains, key=lambda one: one.superblock.dev_number)
-    for problem in (*_disagreements(members, newest), *_missing(members, newest.superblock)):
+    for problem in (
+        *_member_problems(members, newest),
+        *_layout_problems(members, newest.superblock),
+    ):
         raise MembersError(problem)
     state = _state(members, newest.superblock, name)
     if problem := name_problem(state.name):
@@ -122,15 +144,15 @@ def adoption(plains: Sequence[Plain], name: str | None) -> AdoptArray:
     )
 
 
-def newer_unnamed(change: AdoptArray, looks: Iterable[Look]) -> str:
+def check_for_newer_member(change: AdoptArray, looks: Iterable[DeviceScan]) -> str:
     """Return an error if a disk that the user did not name has newer data of the array, or ''.
 
-    Only a lost cluster's array needs this. For a plain array, `_missing` requires all members.
+    Only a lost cluster's array needs this. For a plain array, `_layout_problems` requires all members.
     """
     named = {member.device for member in change.state.members}
     for seen in looks:
         sb = seen.superblock
-        if sb is None or not sb.guarded or seen.array != change.array or seen.device in named:
+        if sb is None or not sb.has_guard_bit or seen.array != change.array or seen.device in named:
             continue
         has_data = sb.role <= ROLE_MAX and not sb.feature_map & FEATURE_RECOVERY
         if has_data and sb.events > change.events + EVENT_MARGIN:
@@ -141,9 +163,9 @@ def newer_unnamed(change: AdoptArray, looks: Iterable[Look]) -> str:
     return ""
 
 
-def _disagreements(members: Sequence[Plain], newest: Plain) -> Iterator[str]:
+def _member_problems(members: Sequence[PlainMember], newest: PlainMember) -> Iterator[str]:
     """Yield the reasons why these disks are not all current, usable members of one array."""
-    known: dict[Identity | UUID, str] = {}
+    known: dict[DiskIdentity | UUID, str] = {}
     numbers: dict[int, str] = {}
     of = newest.superblock
     for one in members:
@@ -152,13 +174,13 @@ def _disagreements(members: Sequence[Plain], newest: Plain) -> Iterator[str]:
             if key in known:
                 yield f"{path} is the same device as {known[key]}, or a clone of it"
             known[key] = path
-        differs = next((f for f in _SAME if getattr(sb, f) != getattr(of, f)), None)
+        differs = next((f for f in _SHARED_FIELDS if getattr(sb, f) != getattr(of, f)), None)
         if differs is not None:
             yield f"{path} and {newest.path} belong to different arrays ({differs} differs)"
         if sb.dev_number in numbers:
             yield f"{path} and {numbers[sb.dev_number]} both have device number {sb.dev_number}"
         numbers[sb.dev_number] = path
-        if has_failed(of, sb) and has_failed(sb, of):
+        if marks_as_failed(of, sb) and marks_as_failed(sb, of):
             yield (
                 f"{path} and {newest.path} mark each other as failed, and each may hold writes "
                 "that the other lacks; leave one out, and copy what you need from it before you "
@@ -170,7 +192,7 @@ def _disagreements(members: Sequence[Plain], newest: Plain) -> Iterator[str]:
                 "leave it out, and --add it afterwards"
             )
         role = _role(sb, of)
-        if role == ROLE_FAULTY or has_failed(of, sb):
+        if role == ROLE_FAULTY or marks_as_failed(of, sb):
             yield f"{path} has failed in this array: leave it out, and --add it afterwards"
         elif role <= ROLE_MAX < sb.role:
             # The disk is one event behind: md assigned the role but has not updated this disk yet.
@@ -178,16 +200,16 @@ def _disagreements(members: Sequence[Plain], newest: Plain) -> Iterator[str]:
                 f"{path} is a spare that had just begun to recover in role {role}: let it finish "
                 "under mdadm first"
             )
-        if one.beside.bad_blocks:
+        if one.extra_metadata.bad_blocks:
             yield (
-                f"{path} has {one.beside.bad_blocks} entries in its bad block log, which would be "
+                f"{path} has {one.extra_metadata.bad_blocks} entries in its bad block log, which would be "
                 "lost; replace the device under mdadm first, or discard them with mdadm "
                 "--assemble --update=force-no-bbl"
             )
-        yield from _misplaced(one)
+        yield from _size_problems(one)
 
 
-def _misplaced(one: Plain) -> Iterator[str]:
+def _size_problems(one: PlainMember) -> Iterator[str]:
     sb, sectors = one.superblock, one.size_bytes // SECTOR
     if sb.data_size_sectors < sb.size_sectors or (
         sb.data_offset_sectors + sb.data_size_sectors > sectors
@@ -206,7 +228,7 @@ def _role(sb: Superblock, newest: Superblock) -> int:
     return roles[sb.dev_number] if sb.dev_number < len(roles) else ROLE_SPARE
 
 
-def _missing(members: Sequence[Plain], newest: Superblock) -> Iterator[str]:
+def _layout_problems(members: Sequence[PlainMember], newest: Superblock) -> Iterator[str]:
     """Yield errors for an unsupported layout, duplicate roles and omitted active members."""
     if newest.level not in (1, 10):
         yield f"{members[0].path}: level {newest.level} is not supported: raid1 and raid10 only"
@@ -225,12 +247,12 @@ def _missing(members: Sequence[Plain], newest: Superblock) -> Iterator[str]:
     active = {r for r in newest.dev_roles if r < newest.raid_disks}
     lacking = sorted(active - set(here))
     # A lost cluster's array may lack members, since it cannot be started to fail them first.
-    if lacking and not newest.guarded:
+    if lacking and not newest.has_guard_bit:
         yield (
             f"{len(lacking)} active members were not given (role {', '.join(map(str, lacking))}); "
             "list all active members"
         )
-    for wanted in data_sets(newest.level, newest.layout, newest.raid_disks):
+    for wanted in mirror_sets(newest.level, newest.layout, newest.raid_disks):
         if not wanted & set(here):
             yield f"no member for the data of roles {sorted(wanted)}: the array is failed"
 
@@ -240,7 +262,7 @@ def _shape(sb: Superblock) -> tuple[int, int, int]:
     return (sb.level, sb.layout, sb.chunksize_sectors) if sb.level == 10 else (sb.level, 0, 0)
 
 
-def _state(members: Sequence[Plain], newest: Superblock, name: str | None) -> ArrayState:
+def _state(members: Sequence[PlainMember], newest: Superblock, name: str | None) -> ArrayState:
     level, layout, chunk = _shape(newest)
     own = newest.set_name.rpartition(":")[2]
     state = ArrayState(
@@ -255,19 +277,19 @@ def _state(members: Sequence[Plain], newest: Superblock, name: str | None) -> Ar
         members=tuple(_member(one.superblock, newest) for one in members),
         resync_sectors=None,
         sync=None,
-        last_serial=0,
+        last_sync_serial=0,
         slots=(),
         running=(),
         active=True,
         created_s=newest.ctime & _SECONDS_MASK,
         updated_s=newest.utime & _SECONDS_MASK,
-        next_number=1 + max(one.superblock.dev_number for one in members),
+        next_dev_number=1 + max(one.superblock.dev_number for one in members),
         set_name=newest.set_name if name is None and newest.set_name != own else "",
     )
     area, bitmap_chunk = _area(members, array_size_sectors(state))
     resync = _resync_sectors(members, state)
     has_bits = any(
-        one.has_node_bits and _role(one.superblock, newest) <= ROLE_MAX for one in members
+        one.has_md_cluster_bits and _role(one.superblock, newest) <= ROLE_MAX for one in members
     )
     return replace(
         state,
@@ -293,29 +315,29 @@ def _member(sb: Superblock, newest: Superblock) -> Member:
     )
 
 
-def _area(members: Sequence[Plain], covered_sectors: int) -> tuple[AreaLayout, int]:
+def _area(members: Sequence[PlainMember], covered_sectors: int) -> tuple[AreaLayout, int]:
     """Return a cluster area layout and bitmap chunk size that fit before every member's data.
 
     The layout that a former cluster left on the member is kept if the bitmap fits into its slots.
     """
     least = min(members, key=lambda one: one.superblock.data_offset_sectors)
     left = least.header
-    if left is not None and left.area.slot_count in {slots for _, slots in PROFILES}:
+    if left is not None and left.area.slot_count in {slots for _, slots in AREA_PROFILES}:
         needed_bytes = bitmap.slot_bytes(covered_sectors, left.bitmap_chunk_sectors)
         if needed_bytes <= left.area.slot_bytes:
             return left.area, left.bitmap_chunk_sectors
     start_bytes = least.superblock.data_offset_sectors * SECTOR
-    return plan_area(start_bytes, covered_sectors, Where(least.path))
+    return plan_area(start_bytes, covered_sectors, DeviceLocation(least.path))
 
 
-def _resync_sectors(members: Sequence[Plain], state: ArrayState) -> int | None:
+def _resync_sectors(members: Sequence[PlainMember], state: ArrayState) -> int | None:
     """Return the position from which the array needs a resync, or None if it needs none.
 
     This is mdadm's checkpoint, or 0 after a dirty bitmap or a lost cluster, whose slots may hold
     unmerged bits. Spares are ignored, because mdadm fills their bitmaps and md never clears them.
     """
     held = [one for one, m in zip(members, state.members, strict=True) if m.role >= 0]
-    if any(one.beside.dirty or one.superblock.guarded for one in held):
+    if any(one.extra_metadata.dirty or one.superblock.has_guard_bit for one in held):
         return 0
     if clustered := sum(is_clustered(one.superblock) for one in held):
         return None if clustered == len(held) else 0

@@ -19,36 +19,34 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from uuid import UUID
 
-from mdcluster.core.model import (
-    ZERO,
-    ArrayState,
-    ClusterState,
-    Entry,
-    Member,
-    MemberState,
-    NodeId,
-    Stamp,
-)
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, NodeId
 from mdcluster.core.rules.geometry import array_size_sectors
-from mdcluster.core.rules.old_copies import least_stamp
+from mdcluster.core.rules.old_copies import min_version
+from mdcluster.members.discovery.device_scan import (
+    DiskIdentity,
+    ExclusiveLock,
+    identity_of,
+    lock_exclusive,
+)
 from mdcluster.members.errors import (
     AdoptedError,
     MembersError,
-    NewerFoundError,
+    NewerCommitError,
     OldCopyError,
     WrongDeviceError,
 )
 from mdcluster.members.forks import refuse_fork
 from mdcluster.members.leave_records import RECORDS_OFFSET_BYTES
-from mdcluster.members.look import Hold, Identity, hold, identity_of
-from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES
-from mdcluster.members.projection import project, uuid_of
-from mdcluster.members.proof import Standing, prove, refuse_newer
+from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.members.slots import area_layout, import_node_bits
+from mdcluster.members.superblocks import build_superblock, uuid_of
+from mdcluster.members.verification import MemberProof, refuse_newer_format, verify_member
 from mdcluster.members.wiping import wipe_behind_area, wiped_start
 from mdcluster.metadata import cluster_area, layout, rings
-from mdcluster.metadata.cluster_area import Header, NodeEntry
+from mdcluster.metadata.cluster_area import AreaHeader, NodeEntry
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.scan import read_member, read_ring
@@ -64,10 +62,10 @@ _LANE: rings.Lane = "array"
 
 
 @dataclass(frozen=True, slots=True)
-class Writing:
+class CommitWrite:
     """A commit to write to the members, with the writing node and the Unix time.
 
-    `projected` is the newest commit version known to be on every member with current data.
+    `on_members` is the newest commit version known to be on every member with current data.
     """
 
     entry: Entry
@@ -75,65 +73,68 @@ class Writing:
     cluster: ClusterState
     me: NodeId
     now_s: int
-    projected: Stamp = ZERO
+    on_members: CommitVersion = ZERO_VERSION
 
 
 @dataclass(frozen=True, slots=True)
-class Memo:
+class AreaCache:
     """Cached state of a member's cluster area, valid for one term, as later writers change it."""
 
     term: int
-    identity: Identity
-    header: Header
+    identity: DiskIdentity
+    header: AreaHeader
     ring_next: int  # the index of the next record in this node's ring
-    nonce: bool = False  # whether the member still has a nonce to erase
-    said: tuple[object, ...] = ()  # the contents of the last record, without its commit version
-    spare: int | None = None  # the index of the record before it, if its contents are the same
+    has_nonce: bool = False  # whether the member still has a nonce to erase
+    last_contents: tuple[
+        object, ...
+    ] = ()  # the contents of the last record, without its commit version
+    duplicate_index: int | None = (
+        None  # the index of the record before it, if its contents are the same
+    )
 
 
-def check_writing(writing: Writing) -> None:
+def check_commit_write(write: CommitWrite) -> None:
     """Raise MembersError for problems that affect all members, so that no member is failed."""
-    uuid_of(writing.cluster.uuid, "cluster")
-    if writing.cluster.voter(writing.me) is None:
-        raise MembersError(f"node {writing.me} is not a voter, so it has no commit ring")
-    area_layout(writing.state)
-    size = len(payload_of(writing.entry))
+    uuid_of(write.cluster.uuid, "cluster")
+    if write.cluster.voter(write.me) is None:
+        raise MembersError(f"node {write.me} is not a voter, so it has no commit ring")
+    area_layout(write.state)
+    size = len(payload_of(write.entry))
     if size > rings.PAYLOAD_BYTES_MAX:
         raise MembersError(
-            f"array {writing.state.name}: its state of {size} bytes is too large for a commit "
-            "record"
+            f"array {write.state.name}: its state of {size} bytes is too large for a commit record"
         )
-    for member in writing.state.writable:
-        project(writing.state, writing.entry.stamp, member, writing.now_s)
+    for member in write.state.writable:
+        build_superblock(write.state, write.entry.version, member, write.now_s)
 
 
 def write_member(
     path: str,
     member: Member,
-    writing: Writing,
-    memo: Memo | None,
+    write: CommitWrite,
+    cache: AreaCache | None,
     check: Check,
     *,
-    held: bool = False,
-) -> Memo:
+    locked: bool = False,
+) -> AreaCache:
     """Durably write the commit to this member, and return the updated cache.
 
-    `held` means that the caller has the device's exclusive lock. Otherwise a plain member is locked
+    `locked` means that the caller has the device's exclusive lock. Otherwise a plain member is locked
     here until it has the new superblock, because every close would make udev assemble it.
     Raise MembersError or MetadataError. `check` raises if the write gate is closed.
     """
-    assert not writing.state.released, "a released member is written by release_member"
+    assert not write.state.released, "a released member is written by release_member"
     identity = identity_of(path)
-    if memo and (memo.term, memo.identity) != (writing.entry.stamp.term, identity):
-        memo = None
+    if cache and (cache.term, cache.identity) != (write.entry.version.term, identity):
+        cache = None
     check()
-    kept, standing = Hold(), None
-    if memo is None:
-        standing = _prove(path, member, writing)
-        if _is_plain(standing) and not held:
-            kept = hold(path)
+    kept, standing = ExclusiveLock(), None
+    if cache is None:
+        standing = _verify(path, member, write)
+        if _is_plain(standing) and not locked:
+            kept = lock_exclusive(path)
     try:
-        return _write(path, member, writing, memo or standing, identity, check)
+        return _write(path, member, write, cache or standing, identity, check)
     finally:
         kept.release()
 
@@ -141,139 +142,139 @@ def write_member(
 def _write(
     path: str,
     member: Member,
-    writing: Writing,
-    known: Memo | Standing | None,
-    identity: Identity,
+    write: CommitWrite,
+    known: AreaCache | MemberProof | None,
+    identity: DiskIdentity,
     check: Check,
-) -> Memo:
-    if isinstance(known, Standing):
+) -> AreaCache:
+    if isinstance(known, MemberProof):
         is_settled_member = known.guarded and not known.has_nonce
     else:
-        is_settled_member = known is not None and not known.nonce
+        is_settled_member = known is not None and not known.has_nonce
     with DeviceWriter(path, check, quiet=is_settled_member) as gated:
         wipe = False
-        if isinstance(known, Memo):
-            memo = replace(known, header=_kept_header(known.header, writing, gated))
+        if isinstance(known, AreaCache):
+            cache = replace(known, header=_update_header(known.header, write, gated))
         else:
             assert known is not None
-            memo = _settle(path, member, writing, identity, known, gated)
+            cache = _prepare_area(path, member, write, identity, known, gated)
             if known.has_nonce and known.superblock is None:
-                wipe = wipe_behind_area(writing.state, member, known, gated)
-        memo = _write_ring(gated, memo, writing)
-        made = project(writing.state, writing.entry.stamp, member, writing.now_s)
+                wipe = wipe_behind_area(write.state, member, known, gated)
+        cache = _write_ring(gated, cache, write)
+        made = build_superblock(write.state, write.entry.version, member, write.now_s)
         if wipe:
             gated.write(0, wiped_start(encode(made)))
         else:
             gated.write(SUPER_OFFSET_BYTES, encode(made))
-        if memo.nonce:
+        if cache.has_nonce:
             gated.write(RECORDS_OFFSET_BYTES, bytes(NONCE_OFFSET_BYTES - RECORDS_OFFSET_BYTES))
             gated.write(NONCE_OFFSET_BYTES, bytes(BLOCK))
-            memo = replace(memo, nonce=False)
-    return memo
+            cache = replace(cache, has_nonce=False)
+    return cache
 
 
-def release_member(path: str, member: Member, writing: Writing, check: Check) -> None:
+def release_member(path: str, member: Member, write: CommitWrite, check: Check) -> None:
     """Durably convert a member to plain md: write a plain superblock, then erase the headers.
 
     A member that is already plain may be in use by mdadm, so only leftover headers are erased.
     The exceptions are those of `write_member`.
     """
-    state = writing.state
+    state = write.state
     array, device = uuid_of(state.uuid, "array"), uuid_of(member.device, "device")
-    standing = prove(path, array, device)
+    proof = verify_member(path, array, device)
     check()
     with DeviceWriter(path, check) as gated:
-        if standing.superblock is None or standing.guarded:
-            refuse_fork(path, standing.superblock, writing.entry)
-            _refuse_older(path, standing.superblock, writing)
-            plain = project(state, state.released_at, member, writing.now_s, owned=False)
+        if proof.superblock is None or proof.guarded:
+            refuse_fork(path, proof.superblock, write.entry)
+            _refuse_newer_superblock(path, proof.superblock, write)
+            plain = build_superblock(state, state.released_at, member, write.now_s, guarded=False)
             gated.write(SUPER_OFFSET_BYTES, encode(plain))
-        if standing.header is not None:
+        if proof.header is not None:
             for copy in range(layout.HEADER_COPIES):
-                at = standing.header.area.header_offset_bytes(copy)
+                at = proof.header.area.header_offset_bytes(copy)
                 gated.write(at, bytes(layout.HEADER_BYTES))
 
 
-def _settle(
+def _prepare_area(
     path: str,
     member: Member,
-    writing: Writing,
-    identity: Identity,
-    standing: Standing,
+    write: CommitWrite,
+    identity: DiskIdentity,
+    proof: MemberProof,
     gated: DeviceWriter,
-) -> Memo:
+) -> AreaCache:
     """Before the term's first write, create or update the area and find the end of our ring."""
-    state, term = writing.state, writing.entry.stamp.term
-    cluster = uuid_of(writing.cluster.uuid, "cluster")
-    header = standing.header
+    state, term = write.state, write.entry.version.term
+    cluster = uuid_of(write.cluster.uuid, "cluster")
+    header = proof.header
     if header is not None and header.cluster_uuid != cluster:
-        if not standing.has_nonce:
+        if not proof.has_nonce:
             raise AdoptedError(f"{path} belongs to another cluster ({header.cluster_uuid})")
         header = None
     if header is not None:
-        refuse_fork(path, standing.superblock, writing.entry)
+        refuse_fork(path, proof.superblock, write.entry)
     # Skip the check for a half that --resolve-fork has just claimed, which is the older half.
-    if state.active or not (standing.has_nonce and member.state is MemberState.IN_SYNC):
-        _refuse_old_copy(path, member, standing.superblock, writing)
+    if state.active or not (proof.has_nonce and member.state is MemberState.IN_SYNC):
+        _refuse_old_copy(path, member, proof.superblock, write)
     if header is not None and header.area != area_layout(state):
         raise MembersError(f"{path}: its cluster area {header.area} does not match the array's")
     if header is None:
-        header = _fresh_header(member, writing)
-        guarded = standing.superblock is not None and standing.superblock.guarded
-        if standing.header is None and guarded:
+        header = _fresh_header(member, write)
+        guarded = proof.superblock is not None and proof.superblock.has_guard_bit
+        if proof.header is None and guarded:
             # Both header copies are damaged. Do not zero the area, whose slots may be in use.
-            gated.write(_place(header), cluster_area.encode_header(header))
+            gated.write(_header_offset_bytes(header), cluster_area.encode_header(header))
         else:
-            for offset, data in cluster_area.blank_area(header):
+            for offset, data in cluster_area.new_area_writes(header):
                 gated.write(offset, data)
     else:
-        _refuse_older(path, standing.superblock, writing)
-        header = _kept_header(header, writing, gated)
-    if standing.superblock is not None:
-        import_node_bits(path, state, member, standing.superblock, gated)
-    voter = _ring_of(header, uuid_of(writing.me, "node"))
+        _refuse_newer_superblock(path, proof.superblock, write)
+        header = _update_header(header, write, gated)
+    if proof.superblock is not None:
+        import_node_bits(path, state, member, proof.superblock, gated)
+    voter = _ring_of(header, uuid_of(write.me, "node"))
     assert voter is not None
     with DeviceReader(path) as reader:
         at = header.area.ring_offset_bytes(voter)
-        raw = reader.read_steady(lambda: read_ring(reader, at, []))
+        raw = reader.read_stable(lambda: read_ring(reader, at, []))
     ring = rings.decode_ring(raw, voter, header, path)
-    refuse_newer(ring.problems)
-    return Memo(term, identity, header, ring.next_index(_LANE), standing.has_nonce)
+    refuse_newer_format(ring.problems)
+    return AreaCache(term, identity, header, ring.next_index(_LANE), proof.has_nonce)
 
 
-def _prove(path: str, member: Member, writing: Writing) -> Standing:
+def _verify(path: str, member: Member, write: CommitWrite) -> MemberProof:
     """Verify the device, and raise WrongDeviceError if it is a plain md member.
 
     A plain member has been released, unless an intact nonce shows that it is being adopted.
     """
-    array, device = uuid_of(writing.state.uuid, "array"), uuid_of(member.device, "device")
-    standing = prove(path, array, device)
-    if standing.plain:
-        raise WrongDeviceError(f"{path}: {standing.plain}")
-    return standing
+    array, device = uuid_of(write.state.uuid, "array"), uuid_of(member.device, "device")
+    proof = verify_member(path, array, device)
+    if proof.plain_md_problem:
+        raise WrongDeviceError(f"{path}: {proof.plain_md_problem}")
+    return proof
 
 
-def _is_plain(standing: Standing) -> bool:
-    return standing.superblock is not None and not standing.guarded
+def _is_plain(proof: MemberProof) -> bool:
+    return proof.superblock is not None and not proof.guarded
 
 
-def _refuse_older(path: str, superblock: Superblock | None, writing: Writing) -> None:
-    if superblock is not None and superblock.events > writing.entry.stamp.events:
-        raise NewerFoundError(
+def _refuse_newer_superblock(path: str, superblock: Superblock | None, write: CommitWrite) -> None:
+    if superblock is not None and superblock.events > write.entry.version.events:
+        raise NewerCommitError(
             f"{path}: its superblock has events {superblock.events}, newer than the commit "
-            f"{writing.entry.stamp.events} to be written: this cluster has lost commits (were "
+            f"{write.entry.version.events} to be written: this cluster has lost commits (were "
             "state directories restored from backups? See TROUBLESHOOTING.md, Lost quorum)"
         )
 
 
 def _refuse_old_copy(
-    path: str, member: Member, superblock: Superblock | None, writing: Writing
+    path: str, member: Member, superblock: Superblock | None, write: CommitWrite
 ) -> None:
     """Raise OldCopyError if both the superblock and the rings are older than expected."""
-    least = least_stamp(writing.state, member, writing.projected)
-    newest = Stamp.of_events(superblock.events) if superblock is not None else ZERO
+    least = min_version(write.state, member, write.on_members)
+    newest = CommitVersion.of_events(superblock.events) if superblock is not None else ZERO_VERSION
     if newest < least:  # A former writer's late write can revert the superblock, but not the rings.
-        newest = max(newest, Stamp(*read_member(path).newest_at))
+        newest = max(newest, CommitVersion(*read_member(path).newest_version))
     if newest < least:
         raise OldCopyError(
             f"{path} is an old copy: its newest commit has events {newest.events}, expected at "
@@ -281,45 +282,45 @@ def _refuse_old_copy(
         )
 
 
-def _fresh_header(member: Member, writing: Writing) -> Header:
-    state = writing.state
-    return Header(
-        uuid_of(writing.cluster.uuid, "cluster"),
-        writing.cluster.name,
+def _fresh_header(member: Member, write: CommitWrite) -> AreaHeader:
+    state = write.state
+    return AreaHeader(
+        uuid_of(write.cluster.uuid, "cluster"),
+        write.cluster.name,
         uuid_of(state.uuid, "array"),
         uuid_of(member.device, "device"),
         1,
         area_layout(state),
         state.bitmap_chunk_sectors,
         array_size_sectors(state),
-        node_table((), writing),
+        node_table((), write),
     )
 
 
-def _kept_header(header: Header, writing: Writing, gated: DeviceWriter) -> Header:
+def _update_header(header: AreaHeader, write: CommitWrite, gated: DeviceWriter) -> AreaHeader:
     """Return the current header, rewriting it if the nodes, slots, size or chunk have changed."""
     current = replace(
         header,
-        nodes=node_table(header.nodes, writing),
-        covered_sectors=array_size_sectors(writing.state),
-        bitmap_chunk_sectors=writing.state.bitmap_chunk_sectors,
+        nodes=node_table(header.nodes, write),
+        covered_sectors=array_size_sectors(write.state),
+        bitmap_chunk_sectors=write.state.bitmap_chunk_sectors,
     )
     if current == header:
         return header
     header = replace(current, generation=header.generation + 1)
-    gated.write(_place(header), cluster_area.encode_header(header))
+    gated.write(_header_offset_bytes(header), cluster_area.encode_header(header))
     return header
 
 
-def _place(header: Header) -> int:
-    return header.area.header_offset_bytes(header.copy)
+def _header_offset_bytes(header: AreaHeader) -> int:
+    return header.area.header_offset_bytes(header.copy_index)
 
 
-def node_table(before: tuple[NodeEntry, ...], writing: Writing) -> tuple[NodeEntry, ...]:
+def node_table(before: tuple[NodeEntry, ...], write: CommitWrite) -> tuple[NodeEntry, ...]:
     """Build the header's node table, with each known voter's ring and current bitmap slot."""
-    nodes = {uuid_of(v.node, "node"): v for v in writing.cluster.voters if v.node}
-    rings_of = _share_rings(before, nodes, writing)
-    slots = {uuid_of(s.life.node, "node"): s for s in writing.state.slots if not s.dirty}
+    nodes = {uuid_of(v.node, "node"): v for v in write.cluster.voters if v.node}
+    rings_of = _assign_rings(before, nodes, write)
+    slots = {uuid_of(s.incarnation.node, "node"): s for s in write.state.slots if not s.dirty}
     table = []
     for node, voter in nodes.items():
         slot = slots.get(node)
@@ -329,14 +330,14 @@ def node_table(before: tuple[NodeEntry, ...], writing: Writing) -> tuple[NodeEnt
                 voter.name,
                 rings_of[node],
                 None if slot is None else slot.index,
-                UUID(int=0) if slot is None else _boot_uuid(slot.life.boot_id),
+                UUID(int=0) if slot is None else _boot_uuid(slot.incarnation.boot_id),
             )
         )
     return tuple(table)
 
 
-def _share_rings(
-    before: tuple[NodeEntry, ...], nodes: Iterable[UUID], writing: Writing
+def _assign_rings(
+    before: tuple[NodeEntry, ...], nodes: Iterable[UUID], write: CommitWrite
 ) -> dict[UUID, int]:
     """Assign each node its previous ring or the lowest free index.
 
@@ -347,7 +348,7 @@ def _share_rings(
     shared = {node: known[node] for node in nodes if node in known}
     free = (i for i in range(layout.MAX_NODES) if i not in set(shared.values()))
     shared |= {node: next(free) for node in nodes if node not in known}
-    me, last = uuid_of(writing.me, "node"), area_layout(writing.state).ring_count - 1
+    me, last = uuid_of(write.me, "node"), area_layout(write.state).ring_count - 1
     if (mine := shared[me]) > last:
         shared = {node: mine if ring == last else ring for node, ring in shared.items()}
         shared[me] = last
@@ -362,54 +363,56 @@ def _boot_uuid(boot_id: str) -> UUID:
         return UUID(int=0)
 
 
-def _ring_of(header: Header, node: UUID) -> int | None:
-    """Return the node's ring, or None if `_share_rings` left the node without one."""
+def _ring_of(header: AreaHeader, node: UUID) -> int | None:
+    """Return the node's ring, or None if `_assign_rings` left the node without one."""
     for entry in header.nodes:
         if entry.node_uuid == node and entry.voter_index is not None:
             return entry.voter_index if entry.voter_index < header.area.ring_count else None
     return None
 
 
-def _write_ring(gated: DeviceWriter, memo: Memo, writing: Writing) -> Memo:
+def _write_ring(gated: DeviceWriter, cache: AreaCache, write: CommitWrite) -> AreaCache:
     """Append the commit to this node's ring.
 
     A commit that changes only the version overwrites the older of two equal records. That keeps
     earlier changes readable, and never tears the newest record.
     """
-    header = memo.header
-    node = uuid_of(writing.me, "node")
+    header = cache.header
+    node = uuid_of(write.me, "node")
     voter = _ring_of(header, node)
     assert voter is not None
-    stamp, said = writing.entry.stamp, (writing.entry.state, writing.entry.recent)
-    again, index = said == memo.said, memo.ring_next
-    if again and memo.spare is not None:
-        index = memo.spare + layout.LANE_RECORDS
-    record = rings.Record(
+    version, said = write.entry.version, (write.entry.state, write.entry.recent_proposals)
+    again, index = said == cache.last_contents, cache.ring_next
+    if again and cache.duplicate_index is not None:
+        index = cache.duplicate_index + layout.LANE_RECORDS
+    record = rings.RingRecord(
         header.cluster_uuid,
         header.array_uuid,
         node,
         voter,
         _LANE,
         index,
-        stamp.term,
-        stamp.seq,
-        payload_of(writing.entry),
+        version.term,
+        version.seq,
+        payload_of(write.entry),
     )
     at = rings.record_offset_bytes(header.area, voter, _LANE, index)
     gated.write(at, rings.encode_record(record))
-    spare = memo.ring_next - 1 if again else None
-    return replace(memo, ring_next=index + 1, said=said, spare=spare)
+    spare = cache.ring_next - 1 if again else None
+    return replace(cache, ring_next=index + 1, last_contents=said, duplicate_index=spare)
 
 
-def own_block() -> None:
+def skip_write_gate() -> None:
     """A write gate check that always passes, for blocks that only this node writes."""
 
 
 def payload_of(entry: Entry) -> bytes:
     """Encode the entry, dropping its oldest `recent` outcomes until it fits into a ring record."""
     payload = ENTRY_CODEC.encode(entry)
-    while len(payload) > rings.PAYLOAD_BYTES_MAX and entry.recent:
-        entry = replace(entry, recent=entry.recent[len(entry.recent) // 2 + 1 :])
+    while len(payload) > rings.PAYLOAD_BYTES_MAX and entry.recent_proposals:
+        entry = replace(
+            entry, recent_proposals=entry.recent_proposals[len(entry.recent_proposals) // 2 + 1 :]
+        )
         payload = ENTRY_CODEC.encode(entry)
     return payload
 
@@ -421,12 +424,12 @@ def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> str:
     on the member only reads.
     """
     try:
-        standing = prove(path, array, device)
-        voter = _ring_of(standing.header, node) if standing.header is not None else None
-        if standing.header is None or voter is None:
+        proof = verify_member(path, array, device)
+        voter = _ring_of(proof.header, node) if proof.header is not None else None
+        if proof.header is None or voter is None:
             return ""
-        at = standing.header.area.ring_offset_bytes(voter)
-        with DeviceReader(path) as reader, DeviceWriter(path, own_block, quiet=True) as own:
+        at = proof.header.area.ring_offset_bytes(voter)
+        with DeviceReader(path) as reader, DeviceWriter(path, skip_write_gate, quiet=True) as own:
             block = reader.read(at, BLOCK)
             own.write(at, block)
             if reader.read(at, BLOCK) != block:

@@ -5,26 +5,26 @@ The superblock is erased last, so that an interrupted erasure can identify the d
 
 from collections.abc import Callable, Iterator
 
+from mdcluster.members.discovery.device_scan import DeviceScan, lock_exclusive, scan_device
 from mdcluster.members.errors import MembersError
-from mdcluster.members.look import Look, hold, look
-from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES
+from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.layout import AREA_OFFSET_BYTES, HEADER_BYTES, HEADER_COPIES
-from mdcluster.metadata.scan import other_superblocks
+from mdcluster.metadata.scan import other_version_superblocks
 from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
 
 
-def erase(seen: Look, check: Callable[[], None]) -> None:
+def erase(seen: DeviceScan, check: Callable[[], None]) -> None:
     """Durably erase a disk's metadata, provided that the disk still matches the scan `seen`.
 
     Like mdadm (Kill.c), erase the superblocks of all versions and leave the data. Raise
     MembersError if the disk is in use on this host or has changed, and MetadataError for an I/O
     error. Exceptions from `check` propagate.
     """
-    path, held = seen.path, hold(seen.path)
+    path, held = seen.path, lock_exclusive(seen.path)
     try:
-        now = look(path)
-        if now.problem or (now.left_by, now.nonce) != (seen.left_by, seen.nonce):
+        now = scan_device(path)
+        if now.problem or (now.member_ids, now.nonce) != (seen.member_ids, seen.nonce):
             raise MembersError(f"{path}: {now.problem or 'it has changed just now; look again'}")
         blocks = list(_blocks(now))
         with DeviceWriter(path, check) as gated:
@@ -34,7 +34,7 @@ def erase(seen: Look, check: Callable[[], None]) -> None:
         held.release()
 
 
-def _blocks(seen: Look) -> Iterator[tuple[int, int]]:
+def _blocks(seen: DeviceScan) -> Iterator[tuple[int, int]]:
     """Yield (offset, length) in bytes of each block to erase, in the order of erasure."""
     if seen.nonce is not None:
         yield NONCE_OFFSET_BYTES, BLOCK
@@ -43,5 +43,5 @@ def _blocks(seen: Look) -> Iterator[tuple[int, int]]:
     for copy in range(HEADER_COPIES):
         yield AREA_OFFSET_BYTES + copy * HEADER_BYTES, HEADER_BYTES
     with DeviceReader(seen.path) as device:
-        yield from ((offset, BLOCK) for _, offset in list(other_superblocks(device)))
+        yield from ((offset, BLOCK) for _, offset in list(other_version_superblocks(device)))
     yield SUPER_OFFSET_BYTES, BLOCK

@@ -15,7 +15,7 @@ class AdoptedError(MembersError):
     """Another cluster has adopted the member, so nothing was written."""
 
 
-class NewerFoundError(MembersError):
+class NewerCommitError(MembersError):
     """A member holds a newer commit than the commit being written, so writing must stop."""
 
 
@@ -24,4 +24,4 @@ class OldCopyError(MembersError):
 
 
 class OverwrittenError(MembersError):
-    """Another program has overwritten the member (see `evidence.py`), so nothing was written."""
+    """Another program has overwritten the member (see `foreign_writes.py`), so nothing was written."""

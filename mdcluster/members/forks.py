@@ -4,18 +4,20 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from mdcluster.core.cures import DEVICE, Hint, mdcadm
-from mdcluster.core.ledger import gone_at
-from mdcluster.core.model import CLUSTER_KEY, ArrayState, ClusterState, DeviceId, Entry
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
+from mdcluster.core.model.ids import CLUSTER_KEY, DeviceId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.quorum.stable_state import tombstone_version
 from mdcluster.core.rules.forks import is_forked
 from mdcluster.errors import MdclusterError
+from mdcluster.members.discovery.device_scan import DeviceScan
+from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.errors import MembersError
-from mdcluster.members.look import Look
 from mdcluster.members.records import last_commit
-from mdcluster.members.registry import Registry
 from mdcluster.metadata.errors import DeviceError
-from mdcluster.metadata.scan import Member, read_member
+from mdcluster.metadata.scan import ScannedDevice, read_member
 from mdcluster.metadata.superblock import ROLE_MAX, Superblock
 from mdcluster.workers import Workers
 
@@ -24,7 +26,7 @@ from mdcluster.workers import Workers
 class ForkedMember:
     """A disk from the other half of a fork, with the last commit that it holds."""
 
-    seen: Look
+    scan: DeviceScan
     device: DeviceId
     commit: Entry
 
@@ -43,26 +45,26 @@ def may_be_forked(superblock: Superblock, state: ArrayState) -> bool:
     """Test the superblock for signs of a fork, so that most members' rings need not be read."""
     roles = dict(enumerate(superblock.dev_roles))
     lacks_one = any(roles.get(member.number, ROLE_MAX + 1) > ROLE_MAX for member in state.in_sync)
-    return superblock.guarded and superblock.role <= ROLE_MAX and lacks_one
+    return superblock.has_guard_bit and superblock.role <= ROLE_MAX and lacks_one
 
 
-def forked_commit(member: Member, current: Entry) -> Entry | None:
+def forked_commit(device: ScannedDevice, current: Entry) -> Entry | None:
     """Return the member's last commit if that diverges from `current` and gives it a role."""
-    commit = last_commit(member)
+    commit = last_commit(device)
     if commit is None or not is_forked(commit, current):
         return None
     assert isinstance(commit.state, ArrayState)
-    itself = commit.state.member(DeviceId(str(member.device_uuid)))
+    itself = commit.state.member(DeviceId(str(device.device_uuid)))
     return commit if itself is not None and itself.role >= 0 else None
 
 
 def read_forked_commit(path: str, current: Entry) -> Entry | None:
     """Read a disk and call `forked_commit`. Raise DeviceError if bad sectors may hide a fork."""
-    member = read_member(path)
-    commit = forked_commit(member, current)
-    records = (record for ring in member.rings for record in ring.records_of("array"))
-    complete = any(record.at == member.newest_at for record in records)
-    for problem in member.all_problems if commit is None and not complete else ():
+    device = read_member(path)
+    commit = forked_commit(device, current)
+    records = (record for ring in device.rings for record in ring.records_of("array"))
+    complete = any(record.version == device.newest_version for record in records)
+    for problem in device.all_problems if commit is None and not complete else ():
         if isinstance(problem, DeviceError):
             raise problem
     return commit
@@ -77,12 +79,12 @@ def refuse_fork(path: str, superblock: Superblock | None, current: Entry) -> Non
         raise MembersError(str(fork_reason(path, state.name)))
 
 
-class Forks:
+class ForkDetector:
     """A fork detector that compares this node's disks with its newest entries."""
 
     def __init__(
         self,
-        registry: Registry,
+        registry: DeviceRegistry,
         workers: Workers,
         deadline_ms: int,
         entries: Callable[[], Mapping[str, Entry]],
@@ -92,7 +94,7 @@ class Forks:
         self._deadline_ms = deadline_ms
         self.entries = entries
 
-    async def check(self, seen: Look) -> ForkedMember | None:
+    async def check(self, seen: DeviceScan) -> ForkedMember | None:
         """Return the disk as a `ForkedMember`, or None. Raise MdclusterError if undecidable."""
         entries = self.entries()
         current, cluster = entries.get(seen.array or ""), entries.get(CLUSTER_KEY)
@@ -101,8 +103,8 @@ class Forks:
         state = current.state
         assert isinstance(state, ArrayState)
         ours = str(seen.header.cluster_uuid) == cluster.state.uuid
-        added_anew = seen.taken_for not in (None, seen.device) and any(
-            member.device == seen.taken_for for member in state.members
+        added_anew = seen.claimed_device not in (None, seen.device) and any(
+            member.device == seen.claimed_device for member in state.members
         )
         if not ours or added_anew or not may_be_forked(seen.superblock, state):
             return None
@@ -110,11 +112,11 @@ class Forks:
         commit = await self._workers.run(seen.path, self._deadline_ms, read)
         assert isinstance(cluster.state, ClusterState)
         # Adoption starts a new history, so commits from before the release are not comparable.
-        if commit is None or commit.stamp <= gone_at(cluster.state, current.key):
+        if commit is None or commit.version <= tombstone_version(cluster.state, current.key):
             return None
         return ForkedMember(seen, seen.device, commit)
 
-    async def refusal(self, seen: Look) -> str:
+    async def refusal(self, seen: DeviceScan) -> str:
         """Return why a fork, known or possible, forbids using or overwriting the disk, or ''."""
         try:
             found = await self.check(seen)
@@ -122,7 +124,7 @@ class Forks:
             return f"cannot check {seen.path} for a fork: {error}"
         return fork_reason(seen.path, self.entries()[found.commit.key].state.name) if found else ""
 
-    async def scan(self, states: Iterable[ArrayState]) -> tuple[Look, ...]:
+    async def scan(self, states: Iterable[ArrayState]) -> tuple[DeviceScan, ...]:
         """Scan the disks that may be forks of these arrays, skipping members that are in use."""
         idle = [m.device for s in states for m in s.members if m not in s.writable or not s.running]
         return await self._registry.scan(only=idle)

@@ -10,11 +10,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from mdcluster.core.model import ArrayState, DeviceId, LeaveRecord, Life
+from mdcluster.core.model.array import ArrayState, LeaveRecord
+from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.errors import MdclusterError
-from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES
-from mdcluster.members.projection import uuid_of
-from mdcluster.members.proof import prove
+from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
+from mdcluster.members.superblocks import uuid_of
+from mdcluster.members.verification import verify_member
 from mdcluster.metadata.cluster_area import digest
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.layout import MAX_NODES
@@ -29,19 +30,19 @@ _HEAD: Final = struct.Struct("<8sI?3x16s16s16sQ")
 
 
 def encode_record(record: LeaveRecord) -> bytes:
-    ids = uuid_of(record.array, "array").bytes, uuid_of(record.life.node, "node").bytes
-    incarnation = digest(record.life.boot_id.encode())
-    head = _HEAD.pack(_MAGIC, _VERSION, record.clean, *ids, incarnation, record.stay)
+    ids = uuid_of(record.array, "array").bytes, uuid_of(record.incarnation.node, "node").bytes
+    incarnation = digest(record.incarnation.boot_id.encode())
+    head = _HEAD.pack(_MAGIC, _VERSION, record.clean, *ids, incarnation, record.join_epoch)
     return (head + digest(head)).ljust(BLOCK, b"\0")
 
 
 def _offset_bytes(path: str, device: DeviceId, record: LeaveRecord) -> int | None:
     """Return the offset of the node's block, or None if it has none or a claim is pending."""
-    standing = prove(path, uuid_of(record.array, "array"), uuid_of(device, "device"))
-    if standing.header is None or standing.has_nonce or not standing.guarded:
+    proof = verify_member(path, uuid_of(record.array, "array"), uuid_of(device, "device"))
+    if proof.header is None or proof.has_nonce or not proof.guarded:
         return None
-    node = uuid_of(record.life.node, "node")
-    index = next((one.voter_index for one in standing.header.nodes if one.node_uuid == node), None)
+    node = uuid_of(record.incarnation.node, "node")
+    index = next((one.voter_index for one in proof.header.nodes if one.node_uuid == node), None)
     return None if index is None or index >= MAX_NODES else RECORDS_OFFSET_BYTES + index * BLOCK
 
 
@@ -54,10 +55,15 @@ def write_record(path: str, device: DeviceId, record: LeaveRecord) -> bool:
     return True
 
 
-def read_record(path: str, device: DeviceId, state: ArrayState, life: Life) -> LeaveRecord | None:
+def read_record(
+    path: str, device: DeviceId, state: ArrayState, incarnation: Incarnation
+) -> LeaveRecord | None:
     """Return the incarnation's leave record if it matches its current stay in `state`, or None."""
-    slot = state.slot_of(life)
-    wanted = [LeaveRecord(state.uuid, life, slot.stay if slot else 0, x) for x in (True, False)]
+    slot = state.slot_of(incarnation)
+    wanted = [
+        LeaveRecord(state.uuid, incarnation, slot.join_epoch if slot else 0, x)
+        for x in (True, False)
+    ]
     if (offset_bytes := _offset_bytes(path, device, wanted[0])) is None:
         return None
     with DeviceReader(path) as reader:
@@ -81,19 +87,21 @@ class LeaveRecordStore:
                 written |= await self._workers.run(path, DEADLINE_MS, call)
         return written
 
-    async def read(self, states: Iterable[ArrayState], life: Life) -> tuple[LeaveRecord, ...]:
+    async def read(
+        self, states: Iterable[ArrayState], incarnation: Incarnation
+    ) -> tuple[LeaveRecord, ...]:
         """Read the incarnation's records. Stop at a missing record, as fencing is then needed."""
         found = []
-        for state in (state for state in states if life in state.running):
-            if (record := await self._read_one(state, life)) is None:
+        for state in (state for state in states if incarnation in state.running):
+            if (record := await self._read_one(state, incarnation)) is None:
                 break
             found.append(record)
         return tuple(found)
 
-    async def _read_one(self, state: ArrayState, life: Life) -> LeaveRecord | None:
+    async def _read_one(self, state: ArrayState, incarnation: Incarnation) -> LeaveRecord | None:
         for device, path in self._paths(state):
             with suppress(MdclusterError):
-                call = partial(read_record, path, device, state, life)
+                call = partial(read_record, path, device, state, incarnation)
                 if record := await self._workers.run(path, DEADLINE_MS, call):
                     return record
         return None

@@ -16,82 +16,88 @@ from pathlib import Path
 from typing import TypeVar
 
 from mdcluster.blockdev import duplicate_advice
-from mdcluster.core.cures import DEVICE, Hint, mdcadm
-from mdcluster.core.model import (
+from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.changes import AdoptArray, DeviceClaim, NewMember
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
+from mdcluster.core.model.ids import (
     CLUSTER_KEY,
-    ZERO,
-    AdoptArray,
+    ZERO_VERSION,
     ArrayId,
-    ArrayState,
-    Claim,
-    ClusterState,
+    CommitVersion,
     DeviceId,
-    Entry,
-    Member,
-    NewMember,
     NodeId,
-    Stamp,
 )
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.creation import erase_problem
-from mdcluster.core.rules.forks import is_switch
-from mdcluster.core.rules.old_copies import least_stamp
+from mdcluster.core.rules.forks import keeps_other_half
+from mdcluster.core.rules.old_copies import min_version
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
-from mdcluster.gate import Gate, GateShutError
-from mdcluster.members.adoption import Plain, adoption, newer_unnamed, read_plain
+from mdcluster.members.adoption import (
+    PlainMember,
+    check_for_newer_member,
+    plan_adoption,
+    read_plain_member,
+)
 from mdcluster.members.area import (
-    Memo,
-    Writing,
-    check_writing,
-    own_block,
+    AreaCache,
+    CommitWrite,
+    check_commit_write,
     probe_member,
     release_member,
+    skip_write_gate,
     write_member,
 )
-from mdcluster.members.disks import name_everywhere
+from mdcluster.members.claims import ClaimedDisk, claim_disk, claim_problem, undo_claim
+from mdcluster.members.discovery.device_scan import (
+    DeviceScan,
+    DiskIdentity,
+    identity_of,
+    lock_exclusive,
+)
+from mdcluster.members.discovery.disks import stable_name
+from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.erasing import erase
 from mdcluster.members.errors import (
     AdoptedError,
     MembersError,
-    NewerFoundError,
+    NewerCommitError,
     OldCopyError,
     OverwrittenError,
     WrongDeviceError,
 )
-from mdcluster.members.evidence import Expected, expected_of, foreign_write
-from mdcluster.members.forks import Forks
+from mdcluster.members.foreign_writes import ExpectedMetadata, expected_metadata, find_foreign_write
+from mdcluster.members.forks import ForkDetector
 from mdcluster.members.leave_records import LeaveRecordStore
-from mdcluster.members.look import Identity, Look, hold, identity_of
-from mdcluster.members.nonces import Marked, mark, objection, unmark
 from mdcluster.members.ownership import Ownership, adopted_reason, other_cluster
-from mdcluster.members.projection import uuid_of
 from mdcluster.members.records import read_last_commit
-from mdcluster.members.registry import Registry
 from mdcluster.members.slots import zero_slot
+from mdcluster.members.superblocks import uuid_of
 from mdcluster.metadata.errors import WriteRejectedError
 from mdcluster.metadata.scan import read_member
-from mdcluster.workers import AccessLateError, Workers
+from mdcluster.workers import IoTimeoutError, Workers
+from mdcluster.write_gate import WriteGate, WriteGateClosedError
 
-MARKED_OPS_MAX = 64
-ONE_NAME = "use a path that is the same on all nodes, see /dev/disk/by-id"
-Written = tuple[tuple[DeviceId, ...], tuple[tuple[DeviceId, str], ...]]
+PENDING_CLAIMS_MAX = 64
+STABLE_PATH_ADVICE = "use a path that is the same on all nodes, see /dev/disk/by-id"
+WriteResults = tuple[tuple[DeviceId, ...], tuple[tuple[DeviceId, str], ...]]
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Proved:
-    """The result of `Members.prepare`, which becomes the core's `Prepared` event."""
+class VerifyResult:
+    """The result of `MemberDisks.prepare`, which becomes the core's `Prepared` event."""
 
     problem: str
-    found: tuple[tuple[DeviceId, Stamp], ...] = ()
+    found: tuple[tuple[DeviceId, CommitVersion], ...] = ()
     missing: tuple[tuple[DeviceId, str], ...] = ()
 
 
-class Members:
+class MemberDisks:
     """The member disks of one daemon. Use it from a single event loop.
 
-    `patterns`, `in_use` and `places` are passed to `Registry`. `entries` returns this node's newest
+    `patterns`, `in_use` and `places` are passed to `DeviceRegistry`. `entries` returns this node's newest
     entries by key. `alone` returns whether this is the only daemon on the host. `projected` returns
     the newest commit version that is known to be on every member of an array.
     """
@@ -99,20 +105,20 @@ class Members:
     def __init__(
         self,
         me: NodeId,
-        gate: Gate,
+        gate: WriteGate,
         patterns: Iterable[str],
         timing: Timing,
         entries: Callable[[], Mapping[str, Entry]],
         now_s: Callable[[], int] = lambda: int(time.time()),
-        in_use: Callable[[], Mapping[DeviceId, Identity]] = dict,
+        in_use: Callable[[], Mapping[DeviceId, DiskIdentity]] = dict,
         *,
-        places: Path | None = None,
-        alone: Callable[[], bool] = lambda: True,
-        in_use_by: Callable[[ArrayId], Mapping[DeviceId, Identity]] | None = None,
+        path_cache: Path | None = None,
+        is_only_daemon: Callable[[], bool] = lambda: True,
+        in_use_by: Callable[[ArrayId], Mapping[DeviceId, DiskIdentity]] | None = None,
         ownership: Ownership | None = None,
-        projected: Callable[[ArrayId], Stamp] = lambda _: ZERO,
+        on_members: Callable[[ArrayId], CommitVersion] = lambda _: ZERO_VERSION,
     ) -> None:
-        self._projected = projected
+        self._on_members = on_members
         self._writes: set[object] = set()  # the gated writes that are running in worker threads
         self._me = me
         self._gate = gate
@@ -121,16 +127,18 @@ class Members:
         self._now_s = now_s
         self.workers = Workers()
         self._in_use_by = in_use_by or (lambda _: in_use())
-        self._alone = alone
-        self.registry = Registry(patterns, self.workers, timing.probe_deadline_ms, in_use, places)
+        self._is_only_daemon = is_only_daemon
+        self.registry = DeviceRegistry(
+            patterns, self.workers, timing.probe_deadline_ms, in_use, path_cache
+        )
         self.registry.annotate = self._annotate
         self._ownership = ownership or Ownership()
         self._ownership.cluster_uuid = self._cluster_uuid
-        self.forks = Forks(self.registry, self.workers, timing.probe_deadline_ms, entries)
+        self.forks = ForkDetector(self.registry, self.workers, timing.probe_deadline_ms, entries)
         self.leave_records = LeaveRecordStore(self.registry.path_of)
-        self._memos: dict[DeviceId, Memo] = {}
-        self._marked: dict[int, list[Marked]] = {}
-        self._marking: set[Identity | None] = set()
+        self._area_caches: dict[DeviceId, AreaCache] = {}
+        self._claims_by_op: dict[int, list[ClaimedDisk]] = {}
+        self._being_claimed: set[DiskIdentity | None] = set()
 
     # --- shared checks and queries ----------------------------------------------------------
 
@@ -140,10 +148,10 @@ class Members:
             return entry.state
         raise MembersError("the cluster has not been bootstrapped yet; start all voters")
 
-    def _annotate(self, seen: Look) -> Look:
+    def _annotate(self, seen: DeviceScan) -> DeviceScan:
         ours = self._cluster_uuid()
-        witness = self._cluster().witness if seen.witness and ours else None
-        if witness is not None and witness.id == seen.witness:
+        witness = self._cluster().witness if seen.witness_id and ours else None
+        if witness is not None and witness.id == seen.witness_id:
             return replace(
                 seen,
                 problem=f"{seen.path} is the quorum disk of this cluster; to reuse it, first "
@@ -152,19 +160,19 @@ class Members:
         owner = other_cluster(seen, ours)
         return replace(seen, other_cluster=owner) if owner else seen
 
-    def _if_ours(self, path: str, write: Callable[[], T]) -> T:
+    def _write_if_owned(self, path: str, write: Callable[[], T]) -> T:
         """Call `write`, unless another cluster has adopted the member. This call blocks."""
         self._ownership.check(path)
         return write()
 
-    def _if_intact(self, path: str, expected: Expected, write: Callable[[], T]) -> T:
-        """Like `_if_ours`, but also refuse after a foreign write, which `write` would conceal."""
+    def _write_if_intact(self, path: str, expected: ExpectedMetadata, write: Callable[[], T]) -> T:
+        """Like `_write_if_owned`, but also refuse after a foreign write, which `write` would conceal."""
         self._ownership.check(path)
-        if why := foreign_write(path, expected):
+        if why := find_foreign_write(path, expected):
             raise OverwrittenError(why)
         return write()
 
-    async def _gated(self, path: str, write: Callable[[], T]) -> T:
+    async def _run_gated(self, path: str, write: Callable[[], T]) -> T:
         """Run a gated write in a thread, and track it for `is_writing` even after a timeout."""
 
         def counted() -> T:
@@ -179,13 +187,15 @@ class Members:
     def is_writing(self) -> bool:
         return bool(self._writes)
 
-    def expected(self, array: ArrayId) -> dict[DeviceId, Expected]:
+    def expected_metadata(self, array: ArrayId) -> dict[DeviceId, ExpectedMetadata]:
         """Return the expected metadata of the members md has open, or else all writable members."""
         entry, opened = self._entries().get(array), self._in_use_by(array)
         if entry is None or not isinstance(entry.state, ArrayState) or entry.state.released:
             return {}
         return {
-            m.device: expected_of(entry.state, m, self._projected(array), opened.get(m.device))
+            m.device: expected_metadata(
+                entry.state, m, self._on_members(array), opened.get(m.device)
+            )
             for m in entry.state.writable
             if m.device in opened or not opened
         }
@@ -194,7 +204,7 @@ class Members:
         deadline_ms, check = self._timing.probe_deadline_ms, self._ownership.check
         calls = (self.workers.run(path, deadline_ms, partial(check, path)) for path in paths)
         for answer in await asyncio.gather(*calls, return_exceptions=True):
-            if isinstance(answer, BaseException) and not isinstance(answer, AccessLateError):
+            if isinstance(answer, BaseException) and not isinstance(answer, IoTimeoutError):
                 raise answer
 
     def arrays(self) -> tuple[ArrayState, ...]:
@@ -214,7 +224,7 @@ class Members:
         Raise AdoptedError if another cluster owns a member that md has not opened yet.
         """
         for member in state.writable:
-            self._let_go(state.uuid, member.device)  # Another writer may have committed our claim.
+            self._unlock(state.uuid, member.device)  # Another writer may have committed our claim.
         wanted = [member.device for member in state.writable]
         if not all(map(self.registry.path_of, wanted)):
             await self.registry.scan(only=wanted)
@@ -233,25 +243,25 @@ class Members:
         """The last known paths of the devices that are now missing."""
         return self.registry.former_paths
 
-    async def look(self, paths: Iterable[str]) -> dict[str, Look]:
+    async def look(self, paths: Iterable[str]) -> dict[str, DeviceScan]:
         """Scan these devices now. Errors are reported in each result's `problem`."""
         names = tuple(dict.fromkeys(paths))
-        looks = await self.registry.look_all(names)
+        looks = await self.registry.scan_devices(names)
         return {
-            name: replace(seen, everywhere=name_everywhere(name))
+            name: replace(seen, stable_path=stable_name(name))
             for name, seen in zip(names, looks, strict=True)
         }
 
-    async def with_history(self, looks: Mapping[str, Look]) -> dict[str, Look]:
+    async def with_history(self, looks: Mapping[str, DeviceScan]) -> dict[str, DeviceScan]:
         """Add the last commit from each disk's rings to the scans. This reads megabytes per disk.
 
         For a disk without a header, another disk's header supplies the layout of the rings.
         """
         shared = next((seen.header for seen in looks.values() if seen.header), None)
 
-        async def add(seen: Look) -> Look:
+        async def add(seen: DeviceScan) -> DeviceScan:
             if (header := seen.header or shared) and not seen.problem:
-                with suppress(AccessLateError):
+                with suppress(IoTimeoutError):
                     read = partial(read_last_commit, seen.path, header)
                     found = await self.workers.run(
                         seen.path, self._timing.prepare_deadline_ms, read
@@ -261,13 +271,16 @@ class Members:
 
         return dict(zip(looks, await asyncio.gather(*map(add, looks.values())), strict=True))
 
-    def _is_outdated(self, seen: Look) -> bool:
-        newest = max(seen.stamp or ZERO, seen.last_commit.stamp if seen.last_commit else ZERO)
+    def _is_outdated(self, seen: DeviceScan) -> bool:
+        newest = max(
+            seen.version or ZERO_VERSION,
+            seen.last_commit.version if seen.last_commit else ZERO_VERSION,
+        )
         return any(
-            newest < least_stamp(state, member, self._projected(state.uuid))
+            newest < min_version(state, member, self._on_members(state.uuid))
             for state in self.arrays()
             for member in state.in_sync
-            if seen.left_by == (state.uuid, member.device)
+            if seen.member_ids == (state.uuid, member.device)
         )
 
     async def present(self) -> dict[DeviceId, str]:
@@ -279,11 +292,11 @@ class Members:
     # --- writing superblocks ----------------------------------------------------------------
 
     async def write_superblocks(
-        self, entry: Entry, projected: Stamp = ZERO, *, late_writes: bool = False
-    ) -> Written:
+        self, entry: Entry, on_members: CommitVersion = ZERO_VERSION, *, late_writes: bool = False
+    ) -> WriteResults:
         """Write the commit to all non-faulty members. Return (written, failed with reasons).
 
-        An in-sync member without a commit as new as `projected` fails as an old copy. An adopted
+        An in-sync member without a commit as new as `on_members` fails as an old copy. An adopted
         member fails with `Code.CONFLICT`, and a possibly unreachable one with `Code.UNAVAILABLE`.
         `WriteSuperblocks` describes the other codes and `late_writes`.
 
@@ -293,13 +306,13 @@ class Members:
         state = entry.state
         if not isinstance(state, ArrayState):
             return (), ()
-        writing = Writing(entry, state, self._cluster(), self._me, self._now_s(), projected)
-        check_writing(writing)
-        calls = (self._write_one(member, writing, late_writes) for member in state.writable)
+        write = CommitWrite(entry, state, self._cluster(), self._me, self._now_s(), on_members)
+        check_commit_write(write)
+        calls = (self._write_one(member, write, late_writes) for member in state.writable)
         answers = await asyncio.gather(*calls, return_exceptions=True)
         pairs = []
         for member, answer in zip(state.writable, answers, strict=True):
-            if isinstance(answer, GateShutError):
+            if isinstance(answer, WriteGateClosedError):
                 return (), ()
             if isinstance(answer, BaseException):
                 raise answer
@@ -307,31 +320,33 @@ class Members:
         written = tuple(member.device for member, why in pairs if not why)
         return written, tuple((member.device, why) for member, why in pairs if why)
 
-    async def _write_one(self, member: Member, writing: Writing, late_writes: bool) -> str:
+    async def _write_one(self, member: Member, commit_write: CommitWrite, late_writes: bool) -> str:
         """Return why the member could not be written, or ''. Raise errors not caused by it."""
         device = member.device
-        memo = self._memos.pop(device, None)
-        opened = self._in_use_by(writing.state.uuid).get(device)
-        if memo is not None and opened != memo.identity:
-            memo = None  # md does not have this disk open, so the path may lead to another disk.
-        check, held = self._gate.check, self._held(writing.state.uuid, device) is not None
+        cache = self._area_caches.pop(device, None)
+        opened = self._in_use_by(commit_write.state.uuid).get(device)
+        if cache is not None and opened != cache.identity:
+            cache = None  # md does not have this disk open, so the path may lead to another disk.
+        check, held = self._gate.check, self._claim_of(commit_write.state.uuid, device) is not None
         try:
             path = await self.registry.find(device)
-            if late_writes and not (memo or held) and await self._is_being_claimed(path, device):
+            if late_writes and not (cache or held) and await self._is_being_claimed(path, device):
                 return Reason(Code.BUSY, f"{path} was claimed by a former writer")
-            if writing.state.released:
-                call = partial(release_member, path, member, writing, check)
-                await self._gated(path, partial(self._if_ours, path, call))
+            if commit_write.state.released:
+                call = partial(release_member, path, member, commit_write, check)
+                await self._run_gated(path, partial(self._write_if_owned, path, call))
             else:
-                expected = expected_of(writing.state, member, writing.projected, opened)
-                write = partial(write_member, path, member, writing, memo, check, held=held)
-                checked = partial(self._if_intact, path, expected, write)
-                self._memos[device] = await self._gated(path, checked)
-        except (GateShutError, NewerFoundError):
+                expected = expected_metadata(
+                    commit_write.state, member, commit_write.on_members, opened
+                )
+                write = partial(write_member, path, member, commit_write, cache, check, locked=held)
+                checked = partial(self._write_if_intact, path, expected, write)
+                self._area_caches[device] = await self._run_gated(path, checked)
+        except (WriteGateClosedError, NewerCommitError):
             raise
         except AdoptedError as error:
             return Reason(Code.CONFLICT, str(error))
-        except AccessLateError as error:
+        except IoTimeoutError as error:
             return Reason(Code.UNAVAILABLE, str(error))
         except OverwrittenError as error:
             if opened is None:
@@ -342,37 +357,39 @@ class Members:
             answered = isinstance(error, WrongDeviceError | OldCopyError | WriteRejectedError)
             return str(error) if answered else Reason(Code.UNAVAILABLE, str(error))
         finally:
-            self._let_go(writing.state.uuid, device)  # The lock would keep the local md out too.
-        self._settled(writing.state.uuid, device)
+            self._unlock(
+                commit_write.state.uuid, device
+            )  # The lock would keep the local md out too.
+        self._forget_claim(commit_write.state.uuid, device)
         return ""
 
     async def _is_being_claimed(self, path: str, device: DeviceId) -> bool:
         """Whether the disk awaits its first commit, which erases signatures in the data area."""
-        seen = await self.registry.look(path, probe=False)
-        return seen.nonce is not None and not (seen.device == device and seen.left_by)
+        seen = await self.registry.scan_device(path, probe=False)
+        return seen.nonce is not None and not (seen.device == device and seen.member_ids)
 
     @property
-    def _marks(self) -> list[Marked]:
+    def _claims(self) -> list[ClaimedDisk]:
         """The devices that this node has claimed with a nonce for a change in progress."""
-        return [one for marked in self._marked.values() for one in marked]
+        return [one for marked in self._claims_by_op.values() for one in marked]
 
-    def _held(self, array: ArrayId, device: DeviceId) -> Marked | None:
+    def _claim_of(self, array: ArrayId, device: DeviceId) -> ClaimedDisk | None:
         """Return this node's claim on the device, which includes its exclusive lock, or None."""
         ids = array, device
-        marks = self._marks
+        marks = self._claims
         return next((m for m in marks if (str(m.nonce.array), str(m.nonce.device)) == ids), None)
 
-    def _let_go(self, array: ArrayId, device: DeviceId) -> None:
-        if one := self._held(array, device):
-            one.hold.release()
+    def _unlock(self, array: ArrayId, device: DeviceId) -> None:
+        if one := self._claim_of(array, device):
+            one.lock.release()
 
-    def _settled(self, array: ArrayId, device: DeviceId) -> None:
+    def _forget_claim(self, array: ArrayId, device: DeviceId) -> None:
         """Forget the claim on a device that now has a superblock, so that it is never undone."""
-        if settled := self._held(array, device):
-            for op, marked in list(self._marked.items()):
-                self._marked[op] = [one for one in marked if one is not settled]
-                if not self._marked[op]:
-                    del self._marked[op]
+        if settled := self._claim_of(array, device):
+            for op, marked in list(self._claims_by_op.items()):
+                self._claims_by_op[op] = [one for one in marked if one is not settled]
+                if not self._claims_by_op[op]:
+                    del self._claims_by_op[op]
 
     # --- adoption ---------------------------------------------------------------------------
 
@@ -380,18 +397,19 @@ class Members:
         """Read these plain members and return the change to adopt them, or raise MdclusterError."""
         deadline_ms = self._timing.probe_deadline_ms
         calls = (
-            self.workers.run(path, deadline_ms, partial(read_plain, path, force)) for path in paths
+            self.workers.run(path, deadline_ms, partial(read_plain_member, path, force))
+            for path in paths
         )
         found = await asyncio.gather(*calls, return_exceptions=True)
         for error in found:
             if isinstance(error, BaseException):
                 raise error
-        change = adoption([one for one in found if isinstance(one, Plain)], name)
-        if force and (problem := newer_unnamed(change, await self.registry.scan(paths))):
+        change = plan_adoption([one for one in found if isinstance(one, PlainMember)], name)
+        if force and (problem := check_for_newer_member(change, await self.registry.scan(paths))):
             raise MembersError(problem)
         return change
 
-    async def _adopted_otherwise(self, adopt: AdoptArray, force: bool) -> str:
+    async def _adoption_mismatch(self, adopt: AdoptArray, force: bool) -> str:
         """Read the members again, and return why they no longer match `adopt`, or ''."""
         try:
             name = None if adopt.state.set_name else adopt.state.name  # the requested --name
@@ -416,30 +434,30 @@ class Members:
         adopt: AdoptArray | None = None,
     ) -> tuple[str, tuple[tuple[DeviceId, bytes], ...]]:
         """Claim the devices. Return (error, ()), or '' and the nonce written to each device."""
-        members = [await self._as_here(member) for member in members]
+        members = [await self._with_local_path(member) for member in members]
         if lost := next((m.device for m in members if not m.path), None):
             return Reason(Code.NOT_FOUND, f"member {lost} was not found"), ()
-        looks = await self.registry.look_all(m.path for m in members)
-        if adopt is not None and is_switch(adopt):
-            problem = _half_changed(adopt, looks)
+        looks = await self.registry.scan_devices(m.path for m in members)
+        if adopt is not None and keeps_other_half(adopt):
+            problem = _fork_half_mismatch(adopt, looks)
         elif adopt is not None:
-            problem = await self._adopted_otherwise(adopt, force)
+            problem = await self._adoption_mismatch(adopt, force)
         else:
-            problem = await self._forked(members, looks, force)
-            problem = problem or objection(array, members, looks, self.arrays(), force)
+            problem = await self._fork_problem(members, looks, force)
+            problem = problem or claim_problem(array, members, looks, self.arrays(), force)
             if not (problem or force):
-                problem = await self._larger_blocks(array, members, looks)
-        if problem := problem or self._in_other_hands(looks):
+                problem = await self._block_size_problem(array, members, looks)
+        if problem := problem or self._concurrent_claim_problem(looks):
             return problem, ()
         wanted = {seen.identity for seen in looks}
-        self._marking |= wanted
+        self._being_claimed |= wanted
         try:
-            return await self._mark_all(op, array, members, looks)
+            return await self._claim_all(op, array, members, looks)
         finally:
-            self._marking -= wanted
+            self._being_claimed -= wanted
 
-    async def _forked(
-        self, members: Sequence[NewMember], looks: Sequence[Look], force: bool
+    async def _fork_problem(
+        self, members: Sequence[NewMember], looks: Sequence[DeviceScan], force: bool
     ) -> str:
         """Refuse a forked disk. `force` allows overwriting it, but a re-add would mix the data."""
         for member, seen in zip(members, looks, strict=True):
@@ -448,8 +466,8 @@ class Members:
                 return why
         return ""
 
-    async def _larger_blocks(
-        self, array: ArrayId, members: Sequence[NewMember], looks: Sequence[Look]
+    async def _block_size_problem(
+        self, array: ArrayId, members: Sequence[NewMember], looks: Sequence[DeviceScan]
     ) -> str:
         """Return a refusal if a new member has a larger block size than the array, or ''.
 
@@ -459,11 +477,11 @@ class Members:
         if state is None:
             return ""
         paths = [path for m in state.in_sync if (path := self.registry.path_of(m.device))]
-        there = await self.registry.look_all(paths)
+        there = await self.registry.scan_devices(paths)
         block_bytes = max((one.block_bytes for one in there if not one.problem), default=4096)
         block_bytes = max(block_bytes, state.block_bytes)
         for member, seen in zip(members, looks, strict=True):
-            known = state.member(member.device) or state.former(member.device)
+            known = state.member(member.device) or state.removed_member(member.device)
             if seen.block_bytes > block_bytes and not known:
                 return Reason(
                     Code.NEEDS_FORCE,
@@ -474,73 +492,82 @@ class Members:
                 )
         return ""
 
-    def _in_other_hands(self, looks: Sequence[Look]) -> str:
+    def _concurrent_claim_problem(self, looks: Sequence[DeviceScan]) -> str:
         """Return a refusal if a concurrent change is claiming one of the devices, or ''."""
-        taken = self._marking | {one.identity for one in self._marks if not one.hold.released}
+        taken = self._being_claimed | {
+            one.identity for one in self._claims if not one.lock.released
+        }
         busy = next((seen.path for seen in looks if seen.identity in taken), "")
         return busy and Reason(
             Code.BUSY, f"{busy}: Device or resource busy (it is being added to an array)"
         )
 
-    async def _mark_all(
-        self, op: int, array: ArrayId, members: Sequence[NewMember], looks: Sequence[Look]
+    async def _claim_all(
+        self, op: int, array: ArrayId, members: Sequence[NewMember], looks: Sequence[DeviceScan]
     ) -> tuple[str, tuple[tuple[DeviceId, bytes], ...]]:
         pairs = zip(members, looks, strict=True)
-        answers = await asyncio.gather(*(self._mark(array, m, seen) for m, seen in pairs))
-        marked = [answer for answer in answers if isinstance(answer, Marked)]
+        answers = await asyncio.gather(*(self._claim(array, m, seen) for m, seen in pairs))
+        marked = [answer for answer in answers if isinstance(answer, ClaimedDisk)]
         problems = [answer for answer in answers if isinstance(answer, str)]
         if problems:
-            await self._unmark(marked)
+            await self._undo_claims(marked)
             return problems[0], ()
-        while len(self._marked) >= MARKED_OPS_MAX:
-            for one in self._marked.pop(next(iter(self._marked))):
-                one.hold.release()
-        self._marked[op] = marked
+        while len(self._claims_by_op) >= PENDING_CLAIMS_MAX:
+            for one in self._claims_by_op.pop(next(iter(self._claims_by_op))):
+                one.lock.release()
+        self._claims_by_op[op] = marked
         values = tuple((m.device, one.nonce.value) for m, one in zip(members, marked, strict=True))
         return "", values
 
-    async def _as_here(self, member: NewMember) -> NewMember:
+    async def _with_local_path(self, member: NewMember) -> NewMember:
         """Look up a current or former member by UUID, since its path may be another host's."""
         arrays = self.arrays()
-        if not any(a.member(member.device) or a.former(member.device) for a in arrays):
+        if not any(a.member(member.device) or a.removed_member(member.device) for a in arrays):
             return member
         path = self.registry.path_of(member.device)
-        if path is None or (await self.registry.look(path, probe=False)).device != member.device:
+        if (
+            path is None
+            or (await self.registry.scan_device(path, probe=False)).device != member.device
+        ):
             await self.registry.scan()  # A returning disk may have a new name.
             path = self.registry.path_of(member.device)
         return member if path is None else replace(member, path=path)
 
-    async def _mark(self, array: ArrayId, member: NewMember, seen: Look) -> Marked | str:
+    async def _claim(
+        self, array: ArrayId, member: NewMember, seen: DeviceScan
+    ) -> ClaimedDisk | str:
         # The local md keeps its exclusive lock on a faulty member until the member is removed.
         attached = any(
             state.member(member.device) not in (None, *state.writable)
-            and any(life.node == self._me for life in state.running)
+            and any(incarnation.node == self._me for incarnation in state.running)
             for state in self.arrays()
         )
-        call = partial(mark, seen, array, member, self._gate.check, exclusive=not attached)
+        call = partial(claim_disk, seen, array, member, self._gate.check, exclusive=not attached)
         try:
-            marked = await self._gated(member.path, call)
+            disk = await self._run_gated(member.path, call)
         except MdclusterError as error:
             return str(error)
-        self._memos.pop(member.device, None)
+        self._area_caches.pop(member.device, None)
         self.registry.remember(member.device, member.path)
-        return marked
+        return disk
 
     async def drop_nonces(self, op: int) -> str:
         """Undo an operation's claims by restoring the nonce blocks. Return any errors, or ''."""
-        return await self._unmark(self._marked.pop(op, []))
+        return await self._undo_claims(self._claims_by_op.pop(op, []))
 
-    async def _unmark(self, marked: Sequence[Marked]) -> str:
-        calls = (self._say(one.path, partial(unmark, one, self._gate.check)) for one in marked)
+    async def _undo_claims(self, marked: Sequence[ClaimedDisk]) -> str:
+        calls = (
+            self._try_gated(one.path, partial(undo_claim, one, self._gate.check)) for one in marked
+        )
         problems = [why for why in await asyncio.gather(*calls) if why]
         for one in marked:
             self.registry.forget(DeviceId(str(one.nonce.device)))
         return "; ".join(problems)
 
-    async def _say(self, path: str, call: Callable[[], None]) -> str:
+    async def _try_gated(self, path: str, call: Callable[[], None]) -> str:
         """Run a gated write, and return its error message, or '' on success."""
         try:
-            await self._gated(path, call)
+            await self._run_gated(path, call)
         except MdclusterError as error:
             return str(error)
         return ""
@@ -553,21 +580,23 @@ class Members:
         `path` is only a hint. `force` also erases a forked disk or another cluster's member.
         """
         looks = await self.registry.scan([path])
-        seen = [one for one in looks if one.left_by == (array, device)]
+        seen = [one for one in looks if one.member_ids == (array, device)]
         if len(seen) != 1:
             found = " and ".join(one.path for one in seen) or f"none of {len(looks)} devices"
             return f"{path}: {found} on the writer has that superblock"
-        why = self._not_to_erase(seen[0], array, device, force)
+        why = self._erase_problem(seen[0], array, device, force)
         if why := why or ("" if force else await self.forks.refusal(seen[0])):
             return why
         call = partial(erase, seen[0], self._gate.check)
-        why = await self._say(seen[0].path, call)
-        self._memos.pop(device, None)
+        why = await self._try_gated(seen[0].path, call)
+        self._area_caches.pop(device, None)
         self.registry.forget(device)
         return why
 
-    def _not_to_erase(self, seen: Look, array: ArrayId, device: DeviceId, force: bool) -> str:
-        if seen.nonce in [one.nonce for one in self._marks]:
+    def _erase_problem(
+        self, seen: DeviceScan, array: ArrayId, device: DeviceId, force: bool
+    ) -> str:
+        if seen.nonce in [one.nonce for one in self._claims]:
             return Reason(Code.BUSY, f"{seen.path} is being added to an array")
         known = self.arrays()
         if problem := erase_problem(device, seen.path, known):
@@ -585,12 +614,12 @@ class Members:
 
     # --- verifying devices in a prepare round -----------------------------------------------
 
-    async def prepare(self, claims: Sequence[Claim], *, named: bool = False) -> Proved:
+    async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool = False) -> VerifyResult:
         """Find and verify each device by its nonce or, if that is empty, by its superblock's UUID.
 
         `named` means that the user gave the paths on this host, so each path must lead to the disk
         that the writer claimed. In the result, `found` has each superblock's commit version. For a
-        claimed disk it has the newest commit on the disk as this member, or `ZERO` for a new disk.
+        claimed disk it has the newest commit on the disk as this member, or `ZERO_VERSION` for a new disk.
         `problem` is set if a device is duplicated or forked, and then no device may be used.
         """
         for claim in claims:
@@ -599,41 +628,47 @@ class Members:
         hints = [claim.path for claim in claims if claim.path]
         looks = await self.registry.scan(hints, only=[claim.device for claim in claims])
         if adopted := _all_missing_if_adopted(claims, looks):
-            return Proved("", (), adopted)
-        if why := await self._forked_in_sync(claims, looks):
-            return Proved(why)
-        found: list[tuple[DeviceId, Stamp]] = []
+            return VerifyResult("", (), adopted)
+        if why := await self._in_sync_fork_problem(claims, looks):
+            return VerifyResult(why)
+        found: list[tuple[DeviceId, CommitVersion]] = []
         missing: list[tuple[DeviceId, str]] = []
         for claim in claims:
-            seen = [one for one in looks if _shows(one, claim)]
+            seen = [one for one in looks if _matches_claim(one, claim)]
             same = [one for one in looks if one.device == claim.device]
             if len(seen) > 1:
-                return Proved(_twice(claim, seen, "the nonce" if claim.nonce else "the UUID"))
+                return VerifyResult(
+                    _duplicate_problem(claim, seen, "the nonce" if claim.nonce else "the UUID")
+                )
             if len(same) > 1:  # Once the nonce is erased, the clones could not be told apart.
-                return Proved(_twice(claim, same, "the UUID"))
+                return VerifyResult(_duplicate_problem(claim, same, "the UUID"))
             if not seen:
                 if not same:  # Keep the path if the request is a repeat from after the commit.
                     self.registry.forget(claim.device)
                 why = self._why_missing(claim, looks)
-                missing.append((claim.device, f"{why}; {ONE_NAME}" if named else why))
+                missing.append((claim.device, f"{why}; {STABLE_PATH_ADVICE}" if named else why))
                 continue
             self.registry.remember(claim.device, seen[0].path, seen[0].identity)
-            why = _otherwise_named(seen[0], claim) if named else ""
-            why = why or _plain(seen[0], claim) or self._foreign(seen[0], claim)
+            why = _path_mismatch(seen[0], claim) if named else ""
+            why = (
+                why
+                or _plain_md_problem(seen[0], claim)
+                or self._other_cluster_problem(seen[0], claim)
+            )
             if seen[0].lost_header and not claim.nonce:
-                why = why or _overwritten(seen[0], self.arrays())
-            why = why or self._outgrown(seen[0], claim)
-            if why := why or await self._busy(seen[0], claim):
+                why = why or _overwritten_hint(seen[0], self.arrays())
+            why = why or self._old_size_problem(seen[0], claim)
+            if why := why or await self._in_use_problem(seen[0], claim):
                 missing.append((claim.device, why))
                 continue
             try:
-                found.append((claim.device, await self._stamp(seen[0], claim)))
-            except AccessLateError as error:
+                found.append((claim.device, await self._version(seen[0], claim)))
+            except IoTimeoutError as error:
                 missing.append((claim.device, str(error)))
-        await self.registry.keep_places()
-        return Proved("", tuple(found), tuple(missing))
+        await self.registry.save_paths()
+        return VerifyResult("", tuple(found), tuple(missing))
 
-    async def too_small(self, array: ArrayId, size_sectors: int) -> str:
+    async def size_problem(self, array: ArrayId, size_sectors: int) -> str:
         """Return an error if a member is too small for this component size on this host, or ''."""
         state = self.state(array)
         paths = await self.paths_of(state)
@@ -645,14 +680,16 @@ class Members:
         )
         return next(filter(None, found), "")
 
-    def _outgrown(self, seen: Look, claim: Claim) -> str:
+    def _old_size_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
         """Return an error if the array grew, but this host still sees the disk's old size."""
         for state in self.arrays() if not claim.nonce else ():
             if member := state.member(claim.device):
                 return _lacks_room(seen, member, state.used_sectors)
         return ""
 
-    async def _forked_in_sync(self, claims: Sequence[Claim], looks: Sequence[Look]) -> str:
+    async def _in_sync_fork_problem(
+        self, claims: Sequence[DeviceClaim], looks: Sequence[DeviceScan]
+    ) -> str:
         """Refuse a forked in-sync member. Treating it as missing would start the older half."""
         opened = {claim.device for claim in claims if not claim.nonce}
         for seen in (one for one in looks if one.device in opened):
@@ -664,42 +701,46 @@ class Members:
                 return why
         return ""
 
-    async def _stamp(self, seen: Look, claim: Claim) -> Stamp:
+    async def _version(self, seen: DeviceScan, claim: DeviceClaim) -> CommitVersion:
         """Return the disk's commit version. A returning member's rings may have a newer version."""
-        if seen.device != claim.device or seen.stamp is None:
-            return ZERO
+        if seen.device != claim.device or seen.version is None:
+            return ZERO_VERSION
         if not claim.nonce:
-            return seen.stamp
+            return seen.version
         members = (
-            state.member(claim.device) or state.former(claim.device) for state in self.arrays()
+            state.member(claim.device) or state.removed_member(claim.device)
+            for state in self.arrays()
         )
-        least = max((member.left_at for member in members if member is not None), default=ZERO)
-        if seen.stamp >= least:
-            return seen.stamp
+        least = max(
+            (member.version_at_failure for member in members if member is not None),
+            default=ZERO_VERSION,
+        )
+        if seen.version >= least:
+            return seen.version
         read, deadline_ms = partial(read_member, seen.path), self._timing.prepare_deadline_ms
-        member = await self.workers.run(seen.path, deadline_ms, read)
-        return max(seen.stamp, Stamp(*member.newest_at))
+        device = await self.workers.run(seen.path, deadline_ms, read)
+        return max(seen.version, CommitVersion(*device.newest_version))
 
-    async def _busy(self, seen: Look, claim: Claim) -> str:
+    async def _in_use_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
         """Return an error if a new disk is in use on this host, for example mounted, or ''.
 
         The check skips former members, which the local md may still have attached, and shared
         hosts, where another daemon may be the writer that has locked the disk.
         """
-        known = (a.member(claim.device) or a.former(claim.device) for a in self.arrays())
-        if not claim.nonce or any(known) or not self._alone():
+        known = (a.member(claim.device) or a.removed_member(claim.device) for a in self.arrays())
+        if not claim.nonce or any(known) or not self._is_only_daemon():
             return ""
-        for one in self._marks:
-            if one.identity == seen.identity and not one.hold.released:
+        for one in self._claims:
+            if one.identity == seen.identity and not one.lock.released:
                 return "" if one.nonce.value == claim.nonce else f"{seen.path} is already claimed"
         try:
-            call = partial(_try_hold, seen.path)
+            call = partial(_test_lock, seen.path)
             await self.workers.run(seen.path, self._timing.probe_deadline_ms, call)
         except MdclusterError as error:
             return str(error)
         return ""
 
-    def _foreign(self, seen: Look, claim: Claim) -> str:
+    def _other_cluster_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
         """Return an error if another cluster owns the disk, unless a nonce is taking it over."""
         ours = self._cluster_uuid()
         if (
@@ -717,7 +758,7 @@ class Members:
         except MembersError:
             return None
 
-    def _why_missing(self, claim: Claim, looks: Sequence[Look]) -> str:
+    def _why_missing(self, claim: DeviceClaim, looks: Sequence[DeviceScan]) -> str:
         hinted = next((one for one in looks if one.path == claim.path), None)
         if hinted is not None and hinted.problem:
             return hinted.problem
@@ -730,8 +771,8 @@ class Members:
                 "is left untouched"
             )
         for one in looks if not claim.nonce else ():
-            if one.overwritten and one.overwritten[1] == claim.device:
-                return _overwritten(one, self.arrays())
+            if one.overwritten_member and one.overwritten_member[1] == claim.device:
+                return _overwritten_hint(one, self.arrays())
         where = f" (given as {claim.path})" if claim.path else ""
         return f"none of {len(looks)} devices here shows {what}{where}"
 
@@ -747,7 +788,7 @@ class Members:
         Only this node writes the slot, so no write gate applies. Never call this once the
         incarnation has run the array, because a resync after its crash depends on the bits.
         """
-        return await self._zero(state, index, own_block)
+        return await self._zero(state, index, skip_write_gate)
 
     async def _zero(self, state: ArrayState, index: int, check: Callable[[], None]) -> str:
         answers = await asyncio.gather(
@@ -763,8 +804,8 @@ class Members:
         except MembersError as error:
             return str(error)
         call = partial(zero_slot, path, state, member, index, check)
-        checked = partial(self._if_ours, path, call)
-        return await self._say(path, checked)
+        checked = partial(self._write_if_owned, path, call)
+        return await self._try_gated(path, checked)
 
     # --- probing members --------------------------------------------------------------------
 
@@ -773,15 +814,15 @@ class Members:
         try:
             path = await self.registry.find(device)
             ids = uuid_of(state.uuid, "array"), uuid_of(device, "device"), uuid_of(self._me, "node")
-            expected = Expected(state.uuid, device, ZERO, None)
-            call = partial(self._if_intact, path, expected, partial(probe_member, path, *ids))
+            expected = ExpectedMetadata(state.uuid, device, ZERO_VERSION, None)
+            call = partial(self._write_if_intact, path, expected, partial(probe_member, path, *ids))
             return await self.workers.run(path, self._timing.probe_deadline_ms, call)
         except MdclusterError as error:
             return str(error)
 
 
 def _all_missing_if_adopted(
-    claims: Sequence[Claim], looks: Sequence[Look]
+    claims: Sequence[DeviceClaim], looks: Sequence[DeviceScan]
 ) -> tuple[tuple[DeviceId, str], ...]:
     """Report all members as missing if another cluster has adopted any of them.
 
@@ -796,17 +837,17 @@ def _all_missing_if_adopted(
     return tuple((one, why if one == adopted.device else "it is outdated") for one in wanted)
 
 
-def _half_changed(adopt: AdoptArray, looks: Sequence[Look]) -> str:
+def _fork_half_mismatch(adopt: AdoptArray, looks: Sequence[DeviceScan]) -> str:
     for member, seen in zip(adopt.members, looks, strict=True):
         same = (seen.array, seen.device) == (adopt.array, member.device) and not seen.other_cluster
-        if not same or seen.stamp is None or seen.stamp.events > adopt.events:
+        if not same or seen.version is None or seen.version.events > adopt.events:
             return seen.problem or f"{member.path} has changed since it was read; try again"
     return ""
 
 
-def _overwritten(seen: Look, arrays: Sequence[ArrayState]) -> str:
-    assert seen.overwritten is not None
-    array, device = seen.overwritten
+def _overwritten_hint(seen: DeviceScan, arrays: Sequence[ArrayState]) -> str:
+    assert seen.overwritten_member is not None
+    array, device = seen.overwritten_member
     name = next((state.name for state in arrays if state.member(device)), array)
     return Hint(
         f"the superblock on {seen.path} was overwritten; ",
@@ -815,11 +856,11 @@ def _overwritten(seen: Look, arrays: Sequence[ArrayState]) -> str:
     )
 
 
-def _try_hold(path: str) -> None:
-    hold(path).release()
+def _test_lock(path: str) -> None:
+    lock_exclusive(path).release()
 
 
-def _lacks_room(seen: Look, member: Member, size_sectors: int) -> str:
+def _lacks_room(seen: DeviceScan, member: Member, size_sectors: int) -> str:
     needed_kib = (member.data_offset_sectors + size_sectors) // 2
     if seen.size_bytes // 1024 >= needed_kib:
         return ""
@@ -829,19 +870,19 @@ def _lacks_room(seen: Look, member: Member, size_sectors: int) -> str:
     )
 
 
-def _shows(seen: Look, claim: Claim) -> bool:
+def _matches_claim(seen: DeviceScan, claim: DeviceClaim) -> bool:
     if not claim.nonce:
         return seen.device == claim.device
     nonce = seen.nonce
     return nonce is not None and (str(nonce.device), nonce.value) == (claim.device, claim.nonce)
 
 
-def _plain(seen: Look, claim: Claim) -> str:
+def _plain_md_problem(seen: DeviceScan, claim: DeviceClaim) -> str:
     """Return an error if a known member is now a plain md member and is not being adopted."""
-    return "" if claim.nonce else seen.plain
+    return "" if claim.nonce else seen.plain_md_problem
 
 
-def _otherwise_named(seen: Look, claim: Claim) -> str:
+def _path_mismatch(seen: DeviceScan, claim: DeviceClaim) -> str:
     try:
         right = not claim.path or identity_of(claim.path) == seen.identity
     except MembersError as error:
@@ -850,11 +891,11 @@ def _otherwise_named(seen: Look, claim: Claim) -> str:
         return ""
     return (
         f"{claim.path} is a different disk on the writer, known as {seen.path} on this node; "
-        f"{ONE_NAME}"
+        f"{STABLE_PATH_ADVICE}"
     )
 
 
-def _twice(claim: Claim, seen: Sequence[Look], what: str) -> str:
+def _duplicate_problem(claim: DeviceClaim, seen: Sequence[DeviceScan], what: str) -> str:
     one, other = seen[0].path, seen[1].path
     advice = duplicate_advice(one, other)
     return f"{one} and {other} both show {what} of device {claim.device}: {advice}"

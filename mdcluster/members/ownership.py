@@ -10,36 +10,36 @@ import hashlib
 from collections.abc import Callable
 from typing import Final
 
-from mdcluster.core.cures import Hint
-from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules.hints import give_up
-from mdcluster.gate import boottime_ms
+from mdcluster.core.model.cures import Hint
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.hints import forget_command
+from mdcluster.members.discovery.device_scan import DeviceScan, DiskIdentity, scan_device
 from mdcluster.members.errors import AdoptedError
-from mdcluster.members.look import Identity, Look, look
 from mdcluster.metadata.cluster_area import newest_header
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import MetadataError
-from mdcluster.metadata.scan import header_copies
+from mdcluster.metadata.scan import read_header_copies
+from mdcluster.write_gate import boottime_ms
 
 RECHECK_MS: Final = 250
 """How long the embedded driver may write to a member after a successful ownership check."""
 
 
-def outdated(name: str) -> Hint:
+def outdated_hint(name: str) -> Hint:
     """Return the advice for an array that another cluster has adopted."""
     text = "this cluster's copy of the array is outdated: use the other cluster, and here run "
-    return Hint(text, give_up(name))
+    return Hint(text, forget_command(name))
 
 
-OUTDATED_HINT: Final = outdated("ARRAY")
+OUTDATED_HINT: Final = outdated_hint("ARRAY")
 
 
-def other_cluster(seen: Look, cluster_uuid: str | None) -> str:
+def other_cluster(seen: DeviceScan, cluster_uuid: str | None) -> str:
     """Return the name and UUID of the other cluster that owns the device, or ''."""
     header = seen.header
     if header is None or cluster_uuid in (None, str(header.cluster_uuid)):
         return ""
-    if seen.is_claimed or seen.plain:
+    if seen.is_claimed or seen.plain_md_problem:
         return ""
     return f"cluster {header.cluster_name} ({header.cluster_uuid})"
 
@@ -56,13 +56,13 @@ class Ownership:
 
     def __init__(self) -> None:
         self.cluster_uuid: Callable[[], str | None] = lambda: None
-        self.on_refused: Callable[[Identity, str], None] = lambda _identity, _why: None
-        self._checked_ms: dict[Identity, int] = {}
+        self.on_refused: Callable[[DiskIdentity, str], None] = lambda _identity, _why: None
+        self._checked_ms: dict[DiskIdentity, int] = {}
         # For each path, the cluster UUID and the digest of the headers that last passed the check.
         self._passed: dict[str, tuple[str | None, bytes]] = {}
 
     def check(
-        self, path: str, identity: Identity | None = None, copies: list[bytes] | None = None
+        self, path: str, identity: DiskIdentity | None = None, copies: list[bytes] | None = None
     ) -> None:
         """Raise AdoptedError if another cluster owns the device. An unreadable device passes.
 
@@ -73,7 +73,7 @@ class Ownership:
         try:
             if copies is None:
                 with DeviceReader(path) as device:
-                    copies = header_copies(device, [])
+                    copies = read_header_copies(device, [])
             read = ours, hashlib.sha256(b"".join(copies)).digest()
             if self._passed.get(path) == read:
                 return
@@ -83,11 +83,11 @@ class Ownership:
         if header is None or str(header.cluster_uuid) == ours:
             self._passed[path] = read
             return
-        seen = look(path, probe=False)
+        seen = scan_device(path, probe=False)
         if identity in (None, seen.identity) and (owner := other_cluster(seen, ours)):
             raise AdoptedError(adopted_reason(path, owner))
 
-    def before_write(self, path: str, identity: Identity) -> None:
+    def before_write(self, path: str, identity: DiskIdentity) -> None:
         """Raise OSError if another cluster owns the member.
 
         The embedded driver calls this before each write, since its process may have been frozen.

@@ -1,22 +1,23 @@
 """Decoding of the commit records in a member's rings."""
 
-from mdcluster.core.model import ArrayState, Entry
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import Entry
 from mdcluster.core.rules.statecheck import validate
 from mdcluster.errors import MdclusterError
-from mdcluster.metadata.cluster_area import Header
+from mdcluster.metadata.cluster_area import AreaHeader
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.rings import decode_ring
-from mdcluster.metadata.scan import Member, read_ring
+from mdcluster.metadata.scan import ScannedDevice, read_ring
 from mdcluster.wire.codec import Codec
 
 ENTRY_CODEC = Codec([Entry])
 
 
-def last_commit(member: Member) -> Entry | None:
-    """Return the newest valid array commit in the rings of `member`, or None."""
-    records = (record for ring in member.rings for record in ring.records_of("array"))
-    for record in sorted(records, key=lambda one: one.at, reverse=True):
+def last_commit(device: ScannedDevice) -> Entry | None:
+    """Return the newest valid array commit in the rings of `device`, or None."""
+    records = (record for ring in device.rings for record in ring.records_of("array"))
+    for record in sorted(records, key=lambda one: one.version, reverse=True):
         try:
             entry = ENTRY_CODEC.decode_as(Entry, record.payload)
         except MdclusterError:
@@ -26,7 +27,7 @@ def last_commit(member: Member) -> Entry | None:
     return None
 
 
-def read_last_commit(path: str, header: Header) -> Entry | None:
+def read_last_commit(path: str, header: AreaHeader) -> Entry | None:
     """Read a disk's last commit. If its own `header` was erased, pass another member's."""
     try:
         with DeviceReader(path) as reader:
@@ -40,4 +41,4 @@ def read_last_commit(path: str, header: Header) -> Entry | None:
             )
     except MetadataError:
         return None
-    return last_commit(Member(path, rings=rings))
+    return last_commit(ScannedDevice(path, rings=rings))

@@ -7,16 +7,16 @@ no member has to be read to find a slot.
 from collections.abc import Callable
 from contextlib import suppress
 
-from mdcluster.core.model import ArrayState, Member
+from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.rules.adoption import IMPORTED_SLOT
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.members.errors import MembersError
-from mdcluster.members.projection import uuid_of
-from mdcluster.members.proof import prove
-from mdcluster.metadata import clustered
+from mdcluster.members.superblocks import uuid_of
+from mdcluster.members.verification import verify_member
+from mdcluster.metadata import md_cluster_bitmaps
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import DeviceError, MetadataError
-from mdcluster.metadata.layout import AreaLayout, area_with
+from mdcluster.metadata.layout import AreaLayout, area_for_slots
 from mdcluster.metadata.superblock import BLOCK, SECTOR, Superblock
 
 
@@ -24,7 +24,7 @@ def area_layout(state: ArrayState) -> AreaLayout:
     """Return the layout of the members' cluster area. Raise MembersError if it does not fit."""
     data_start_bytes = min(m.data_offset_sectors for m in state.members) * SECTOR
     try:
-        area = area_with(state.slot_count, state.slot_pages * BLOCK)
+        area = area_for_slots(state.slot_count, state.slot_pages * BLOCK)
     except MetadataError as error:
         raise MembersError(f"array {state.name}: {error}") from None
     if area.end_bytes > data_start_bytes:
@@ -53,14 +53,16 @@ def import_node_bits(
 
     This must run before md-cluster's superblock is replaced, so that a later writer can repeat it.
     """
-    if IMPORTED_SLOT not in state.slots or not clustered.is_clustered(superblock):
+    if IMPORTED_SLOT not in state.slots or not md_cluster_bitmaps.is_clustered(superblock):
         return
     if member not in state.in_sync:
         return  # A spare's bitmap is meaningless, because mdadm fills it with ones.
     with DeviceReader(path) as reader:
-        extents = clustered.dirty_extents(reader, superblock)
+        extents = md_cluster_bitmaps.dirty_extents(reader, superblock)
     area, size_sectors = area_layout(state), array_size_sectors(state)
-    bits = clustered.as_slot(extents, size_sectors, state.bitmap_chunk_sectors, area.slot_bytes)
+    bits = md_cluster_bitmaps.extents_to_slot(
+        extents, size_sectors, state.bitmap_chunk_sectors, area.slot_bytes
+    )
     gated.write(area.slot_offset_bytes(IMPORTED_SLOT.index), bits)
 
 
@@ -68,7 +70,7 @@ def zero_slot(
     path: str, state: ArrayState, member: Member, index: int, check: Callable[[], None]
 ) -> None:
     """Durably zero a slot on one member. Raise WrongDeviceError or MetadataError on failure."""
-    prove(path, uuid_of(state.uuid, "array"), uuid_of(member.device, "device"))
+    verify_member(path, uuid_of(state.uuid, "array"), uuid_of(member.device, "device"))
     area = area_layout(state)
     at_bytes = slot_offset_sectors(state, index) * SECTOR
     with DeviceReader(path) as reader, suppress(DeviceError):  # An unreadable slot is rewritten.

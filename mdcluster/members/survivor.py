@@ -7,45 +7,50 @@ and sequence number 0. The other node is then refused until it has caught up. Al
 from collections.abc import Mapping
 from dataclasses import replace
 
-from mdcluster.core.model import CLUSTER_KEY, Entry, NodeId, Stamp
-from mdcluster.members.area import own_block, payload_of
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion, NodeId
+from mdcluster.members.area import payload_of, skip_write_gate
 from mdcluster.members.errors import MembersError
-from mdcluster.members.projection import uuid_of
+from mdcluster.members.superblocks import uuid_of
 from mdcluster.metadata import rings
 from mdcluster.metadata.device import DeviceWriter
 from mdcluster.metadata.errors import DeviceError
-from mdcluster.metadata.scan import Member, read_member
+from mdcluster.metadata.scan import ScannedDevice, read_member
 
 
-def _read(path: str) -> Member:
-    member = read_member(path)
-    for problem in member.all_problems:
+def _read(path: str) -> ScannedDevice:
+    device = read_member(path)
+    for problem in device.all_problems:
         if isinstance(problem, DeviceError):
             raise problem
-    return member
+    return device
 
 
-def shows_newer(path: str, entries: Mapping[str, Entry], me: NodeId) -> bool:
+def has_newer_commit(path: str, entries: Mapping[str, Entry], me: NodeId) -> bool:
     """Whether the member holds a commit, or another node's mark, that is newer than `entries`."""
-    member, own = _read(path), uuid_of(me, "node")
-    records = (record for ring in member.rings for record in ring.records_of("cluster"))
-    newest = Stamp(*max([member.newest_at, *(r.at for r in records if r.node_uuid != own)]))
-    known = entries.get(str(member.array_uuid))
-    return newest > known.stamp if known else newest.term > entries[CLUSTER_KEY].stamp.term
+    device, own = _read(path), uuid_of(me, "node")
+    records = (record for ring in device.rings for record in ring.records_of("cluster"))
+    newest = CommitVersion(
+        *max([device.newest_version, *(r.version for r in records if r.node_uuid != own)])
+    )
+    known = entries.get(str(device.array_uuid))
+    return newest > known.version if known else newest.term > entries[CLUSTER_KEY].version.term
 
 
-def mark(path: str, cluster: Entry, me: NodeId, term: int) -> None:
-    member, own = _read(path), uuid_of(me, "node")
-    header = member.header
+def write_survivor_mark(path: str, cluster: Entry, me: NodeId, term: int) -> None:
+    scanned_device, own = _read(path), uuid_of(me, "node")
+    header = scanned_device.header
     if header is None or str(header.cluster_uuid) != cluster.state.uuid:
         raise MembersError(f"{path} has no cluster area of this cluster")
     voter = next((node.voter_index for node in header.nodes if node.node_uuid == own), None)
     if voter is None or voter >= header.area.ring_count:
         raise MembersError(f"{path} has no ring for this node")
-    index = next((r.next_index("cluster") for r in member.rings if r.voter_index == voter), 0)
-    payload = payload_of(replace(cluster, stamp=Stamp(term, 0)))
+    index = next(
+        (r.next_index("cluster") for r in scanned_device.rings if r.voter_index == voter), 0
+    )
+    payload = payload_of(replace(cluster, version=CommitVersion(term, 0)))
     ids = header.cluster_uuid, header.array_uuid, own
-    record = rings.Record(*ids, voter, "cluster", index, term, 0, payload)
+    record = rings.RingRecord(*ids, voter, "cluster", index, term, 0, payload)
     offset_bytes = rings.record_offset_bytes(header.area, voter, "cluster", index)
-    with DeviceWriter(path, own_block) as device:
+    with DeviceWriter(path, skip_write_gate) as device:
         device.write(offset_bytes, rings.encode_record(record))

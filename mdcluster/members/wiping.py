@@ -8,17 +8,17 @@ data, because libblkid accepts a GPT header only at the disk sector that the hea
 from collections.abc import Sequence
 from contextlib import suppress
 
-from mdcluster.core.model import ArrayState, Member, MemberState
-from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES
-from mdcluster.members.proof import Standing
-from mdcluster.members.signatures import Signature, contents, locate
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.members.discovery.signatures import Signature, describe_contents, find_signatures
+from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.members.slots import area_layout
+from mdcluster.members.verification import MemberProof
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.superblock import SECTOR, SUPER_OFFSET_BYTES
 
 
 def wipe_behind_area(
-    state: ArrayState, member: Member, standing: Standing, gated: DeviceWriter
+    state: ArrayState, member: Member, proof: MemberProof, gated: DeviceWriter
 ) -> bool:
     """Erase signatures after the cluster area, and return whether the disk's start needs wiping.
 
@@ -26,9 +26,9 @@ def wipe_behind_area(
     """
     found: Sequence[Signature] = ()
     with suppress(OSError):  # The user has already confirmed a disk that could not be probed.
-        found = locate(gated.path)
+        found = find_signatures(gated.path)
     has_md = any(one.offset_bytes == SUPER_OFFSET_BYTES for one in found)
-    was_member = has_md or standing.header is not None
+    was_member = has_md or proof.header is not None
     data_bytes = range(
         member.data_offset_sectors * SECTOR,
         (member.data_offset_sectors + state.used_sectors) * SECTOR,
@@ -39,7 +39,9 @@ def wipe_behind_area(
             unwanted = one.is_table or not (was_member or is_data)
             if unwanted and one.offset_bytes >= area_layout(state).end_bytes:
                 _wipe(one, reader, gated)
-        return any(one.is_table for one in found) or (not was_member and bool(contents(reader)))
+        return any(one.is_table for one in found) or (
+            not was_member and bool(describe_contents(reader))
+        )
 
 
 def wiped_start(superblock: bytes) -> bytes:

@@ -18,24 +18,27 @@ import zmq
 from mdcluster.mesh import handshake
 from mdcluster.mesh import hello as frames
 from mdcluster.mesh.hello import Greeting
-from mdcluster.mesh.options import Limits, dialling_socket, endpoint, is_ipv6
-from mdcluster.mesh.pump import Pump
-from mdcluster.mesh.refusals import Reason, Refusal
+from mdcluster.mesh.options import MeshLimits, dialling_socket, endpoint, is_ipv6
+from mdcluster.mesh.pump import SocketPump
+from mdcluster.mesh.refusals import MeshRefusal, RefusalReason
 from mdcluster.mesh.resolve import resolve
 from mdcluster.mesh.roster import Link, Roster, Session, SessionKeys
-from mdcluster.mesh.tcp import NO_END, End, ends_of
+from mdcluster.mesh.tcp import NO_ENDPOINT, Endpoint, endpoints_of
 
-EAGER_S = 60.0
+FAST_RECONNECT_S = 60.0
 """How long the backoff stays short after a session is lost, since the peer may soon be fenced."""
-ABORTS_MIN = 3
+ABORTED_HANDSHAKES_MIN = 3
 """How many consecutive aborted handshakes indicate a key problem. A stopping peer aborts one."""
 
 _EVENTS = (
-    zmq.EVENT_HANDSHAKE_SUCCEEDED | handshake.FAILED | zmq.EVENT_CLOSED | zmq.EVENT_DISCONNECTED
+    zmq.EVENT_HANDSHAKE_SUCCEEDED
+    | handshake.FAILURE_EVENTS
+    | zmq.EVENT_CLOSED
+    | zmq.EVENT_DISCONNECTED
 )
 
 
-class Host(Protocol):
+class MeshCallbacks(Protocol):
     """The part of `Mesh` that outgoing and accepted connections use."""
 
     @property
@@ -43,7 +46,7 @@ class Host(Protocol):
         """The peers, and the rules for admitting them."""
 
     @property
-    def limits(self) -> Limits:
+    def limits(self) -> MeshLimits:
         """The size limits and timeouts."""
 
     @property
@@ -62,11 +65,11 @@ class Host(Protocol):
     def received(self, session: Session, frame: bytes) -> None:
         """Deliver a frame that arrived on an established session."""
 
-    def refused(self, refusal: Refusal, source: str, link: Link | None = None) -> None:
+    def refused(self, refusal: MeshRefusal, source: str, link: Link | None = None) -> None:
         """Count a refusal, and log it once per source and reason."""
 
 
-class Dial:
+class OutgoingConnection:
     """One outgoing connection attempt, which becomes a session if it succeeds.
 
     The future `ended` resolves to whether the session lasted. A session that is lost right after it
@@ -75,24 +78,27 @@ class Dial:
 
     dialled = True
 
-    def __init__(self, mesh: Host, link: Link, host: str, source: str, peer_key: str = "") -> None:
+    def __init__(
+        self, mesh: MeshCallbacks, link: Link, host: str, source: str, peer_key: str = ""
+    ) -> None:
         self.link = link
         key = mesh.roster.key
         self.keys = SessionKeys(key.public, peer_key) if key else SessionKeys()
         self.host = host
-        self.ends: tuple[End, End] = (NO_END, NO_END)
+        self.ends: tuple[Endpoint, Endpoint] = (NO_ENDPOINT, NO_ENDPOINT)
         self._loop = asyncio.get_running_loop()
         self.ended: asyncio.Future[bool] = self._loop.create_future()
         self._mesh = mesh
         self._greeting: Greeting | None = None
         self._up_since_s: float | None = None
-        self._finishing = False
+        self._disconnected = False
         self._began_s = self._loop.time()
         limits = mesh.limits
         sock = dialling_socket(mesh.context, host, limits, key, peer_key)
-        self._pump = Pump(sock, _EVENTS, self)
+        self._pump = SocketPump(sock, _EVENTS, self)
         self._deadline = self._loop.call_later(
-            (limits.connect_ms + limits.handshake_ms + limits.hello_ms) / 1000, self._late
+            (limits.connect_ms + limits.handshake_ms + limits.hello_ms) / 1000,
+            self._on_handshake_timeout,
         )
         # Bind link i to this node's address i, or routing could send all links over one path.
         via = f"{endpoint(source, 0)};" if source and is_ipv6(source) == is_ipv6(host) else ""
@@ -116,7 +122,7 @@ class Dial:
             self._pump.sock.send(frame, zmq.NOBLOCK)
         except zmq.Again:
             return False
-        self._pump.poke()
+        self._pump.check_after_send()
         return True
 
     def close(self, linger_ms: int = 0) -> None:
@@ -135,77 +141,83 @@ class Dial:
             # This call makes ZeroMQ attach the new connection, so that the send can succeed.
             self._pump.sock.getsockopt(zmq.EVENTS)
             self.send(frames.hello_frame(self._mesh.roster.me))
-        elif event & handshake.FAILED and (refusal := self._explain(event, value)):
-            self._note(refusal)
+        elif event & handshake.FAILURE_EVENTS and (
+            refusal := self._handshake_refusal(event, value)
+        ):
+            self._record_refusal(refusal)
             self._end(refusal.text)
         else:
-            self._finishing = True
+            self._disconnected = True
 
-    def _explain(self, event: int, value: int) -> Refusal | None:
+    def _handshake_refusal(self, event: int, value: int) -> MeshRefusal | None:
         # During a key change, handshakes are expected to fail until the peer has reloaded.
         if self.link.session is not None:
             return None
         keyed = bool(self.keys.own)
-        if refusal := handshake.explain(event, value, keyed=keyed):
+        if refusal := handshake.explain_failure(event, value, keyed=keyed):
             self.link.aborted_handshakes = 0
             return refusal
         if self._loop.time() - self._began_s > self._mesh.limits.handshake_ms / 2000:
             return None  # The handshake timed out, so the peer is frozen or unreachable.
         self.link.aborted_handshakes += 1
         return (
-            handshake.aborted(keyed=keyed) if self.link.aborted_handshakes >= ABORTS_MIN else None
+            handshake.explain_aborts(keyed=keyed)
+            if self.link.aborted_handshakes >= ABORTED_HANDSHAKES_MIN
+            else None
         )
 
     def on_idle(self) -> None:
         """Finish a disconnect, now that all earlier messages have been read."""
-        if self._finishing:
-            self.link.note_answered(forget=False)
+        if self._disconnected:
+            self.link.record_not_refused(forget=False)
             self._end("the connection has closed")
 
     def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
         frame = parts[0].bytes if len(parts) == 1 else b""
         if frame[:1] == frames.REFUSE:
-            self._note(frames.read_refuse(frame))
+            self._record_refusal(frames.read_refuse(frame))
             self._end("the peer refused us")
         elif self._up_since_s is not None:
             self._mesh.received(self, frame)
         else:
-            self._meet(frame, parts[0])
+            self._handle_hello(frame, parts[0])
 
-    def _meet(self, frame: bytes, part: zmq.Frame) -> None:
+    def _handle_hello(self, frame: bytes, part: zmq.Frame) -> None:
         """Check the listener's HELLO, and answer with READY or REFUSE."""
         roster = self._mesh.roster
         greeting = frames.read_hello(frame, roster.me.hello.versions)
-        if isinstance(greeting, Refusal):
+        if isinstance(greeting, MeshRefusal):
             self._refuse(greeting)
             return
         refusal = roster.authenticate(greeting, self.keys)
         admitted = refusal or roster.admit(greeting, self.link.index, dialled=self.link)
-        if isinstance(admitted, Refusal):
+        if isinstance(admitted, MeshRefusal):
             self._refuse(admitted)
             return
-        if not roster.learn(self.link.peer, greeting.hello.node):
-            self.link.note_answered(forget=True)
+        if not roster.record_uuid(self.link.peer, greeting.hello.node):
+            self.link.record_not_refused(forget=True)
             self.close()  # The peer has the smaller UUID, so the peer must dial.
             return
         self._greeting = greeting
-        self.ends = ends_of(int(part.get(zmq.SRCFD)))
+        self.ends = endpoints_of(int(part.get(zmq.SRCFD)))
         self._up_since_s = self._loop.time()
         self._deadline.cancel()
         self.send(frames.READY)
         self._mesh.up(self)
 
-    def _refuse(self, refusal: Refusal) -> None:
-        self._note(refusal)
+    def _refuse(self, refusal: MeshRefusal) -> None:
+        self._record_refusal(refusal)
         self.send(frames.refuse_frame(refusal))
         self.close(self._mesh.limits.flush_ms)
 
-    def _note(self, refusal: Refusal) -> None:
-        self._mesh.refused(refusal, self.link.peer.line.name, self.link)
+    def _record_refusal(self, refusal: MeshRefusal) -> None:
+        self._mesh.refused(refusal, self.link.peer.spec.name, self.link)
 
-    def _late(self) -> None:
+    def _on_handshake_timeout(self) -> None:
         if self._up_since_s is None:
-            self._note(Refusal(Reason.NO_HELLO, "connected, but received no HELLO"))
+            self._record_refusal(
+                MeshRefusal(RefusalReason.NO_HELLO, "connected, but received no HELLO")
+            )
             self.close()
 
     def _end(self, reason: str) -> None:
@@ -215,7 +227,7 @@ class Dial:
             self._mesh.down(self, reason)
 
 
-async def keep_dialling(mesh: Host, link: Link, source: str) -> None:
+async def keep_dialling(mesh: MeshCallbacks, link: Link, source: str) -> None:
     """Keep `link` connected whenever this node is the dialling side. Run until cancelled."""
     misses, eager_until_s = 0, 0.0
     now_s = asyncio.get_running_loop().time
@@ -224,27 +236,29 @@ async def keep_dialling(mesh: Host, link: Link, source: str) -> None:
         useful = await _dial_once(mesh, link, source, misses)
         misses = 0 if useful else misses + 1
         if useful:
-            eager_until_s = now_s() + EAGER_S
-        await _pause(mesh.limits, link, min(misses, 2) if now_s() < eager_until_s else misses)
+            eager_until_s = now_s() + FAST_RECONNECT_S
+        await _back_off(mesh.limits, link, min(misses, 2) if now_s() < eager_until_s else misses)
 
 
-async def _dial_once(mesh: Host, link: Link, source: str, attempt: int) -> bool:
+async def _dial_once(mesh: MeshCallbacks, link: Link, source: str, attempt: int) -> bool:
     """Connect once and keep the session through key changes. Return whether the session lasted."""
-    dial = await _connect(mesh, link, source, attempt)
-    if dial is None:
+    connection = await _connect(mesh, link, source, attempt)
+    if connection is None:
         return False
     try:
-        while not dial.ended.done():
-            if link.session is dial and mesh.roster.outdated(dial):
-                dial = await _replace(mesh, dial, source)
+        while not connection.ended.done():
+            if link.session is connection and mesh.roster.has_outdated_keys(connection):
+                connection = await _reconnect_with_new_keys(mesh, connection, source)
             else:
                 await _next_change(link)
-        return dial.ended.result()
+        return connection.ended.result()
     finally:
-        dial.close(mesh.limits.flush_ms)
+        connection.close(mesh.limits.flush_ms)
 
 
-async def _replace(mesh: Host, old: Dial, source: str) -> Dial:
+async def _reconnect_with_new_keys(
+    mesh: MeshCallbacks, old: OutgoingConnection, source: str
+) -> OutgoingConnection:
     """Try once to connect with the newest keys. Return the new connection, or else `old`."""
     link = old.link
     new = _dial(mesh, link, old.host, source, 0)
@@ -267,37 +281,45 @@ async def _next_change(link: Link) -> None:
     await link.changed.wait()
 
 
-async def _connect(mesh: Host, link: Link, source: str, attempt: int) -> Dial | None:
+async def _connect(
+    mesh: MeshCallbacks, link: Link, source: str, attempt: int
+) -> OutgoingConnection | None:
     """Start an attempt. Successive attempts cycle through the peer's addresses, then its keys."""
     name = link.address[0]
     try:
         hosts = await resolve(name)
     except OSError as bad:
-        mesh.refused(Refusal(Reason.RESOLVE, str(bad)), link.peer.line.name, link)
+        mesh.refused(MeshRefusal(RefusalReason.RESOLVE, str(bad)), link.peer.spec.name, link)
         return None
     link.peer.hosts[name] = hosts
     return _dial(mesh, link, hosts[attempt % len(hosts)], source, attempt // len(hosts))
 
 
-def _dial(mesh: Host, link: Link, host: str, source: str, key_age: int) -> Dial | None:
+def _dial(
+    mesh: MeshCallbacks, link: Link, host: str, source: str, key_age: int
+) -> OutgoingConnection | None:
     """Connect to `host`, or return None. `key_age` selects the peer's key, 0 being the newest."""
-    keys = link.peer.line.keys
+    keys = link.peer.spec.keys
     if mesh.roster.key is not None and not keys:
-        link.note_refused(Refusal(Reason.UNKNOWN_KEY, "its key is revoked in clusterips"))
+        link.record_refusal(
+            MeshRefusal(RefusalReason.UNKNOWN_KEY, "its key is revoked in clusterips")
+        )
         return None
     try:
-        return Dial(mesh, link, host, source, keys[-1 - key_age % len(keys)] if keys else "")
+        return OutgoingConnection(
+            mesh, link, host, source, keys[-1 - key_age % len(keys)] if keys else ""
+        )
     except zmq.ZMQError as bad:
-        refusal = Refusal(Reason.SYSTEM, f"cannot connect: {bad.strerror}")
-        mesh.refused(refusal, link.peer.line.name, link)
+        refusal = MeshRefusal(RefusalReason.SYSTEM, f"cannot connect: {bad.strerror}")
+        mesh.refused(refusal, link.peer.spec.name, link)
         return None
 
 
-async def _pause(limits: Limits, link: Link, misses: int) -> None:
-    """Back off before the next attempt. `link.kick` ends the wait early."""
+async def _back_off(limits: MeshLimits, link: Link, misses: int) -> None:
+    """Back off before the next attempt. `link.redial_now` ends the wait early."""
     longest_ms = min(limits.redial_max_ms, limits.redial_min_ms * 2 ** min(misses, 16))
     await asyncio.sleep(limits.redial_min_ms * random.uniform(0.5, 1.0) / 1000)
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(longest_ms * random.uniform(0.5, 1.0) / 1000):
-            await link.kick.wait()
-    link.kick.clear()
+            await link.redial_now.wait()
+    link.redial_now.clear()

@@ -13,8 +13,8 @@ import struct
 import uuid
 from dataclasses import dataclass
 
-from mdcluster.core.features import added
-from mdcluster.mesh.refusals import Reason, Refusal
+from mdcluster.core.model.features import added
+from mdcluster.mesh.refusals import MeshRefusal, RefusalReason
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import WireError
 
@@ -30,7 +30,7 @@ _HEAD = struct.Struct("!c4sHH")
 class Hello:
     """The identity and settings that a node announces to its peers.
 
-    `versions` is the range (lowest, highest) of protocol versions that the node supports. `formed`
+    `versions` is the range (lowest, highest) of protocol versions that the node supports. `cluster_uuid`
     is the UUID of its cluster, or "" before bootstrap. Once either node belongs to a cluster, their
     `voters_digest` values may differ, because commits then decide who votes.
 
@@ -46,12 +46,12 @@ class Hello:
     versions: tuple[int, int]
     voters_digest: str
     timing_digest: str
-    formed: str
+    cluster_uuid: str
     watchdog_ms: int | None = added(None)
 
     def __post_init__(self) -> None:
         digests = (self.voters_digest, self.timing_digest)
-        for text in (self.cluster, self.name, self.boot_id, *digests, self.formed):
+        for text in (self.cluster, self.name, self.boot_id, *digests, self.cluster_uuid):
             if len(text) > FIELD_MAX_BYTES or not text.isprintable():
                 raise ValueError("a HELLO field is too long or not printable")
         if not self.cluster or not self.name:
@@ -82,68 +82,73 @@ def hello_frame(greeting: Greeting) -> bytes:
     return _HEAD.pack(HELLO, MAGIC, low, high) + _CODEC.encode(greeting)
 
 
-def read_hello(frame: bytes, versions: tuple[int, int]) -> Greeting | Refusal:
+def read_hello(frame: bytes, versions: tuple[int, int]) -> Greeting | MeshRefusal:
     """Decode a HELLO frame. Return a refusal if it is malformed or supports none of `versions`."""
     if len(frame) < _HEAD.size:
-        return Refusal(Reason.GARBAGE, "the first frame is not a HELLO")
+        return MeshRefusal(RefusalReason.GARBAGE, "the first frame is not a HELLO")
     kind, magic, low, high = _HEAD.unpack_from(frame)
     if kind != HELLO or magic != MAGIC:
-        return Refusal(Reason.GARBAGE, "the first frame is not a HELLO")
+        return MeshRefusal(RefusalReason.GARBAGE, "the first frame is not a HELLO")
     if low > versions[1] or high < versions[0]:
-        return Refusal(
-            Reason.VERSION,
+        return MeshRefusal(
+            RefusalReason.VERSION,
             f"protocol versions {low} to {high} and {versions[0]} to {versions[1]} do not "
             "overlap; upgrade mdcluster on the node with the lower numbers",
         )
     try:
         greeting = _CODEC.decode_as(Greeting, frame[_HEAD.size :])
     except WireError as bad:
-        return Refusal(Reason.GARBAGE, f"HELLO cannot be read: {bad}")
+        return MeshRefusal(RefusalReason.GARBAGE, f"HELLO cannot be read: {bad}")
     if greeting.hello.versions != (low, high):
-        return Refusal(Reason.GARBAGE, "HELLO has conflicting version ranges")
+        return MeshRefusal(RefusalReason.GARBAGE, "HELLO has conflicting version ranges")
     return greeting
 
 
-def refuse_frame(refusal: Refusal) -> bytes:
+def refuse_frame(refusal: MeshRefusal) -> bytes:
     text = f"{refusal.reason.value}: {refusal.text}".encode()[:TEXT_MAX_BYTES]
     return REFUSE + MAGIC + text
 
 
-def read_refuse(frame: bytes) -> Refusal:
+def read_refuse(frame: bytes) -> MeshRefusal:
     """Decode a peer's REFUSE frame, replacing any unprintable characters in its text."""
     if frame[1:5] != MAGIC:
-        return Refusal(Reason.GARBAGE, "malformed REFUSE frame")
+        return MeshRefusal(RefusalReason.GARBAGE, "malformed REFUSE frame")
     text = frame[5 : 5 + TEXT_MAX_BYTES].decode(errors="replace")
     safe = "".join(c if c.isprintable() else "?" for c in text)
     code = safe.partition(":")[0]
-    theirs = Reason(code) if code in set(Reason) else None
-    return Refusal(Reason.BY_PEER, f"the peer refused us: {safe or 'no reason given'}", theirs)
+    theirs = RefusalReason(code) if code in set(RefusalReason) else None
+    return MeshRefusal(
+        RefusalReason.BY_PEER, f"the peer refused us: {safe or 'no reason given'}", theirs
+    )
 
 
-def compare(ours: Hello, theirs: Hello) -> Refusal | None:
+def find_mismatch(ours: Hello, theirs: Hello) -> MeshRefusal | None:
     """Return a refusal if the nodes' settings conflict. Both nodes reach the same verdict."""
     if theirs.cluster != ours.cluster:
-        return Refusal(
-            Reason.CLUSTER,
+        return MeshRefusal(
+            RefusalReason.CLUSTER,
             f"cluster names differ: {theirs.cluster!r} (node {theirs.name!r}) and "
             f"{ours.cluster!r} (node {ours.name!r})",
         )
-    if theirs.formed and ours.formed and theirs.formed != ours.formed:
-        return Refusal(
-            Reason.FORMED,
+    if theirs.cluster_uuid and ours.cluster_uuid and theirs.cluster_uuid != ours.cluster_uuid:
+        return MeshRefusal(
+            RefusalReason.SEPARATE_CLUSTERS,
             f"nodes {theirs.name!r} and {ours.name!r} belong to separately bootstrapped clusters "
-            f"({theirs.formed} and {ours.formed}), each with its own arrays and writer",
+            f"({theirs.cluster_uuid} and {ours.cluster_uuid}), each with its own arrays and writer",
         )
     committed = ours.watchdog_ms is not None and ours.watchdog_ms == theirs.watchdog_ms
     if theirs.timing_digest != ours.timing_digest and not committed:
-        return Refusal(
-            Reason.TIMINGS,
+        return MeshRefusal(
+            RefusalReason.TIMINGS,
             f"nodes {theirs.name!r} and {ours.name!r} have different timings; "
             "make the timings in mdcluster.toml the same on all nodes (see docs/guide/UPGRADE.md)",
         )
-    if not (theirs.formed or ours.formed) and theirs.voters_digest != ours.voters_digest:
-        return Refusal(
-            Reason.VOTERS,
+    if (
+        not (theirs.cluster_uuid or ours.cluster_uuid)
+        and theirs.voters_digest != ours.voters_digest
+    ):
+        return MeshRefusal(
+            RefusalReason.VOTERS,
             f"nodes {theirs.name!r} and {ours.name!r} have different voters in clusterips; use "
             "the same list on all nodes",
         )

@@ -21,52 +21,56 @@ import zmq
 from mdcluster.config.keystore import KeyPair
 from mdcluster.mesh import handshake
 from mdcluster.mesh import hello as frames
-from mdcluster.mesh.dial import Host
+from mdcluster.mesh.dial import MeshCallbacks
 from mdcluster.mesh.hello import Greeting
 from mdcluster.mesh.options import endpoint, listening_socket
-from mdcluster.mesh.pump import Pump
-from mdcluster.mesh.refusals import Reason, Refusal
+from mdcluster.mesh.pump import SocketPump
+from mdcluster.mesh.refusals import MeshRefusal, RefusalReason
 from mdcluster.mesh.roster import Link, SessionKeys
-from mdcluster.mesh.tcp import End, ends_of, hang_up, listen_early
+from mdcluster.mesh.tcp import Endpoint, endpoints_of, hang_up, listen_freebind
 
-_EVENTS = zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | handshake.FAILED
+_EVENTS = zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | handshake.FAILURE_EVENTS
 
 
-class Stage(enum.Enum):
+class HandshakeStage(enum.Enum):
     """The handshake stage of an accepted connection."""
 
     NEW = enum.auto()  # The peer has not sent HELLO yet.
-    MET = enum.auto()  # Both sides have sent HELLO, and the peer's READY is still missing.
-    KNOCKED = enum.auto()  # Both sent HELLO, but this node must dial, so the peer will disconnect.
+    AWAITING_READY = (
+        enum.auto()
+    )  # Both sides have sent HELLO, and the peer's READY is still missing.
+    AWAITING_DISCONNECT = (
+        enum.auto()
+    )  # Both sent HELLO, but this node must dial, so the peer will disconnect.
     UP = enum.auto()
-    OVER = enum.auto()  # The connection is refused or closed, and further messages are dropped.
+    CLOSED = enum.auto()  # The connection is refused or closed, and further messages are dropped.
 
 
-class Accepted:
+class IncomingConnection:
     """An accepted connection, which serves as a `Session` once its stage is `UP`."""
 
     dialled = False
 
     def __init__(self, listener: "Listener", fd: int) -> None:
         self.fd = fd
-        self.ends: tuple[End, End] = ends_of(fd)
-        self.stage = Stage.NEW
+        self.ends: tuple[Endpoint, Endpoint] = endpoints_of(fd)
+        self.stage = HandshakeStage.NEW
         self.keys = SessionKeys()
         self.routing_id: bytes | None = None
-        self.known: tuple[Link, Greeting] | None = None
+        self.admission: tuple[Link, Greeting] | None = None
         self.deadline: asyncio.TimerHandle | None = None
         self._listener = listener
 
     @property
     def link(self) -> Link:
         """The link to which the connection was admitted."""
-        assert self.known is not None
-        return self.known[0]
+        assert self.admission is not None
+        return self.admission[0]
 
     @property
     def greeting(self) -> Greeting:
-        assert self.known is not None
-        return self.known[1]
+        assert self.admission is not None
+        return self.admission[1]
 
     @property
     def host(self) -> str:
@@ -76,13 +80,13 @@ class Accepted:
     @property
     def source(self) -> str:
         """The peer's label in the log: its name once it is admitted, and its address before."""
-        return self.link.peer.line.name if self.known else self.host or "unknown host"
+        return self.link.peer.spec.name if self.admission else self.host or "unknown host"
 
     def send(self, frame: bytes) -> bool:
         return self._listener.send(self, frame)
 
     def close(self) -> None:
-        self.stage = Stage.OVER
+        self.stage = HandshakeStage.CLOSED
         hang_up(self.fd, self.ends)
 
 
@@ -94,7 +98,7 @@ class Listener:
 
     def __init__(
         self,
-        mesh: Host,
+        mesh: MeshCallbacks,
         index: int,
         host: str,
         port: int,
@@ -104,19 +108,21 @@ class Listener:
     ) -> None:
         self.key = key.public if key else ""
         self._retired = False
-        self._denied = 0
+        self._denied_count = 0
         self._mesh = mesh
         self._index = index
         self._loop = asyncio.get_running_loop()
-        self._by_fd: dict[int, Accepted] = {}
-        self._by_id: dict[bytes, Accepted] = {}
-        self._ended: list[Accepted] = []
+        self._by_fd: dict[int, IncomingConnection] = {}
+        self._by_id: dict[bytes, IncomingConnection] = {}
+        self._ended: list[IncomingConnection] = []
         self._failure: tuple[int, int] | None = None
         # Start the monitor before binding, or an early connection would never be answered.
-        self._pump = Pump(listening_socket(mesh.context, host, mesh.limits, key), _EVENTS, self)
+        self._pump = SocketPump(
+            listening_socket(mesh.context, host, mesh.limits, key), _EVENTS, self
+        )
         sock = self._pump.sock
         try:
-            fd = listen_early(host, port, mesh.limits.connections_max, share=share)
+            fd = listen_freebind(host, port, mesh.limits.connections_max, share=share)
             sock.setsockopt(zmq.USE_FD, fd)
             sock.bind(f"tcp://{endpoint(host, port)}")
         except (zmq.ZMQError, OSError) as bad:
@@ -139,10 +145,10 @@ class Listener:
         """Close the listener as soon as its last session has ended."""
         self._retired = True
         stages = {conn.stage for conn in (*self._by_fd.values(), *self._ended)}
-        if not stages & {Stage.MET, Stage.UP}:
+        if not stages & {HandshakeStage.AWAITING_READY, HandshakeStage.UP}:
             self.close()
 
-    def send(self, conn: Accepted, frame: bytes) -> bool:
+    def send(self, conn: IncomingConnection, frame: bytes) -> bool:
         """Queue a frame. Return False if the connection's queue is full or the peer is gone."""
         if self._pump.closed() or conn.routing_id is None:
             return False
@@ -154,7 +160,7 @@ class Listener:
             if bad.errno != zmq.EHOSTUNREACH:
                 raise
             return False  # The peer has disconnected, and the monitor will report that next.
-        self._pump.poke()
+        self._pump.check_after_send()
         return True
 
     def on_event(self, event: int, value: int) -> None:
@@ -165,34 +171,41 @@ class Listener:
             conn = self._by_fd.pop(value, None)
             failure, self._failure = self._failure, None
             if conn is not None:
-                self._note_silent_end(conn, failure)
+                self._record_early_disconnect(conn, failure)
                 self._ended.append(conn)
         elif event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
-            self._denied += 1  # The denied connection ends later, when the dialler reads the error.
-        elif event & handshake.FAILED:
+            self._denied_count += (
+                1  # The denied connection ends later, when the dialler reads the error.
+            )
+        elif event & handshake.FAILURE_EVENTS:
             self._failure = (event, value)  # The next event is this connection's disconnect.
 
     def _accept(self, fd: int) -> None:
-        conn = Accepted(self, fd)
+        conn = IncomingConnection(self, fd)
         full = len(self._by_fd) >= self._mesh.limits.connections_max
         self._by_fd[fd] = conn
         self._set_deadline(conn)
         if full:
-            self._refuse(conn, Refusal(Reason.TOO_MANY, "too many connections"))
+            self._refuse(conn, MeshRefusal(RefusalReason.TOO_MANY, "too many connections"))
 
-    def _note_silent_end(self, conn: Accepted, failure: tuple[int, int] | None) -> None:
+    def _record_early_disconnect(
+        self, conn: IncomingConnection, failure: tuple[int, int] | None
+    ) -> None:
         """Count a refusal for a connection that ended before its first message."""
-        if conn.stage is not Stage.NEW or conn.routing_id is not None or self._retired:
+        if conn.stage is not HandshakeStage.NEW or conn.routing_id is not None or self._retired:
             return
         if failure:
-            refusal = handshake.explain(*failure, keyed=bool(self.key)) or Refusal(
-                Reason.NOT_ZEROMQ, "no ZeroMQ handshake; this port is only for mdclusterd peers"
+            refusal = handshake.explain_failure(*failure, keyed=bool(self.key)) or MeshRefusal(
+                RefusalReason.NOT_ZEROMQ,
+                "no ZeroMQ handshake; this port is only for mdclusterd peers",
             )
-        elif self._denied:
-            self._denied -= 1  # The ZAP handler has already counted this refusal.
+        elif self._denied_count:
+            self._denied_count -= 1  # The ZAP handler has already counted this refusal.
             return
         else:
-            refusal = Refusal(Reason.NO_HELLO, "ended without a HELLO (garbage, or oversized)")
+            refusal = MeshRefusal(
+                RefusalReason.NO_HELLO, "ended without a HELLO (garbage, or oversized)"
+            )
         self._mesh.refused(refusal, conn.source)
 
     def on_idle(self) -> None:
@@ -203,52 +216,56 @@ class Listener:
                 conn.deadline.cancel()
             if conn.routing_id is not None:
                 self._by_id.pop(conn.routing_id, None)
-            was_up, conn.stage = conn.stage is Stage.UP, Stage.OVER
+            was_up, conn.stage = conn.stage is HandshakeStage.UP, HandshakeStage.CLOSED
             if was_up:
                 self._mesh.down(conn, "the connection has closed")
         if self._retired:
             self.retire()
 
-    def _set_deadline(self, conn: Accepted) -> None:
+    def _set_deadline(self, conn: IncomingConnection) -> None:
         limits = self._mesh.limits
         wait_ms = limits.handshake_ms + limits.hello_ms
-        conn.deadline = self._loop.call_later(wait_ms / 1000, self._late, conn)
+        conn.deadline = self._loop.call_later(wait_ms / 1000, self._on_handshake_timeout, conn)
 
-    def _late(self, conn: Accepted) -> None:
+    def _on_handshake_timeout(self, conn: IncomingConnection) -> None:
         """Close a connection that has not become a session by its handshake deadline."""
-        if conn.stage is Stage.UP:
+        if conn.stage is HandshakeStage.UP:
             return
-        if conn.stage in {Stage.NEW, Stage.MET}:
-            missing = "HELLO" if conn.stage is Stage.NEW else "READY"
+        if conn.stage in {HandshakeStage.NEW, HandshakeStage.AWAITING_READY}:
+            missing = "HELLO" if conn.stage is HandshakeStage.NEW else "READY"
             self._mesh.refused(
-                Refusal(Reason.NO_HELLO, f"connected without a {missing}"), conn.source
+                MeshRefusal(RefusalReason.NO_HELLO, f"connected without a {missing}"), conn.source
             )
         conn.close()
 
     def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
         """Handle one message, which must consist of a routing ID and exactly one frame."""
         conn = self._by_id.get(parts[0].bytes) or self._first_message(parts)
-        if conn is None or conn.stage is Stage.OVER:
+        if conn is None or conn.stage is HandshakeStage.CLOSED:
             return
         if self._client_key(parts) != conn.keys.peer:
             return  # A client picks its own routing ID, and could reuse a closed connection's ID.
         if len(parts) != 2:
-            self._refuse(conn, Refusal(Reason.GARBAGE, f"a message of {len(parts) - 1} parts"))
+            self._refuse(
+                conn, MeshRefusal(RefusalReason.GARBAGE, f"a message of {len(parts) - 1} parts")
+            )
             return
         frame = parts[1].bytes
-        if conn.stage is Stage.NEW:
-            self._meet(conn, frame)
+        if conn.stage is HandshakeStage.NEW:
+            self._handle_hello(conn, frame)
         elif frame[:1] == frames.REFUSE:
             self._mesh.refused(frames.read_refuse(frame), conn.source, conn.link)
             self._drop(conn, "the peer refused us")
-        elif conn.stage is Stage.UP:
+        elif conn.stage is HandshakeStage.UP:
             self._mesh.received(conn, frame)
-        elif conn.stage is Stage.MET and frame == frames.READY:
-            self._open(conn)
+        elif conn.stage is HandshakeStage.AWAITING_READY and frame == frames.READY:
+            self._handle_ready(conn)
         else:
-            self._refuse(conn, Refusal(Reason.GARBAGE, "neither READY nor REFUSE after HELLO"))
+            self._refuse(
+                conn, MeshRefusal(RefusalReason.GARBAGE, "neither READY nor REFUSE after HELLO")
+            )
 
-    def _first_message(self, parts: Sequence[zmq.Frame]) -> Accepted | None:
+    def _first_message(self, parts: Sequence[zmq.Frame]) -> IncomingConnection | None:
         """Find the connection of a new routing ID. Return None if that connection has ended."""
         fd = int(parts[-1].get(zmq.SRCFD))
         self._pump.drain_events()
@@ -264,57 +281,61 @@ class Listener:
         """Return the key that the ZAP handler verified. A plain-text client could forge one."""
         return str(parts[-1].get("User-Id")) if self.key else ""
 
-    def _meet(self, conn: Accepted, frame: bytes) -> None:
+    def _handle_hello(self, conn: IncomingConnection, frame: bytes) -> None:
         """Check the dialler's HELLO, and answer with this node's HELLO or with REFUSE."""
         roster = self._mesh.roster
         greeting = frames.read_hello(frame, roster.me.hello.versions)
-        if isinstance(greeting, Refusal):
+        if isinstance(greeting, MeshRefusal):
             self._refuse(conn, greeting)
             return
         if refusal := roster.authenticate(greeting, conn.keys):
             self._refuse(conn, refusal)
             return
         link = roster.admit(greeting, self._index, host=conn.host)
-        if isinstance(link, Refusal):
+        if isinstance(link, MeshRefusal):
             self._refuse(conn, link, greeting)
             return
-        conn.known = (link, greeting)
+        conn.admission = (link, greeting)
         conn.send(frames.hello_frame(roster.me))
-        if roster.learn(link.peer, greeting.hello.node):
-            conn.stage = Stage.KNOCKED
+        if roster.record_uuid(link.peer, greeting.hello.node):
+            conn.stage = HandshakeStage.AWAITING_DISCONNECT
             self._mesh.supersede(greeting)
             for each in link.peer.links:
-                each.kick.set()
+                each.redial_now.set()
         else:
-            conn.stage = Stage.MET
+            conn.stage = HandshakeStage.AWAITING_READY
 
-    def _open(self, conn: Accepted) -> None:
+    def _handle_ready(self, conn: IncomingConnection) -> None:
         roster, greeting = self._mesh.roster, conn.greeting
-        refusal = roster.readmit(greeting, conn.link) or roster.authenticate(greeting, conn.keys)
+        refusal = roster.recheck_admission(greeting, conn.link) or roster.authenticate(
+            greeting, conn.keys
+        )
         if refusal is not None:
             self._refuse(conn, refusal, conn.greeting)
             return
-        conn.stage = Stage.UP
+        conn.stage = HandshakeStage.UP
         if conn.deadline is not None:
             conn.deadline.cancel()
         self._mesh.up(conn)
 
-    def _refuse(self, conn: Accepted, refusal: Refusal, greeting: Greeting | None = None) -> None:
+    def _refuse(
+        self, conn: IncomingConnection, refusal: MeshRefusal, greeting: Greeting | None = None
+    ) -> None:
         """Log the refusal, send it to the dialler, and close the connection after `flush_ms`."""
         peer = self._mesh.roster.peers.get(greeting.hello.name) if greeting else None
         link = peer.links[self._index] if peer and self._index < len(peer.links) else None
         # Log only names from clusterips, because an unknown client can claim any name.
-        self._mesh.refused(refusal, peer.line.name if peer else conn.source, link)
+        self._mesh.refused(refusal, peer.spec.name if peer else conn.source, link)
         conn.send(frames.refuse_frame(refusal))
-        was_up, conn.stage = conn.stage is Stage.UP, Stage.OVER
+        was_up, conn.stage = conn.stage is HandshakeStage.UP, HandshakeStage.CLOSED
         if conn.deadline is not None:
             conn.deadline.cancel()
         conn.deadline = self._loop.call_later(self._mesh.limits.flush_ms / 1000, conn.close)
         if was_up:
             self._mesh.down(conn, refusal.text)
 
-    def _drop(self, conn: Accepted, reason: str) -> None:
-        was_up = conn.stage is Stage.UP
+    def _drop(self, conn: IncomingConnection, reason: str) -> None:
+        was_up = conn.stage is HandshakeStage.UP
         conn.close()
         if was_up:
             self._mesh.down(conn, reason)

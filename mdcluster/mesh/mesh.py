@@ -24,27 +24,32 @@ from mdcluster.mesh.dial import keep_dialling
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.hello import Greeting, Hello
 from mdcluster.mesh.listener import Listener
-from mdcluster.mesh.options import PATH_PINGS, Limits
-from mdcluster.mesh.refusals import Reason, Refusal, Refusals
-from mdcluster.mesh.resolve import own_address, resolve
+from mdcluster.mesh.options import SILENT_PINGS_MAX, MeshLimits
+from mdcluster.mesh.refusals import MeshRefusal, RefusalLog, RefusalReason
+from mdcluster.mesh.resolve import listen_address, resolve
 from mdcluster.mesh.roster import (
     Address,
-    Line,
     Link,
     LinkStatus,
     Peer,
+    PeerSpec,
     Roster,
     Session,
     unknown_key,
 )
-from mdcluster.mesh.tcp import absent_of, shown
+from mdcluster.mesh.tcp import format_endpoint, missing_address_warnings
 from mdcluster.mesh.zap import ZapHandler
 
 OnMessage = Callable[[str, bytes], None]
 OnUp = Callable[[Hello], None]
 OnDown = Callable[[str, str], None]
 
-_BEFORE_HELLO = {Reason.PLAIN_TEXT, Reason.UNKNOWN_KEY, Reason.WRONG_KEY, Reason.NOT_ZEROMQ}
+_BEFORE_HELLO = {
+    RefusalReason.PLAIN_TEXT,
+    RefusalReason.UNKNOWN_KEY,
+    RefusalReason.WRONG_KEY,
+    RefusalReason.NOT_ZEROMQ,
+}
 
 
 class Mesh:
@@ -58,26 +63,28 @@ class Mesh:
     def __init__(
         self,
         me: Hello,
-        line: Line,
-        peers: Sequence[Line],
+        spec: PeerSpec,
+        peers: Sequence[PeerSpec],
         *,
         on_message: OnMessage,
         on_up: OnUp,
         on_down: OnDown,
-        owner: Callable[[str], str] = lambda _node: "",
-        limits: Limits | None = None,
+        committed_name: Callable[[str], str] = lambda _node: "",
+        limits: MeshLimits | None = None,
         log: logging.Logger | None = None,
         key: KeyPair | None = None,
     ) -> None:
-        """`owner` maps a node UUID to the name that a commit has bound it to, or to ''."""
-        self.limits = limits or Limits()
-        self.roster = Roster(Greeting(me, secrets.randbits(64)), owner, key=key, own_keys=line.keys)
+        """`committed_name` maps a node UUID to the name that a commit has bound it to, or to ''."""
+        self.limits = limits or MeshLimits()
+        self.roster = Roster(
+            Greeting(me, secrets.randbits(64)), committed_name, key=key, own_keys=spec.keys
+        )
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        self._line = line
-        self._wanted = tuple(peers)
+        self._line = spec
+        self._configured_peers = tuple(peers)
         self._on_message, self._on_up, self._on_down = on_message, on_up, on_down
         self._log = log or logging.getLogger("mdcluster.mesh")
-        self._refusals = Refusals(self._log)
+        self._refusals = RefusalLog(self._log)
         self._listeners: list[Listener] = []
         self._retired: list[Listener] = []
         self._zap: ZapHandler | None = None
@@ -93,25 +100,27 @@ class Mesh:
             self._zap = ZapHandler(self.context, self._allow_key)
             for index, (host, port) in enumerate(self._line.addresses):
                 self._listeners.append(await self._bind(index, host, port))
-            for text in absent_of(self._line.name, [host for host, _ in self.addresses]):
+            for text in missing_address_warnings(
+                self._line.name, [host for host, _ in self.addresses]
+            ):
                 self._log.warning("%s; the link stays down until the address is available", text)
         except BaseException:
             await self.stop()
             raise
         self._started = True
-        self.reload(self._wanted)
+        self.reload(self._configured_peers)
         self._spawn(self._keep_pinging(), "pings")
         self._spawn(self._close_silent_links(), "silence")
 
     async def _bind(self, index: int, host: str, port: int) -> Listener:
         try:
-            peers = [address[0] for line in self._wanted for address in line.addresses]
-            numeric = await own_address(host, peers)
+            peers = [address[0] for spec in self._configured_peers for address in spec.addresses]
+            numeric = await listen_address(host, peers)
             return Listener(self, index, numeric, port, self.roster.key)
         except zmq.ZMQError as bad:
             in_use = bad.errno == errno.EADDRINUSE
             hint = "; is another mdclusterd running here?" if in_use else ""
-            text = f"address {shown((host, port))} of node {self._line.name!r} cannot be bound"
+            text = f"address {format_endpoint((host, port))} of node {self._line.name!r} cannot be bound"
             raise MeshError(f"{text}: {bad.strerror}{hint}") from None
         except OSError as bad:
             raise MeshError(f"node {self._line.name!r}: {bad}") from None
@@ -136,25 +145,25 @@ class Mesh:
         await asyncio.gather(*running, return_exceptions=True)
         await asyncio.to_thread(self.context.term)
 
-    def reload(self, peers: Sequence[Line]) -> None:
+    def reload(self, peers: Sequence[PeerSpec]) -> None:
         """Replace the set of peers. Before `start`, only record the new set.
 
         A session survives if its peer's addresses are unchanged and its keys are still listed.
         """
-        wanted = {line.name: line for line in peers}
+        wanted = {spec.name: spec for spec in peers}
         if len(wanted) != len(peers) or self._line.name in wanted:
             raise MeshError("the names of this node and of its peers must all differ")
-        self._wanted = tuple(peers)
+        self._configured_peers = tuple(peers)
         if not self._started or self._stopped:
             return
         for name, peer in tuple(self.roster.peers.items()):
-            if name in wanted and wanted[name].addresses == peer.line.addresses:
+            if name in wanted and wanted[name].addresses == peer.spec.addresses:
                 self._update(peer, wanted[name])
             else:
                 self._remove(name)
-        for name, line in wanted.items():
+        for name, spec in wanted.items():
             if name not in self.roster.peers:
-                self._add(line)
+                self._add(spec)
 
     def set_key(self, key: KeyPair, own_keys: tuple[str, ...]) -> None:
         """Use `key` for new connections. Call `reload` afterwards to update existing sessions.
@@ -176,17 +185,17 @@ class Mesh:
             self._listeners[:] = listeners
         self.roster.key, self.roster.own_keys = key, own_keys
 
-    def _update(self, peer: Peer, line: Line) -> None:
-        rekeyed, peer.line = line != peer.line, line
+    def _update(self, peer: Peer, spec: PeerSpec) -> None:
+        rekeyed, peer.spec = spec != peer.spec, spec
         for link in peer.links:
-            if link.session is not None and not link.session.keys.listed(
-                self.roster.own_keys, line
+            if link.session is not None and not link.session.keys.are_listed(
+                self.roster.own_keys, spec
             ):
-                self._detach(link.session, "its key was revoked")
+                self._close_session(link.session, "its key was revoked")
             link.changed.set()
             if rekeyed:
-                link.kick.set()
-        if line.revoked:
+                link.redial_now.set()
+        if spec.revoked:
             peer.may_dial.set()  # Wake the dialling task, which reports the revoked key.
 
     def _allow_key(self, key: str, host: str) -> bool:
@@ -204,11 +213,11 @@ class Mesh:
     async def _close_silent_links(self) -> None:
         """Close links that miss too many pings. A stall of this process counts as no miss."""
         while True:
-            await asyncio.sleep(self.limits.path_ms / PATH_PINGS / 1000)
+            await asyncio.sleep(self.limits.link_timeout_ms / SILENT_PINGS_MAX / 1000)
             for session in list(self.roster.sessions()):
                 link = session.link
-                if link.silent_ticks > PATH_PINGS:
-                    self._detach(session, "the peer does not answer")
+                if link.silent_ticks > SILENT_PINGS_MAX:
+                    self._close_session(session, "the peer does not answer")
                 elif not link.silent_ticks or self._ping(session):
                     link.silent_ticks += 1
 
@@ -218,11 +227,11 @@ class Mesh:
             session.send(rtt.ping_frame())
         return answers
 
-    def _add(self, line: Line) -> None:
-        peer = Peer(line, min(len(line.addresses), len(self._listeners)))
-        self.roster.peers[line.name] = peer
-        self._tasks[line.name] = [
-            self._spawn(keep_dialling(self, link, self._source(link.index)), line.name)
+    def _add(self, spec: PeerSpec) -> None:
+        peer = Peer(spec, min(len(spec.addresses), len(self._listeners)))
+        self.roster.peers[spec.name] = peer
+        self._tasks[spec.name] = [
+            self._spawn(keep_dialling(self, link, self._source_address(link.index)), spec.name)
             for link in peer.links
         ]
 
@@ -232,7 +241,7 @@ class Mesh:
         task.add_done_callback(self._running.discard)
         return task
 
-    def _source(self, index: int) -> str:
+    def _source_address(self, index: int) -> str:
         """Return the local address from which link `index` dials, or "" for a wildcard address."""
         host = self._listeners[index].address[0]
         return "" if host in {"0.0.0.0", "::"} else host
@@ -241,7 +250,7 @@ class Mesh:
         peer = self.roster.peers.pop(name)
         for link in peer.links:
             if link.session is not None:
-                self._detach(link.session, "the node was removed from clusterips")
+                self._close_session(link.session, "the node was removed from clusterips")
         for task in self._tasks.pop(name):
             task.cancel()
 
@@ -255,17 +264,17 @@ class Mesh:
         if peer is None:
             return False
         if len(payload) > self.limits.payload_max_bytes:
-            self.refused(self._oversize("to be sent", payload), f"payload for {peer.line.name}")
+            self.refused(self._oversize("to be sent", payload), f"payload for {peer.spec.name}")
             return False
         frame = frames.DATA + payload
-        for link in peer.in_turn(self.limits.answer_ms):
+        for link in peer.links_in_send_order(self.limits.link_failover_ms):
             if link.session is not None and link.session.send(frame):
                 link.messages_out += 1
                 link.bytes_out += len(payload)
                 return True
         return False
 
-    def update(self, me: Hello) -> None:
+    def update_hello(self, me: Hello) -> None:
         """Announce `me` in future HELLO frames. Established links are not affected."""
         if me.node != self.roster.me.hello.node:
             raise MeshError("a running node cannot change its UUID")
@@ -274,7 +283,7 @@ class Mesh:
     def refuse_payload(self, node: str, why: str) -> None:
         """Count and log a payload from `node` that the codec or the core rejected."""
         peer = self._up.get(node)
-        self.refused(Refusal(Reason.PAYLOAD, why), peer.line.name if peer else node)
+        self.refused(MeshRefusal(RefusalReason.PAYLOAD, why), peer.spec.name if peer else node)
 
     def links(self) -> list[LinkStatus]:
         """Return the status of every link of every peer."""
@@ -287,7 +296,7 @@ class Mesh:
 
     @property
     def refusals(self) -> dict[str, int]:
-        """The number of refusals for each `Reason` value."""
+        """The number of refusals for each `RefusalReason` value."""
         return dict(self._refusals.counts)
 
     @property
@@ -302,29 +311,31 @@ class Mesh:
         for session in list(self.roster.sessions()):
             theirs = session.greeting
             if theirs.hello.node == greeting.hello.node and theirs.instance != greeting.instance:
-                self._detach(session, "the node has restarted")
+                self._close_session(session, "the node has restarted")
 
     def up(self, session: Session) -> None:
         """Make `session` the current session of its link, replacing any earlier session."""
         self.supersede(session.greeting)
         link = session.link
-        self._hand_over(session)
+        self._drop_rekeyed_sessions(session)
         if link.session is not None:
-            self._detach(link.session, "the node has reconnected")
+            self._close_session(link.session, "the node has reconnected")
         link.session, link.rtt_us, link.silent_ticks = session, None, 0
         link.changed.set()
-        link.note_answered(forget=True)
+        link.record_not_refused(forget=True)
         peer = link.peer
-        self._refusals.forget(peer.line.name)
-        how = shown(session.ends[1]) + (f", key={session.keys.peer}" if session.keys.peer else "")
-        self._log.info("%s: link %d up, %s", peer.line.name, link.index, how)
+        self._refusals.forget(peer.spec.name)
+        how = format_endpoint(session.ends[1]) + (
+            f", key={session.keys.peer}" if session.keys.peer else ""
+        )
+        self._log.info("%s: link %d up, %s", peer.spec.name, link.index, how)
         hello = session.greeting.hello
         if hello.node not in self._up:
             self._up[hello.node] = peer
             self._on_up(hello)
         self._ping(session)
 
-    def _hand_over(self, new: Session) -> None:
+    def _drop_rekeyed_sessions(self, new: Session) -> None:
         """Drop the sessions that a key change makes obsolete, without reporting the peer as down.
 
         These are the old session on the link of `new`, and all plain-text sessions of the peer.
@@ -346,16 +357,20 @@ class Mesh:
         if link.session is not session:
             return
         link.session = None
-        link.note_state()
+        link.update_state()
         peer, node = link.peer, session.greeting.hello.node
-        self._log.info("%s: link %d down: %s", peer.line.name, link.index, reason)
-        if peer.live is None and self._up.pop(node, None) is not None and not self._stopped:
+        self._log.info("%s: link %d down: %s", peer.spec.name, link.index, reason)
+        if (
+            peer.first_session is None
+            and self._up.pop(node, None) is not None
+            and not self._stopped
+        ):
             # A peer that has revoked this node's key stops dialling. Dialling it reveals that.
             if session.keys.own:
                 peer.may_dial.set()
             self._on_down(node, reason)
 
-    def _detach(self, session: Session, reason: str) -> None:
+    def _close_session(self, session: Session, reason: str) -> None:
         """Close a session from this side, and mark its link as down."""
         session.close()
         self.down(session, reason)
@@ -372,42 +387,46 @@ class Mesh:
         elif kind == rtt.PONG:
             link.rtt_us = rtt.elapsed_us(frame)
         elif kind != frames.DATA:
-            self.refused(Refusal(Reason.GARBAGE, "unknown frame type"), link.peer.line.name)
+            self.refused(
+                MeshRefusal(RefusalReason.GARBAGE, "unknown frame type"), link.peer.spec.name
+            )
         elif len(payload) > self.limits.payload_max_bytes:
-            self.refused(self._oversize("received", payload), link.peer.line.name)
+            self.refused(self._oversize("received", payload), link.peer.spec.name)
         else:
             link.messages_in += 1
             link.bytes_in += len(payload)
-            link.peer.heard(link)
+            link.peer.prefer_link(link)
             self._on_message(session.greeting.hello.node, payload)
 
-    def refused(self, refusal: Refusal, source: str, link: Link | None = None) -> None:
+    def refused(self, refusal: MeshRefusal, source: str, link: Link | None = None) -> None:
         """Count a refusal, log it once per source and reason, and record it on `link`."""
-        self._refusals.note(refusal, source)
+        self._refusals.record(refusal, source)
         if link is not None and link.session is None:
-            link.note_refused(refusal)
-        if refusal.reason is Reason.ADDRESS and link is not None:
-            self._look_up_again(link.peer)
+            link.record_refusal(refusal)
+        if refusal.reason is RefusalReason.ADDRESS and link is not None:
+            self._schedule_resolve(link.peer)
         if link is None and refusal.reason in _BEFORE_HELLO:
             # A failed handshake does not identify its node, so dial all missing peers to find it.
             for peer in self.roster.peers.values():
-                if peer.live is None:
+                if peer.first_session is None:
                     peer.may_dial.set()
 
-    def _look_up_again(self, peer: Peer) -> None:
+    def _schedule_resolve(self, peer: Peer) -> None:
         """Resolve a peer's host names again, after the peer connected from an unknown address."""
-        name = f"{peer.line.name} look-up"
+        name = f"{peer.spec.name} look-up"
         busy = any(task.get_name() == f"mesh {name}" for task in self._running)
-        if peer.unresolved() and not busy and not self._stopped:
-            self._spawn(self._look_up(peer), name)
+        if peer.host_names() and not busy and not self._stopped:
+            self._spawn(self._resolve_peer(peer), name)
 
-    async def _look_up(self, peer: Peer) -> None:
-        for host in peer.unresolved():
+    async def _resolve_peer(self, peer: Peer) -> None:
+        for host in peer.host_names():
             try:
                 peer.hosts[host] = await resolve(host)
             except OSError as bad:
-                self.refused(Refusal(Reason.RESOLVE, str(bad)), peer.line.name)
+                self.refused(MeshRefusal(RefusalReason.RESOLVE, str(bad)), peer.spec.name)
 
-    def _oversize(self, what: str, payload: bytes) -> Refusal:
+    def _oversize(self, what: str, payload: bytes) -> MeshRefusal:
         limit = self.limits.payload_max_bytes
-        return Refusal(Reason.OVERSIZE, f"payload of {len(payload)} bytes {what}, limit {limit}")
+        return MeshRefusal(
+            RefusalReason.OVERSIZE, f"payload of {len(payload)} bytes {what}, limit {limit}"
+        )

@@ -8,16 +8,18 @@ import zmq
 from mdcluster.config.keystore import KeyPair
 from mdcluster.config.keytext import decode_key
 
-HEAD_BYTES = 1  # the frame type, which precedes the payload
-PATH_PINGS = 3  # the number of pings sent on a silent link within `Limits.path_ms`
+FRAME_TYPE_BYTES = 1  # the frame type, which precedes the payload
+SILENT_PINGS_MAX = (
+    3  # the number of pings sent on a silent link within `MeshLimits.link_timeout_ms`
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class MeshLimits:
     """The size limits and timeouts of the mesh.
 
-    A connection that is silent for `path_ms` is closed. This detects a cut cable, not a dead node.
-    After `answer_ms` without a reply, the sender switches to the next link; that must happen long
+    A connection that is silent for `link_timeout_ms` is closed. This detects a cut cable, not a dead node.
+    After `link_failover_ms` without a reply, the sender switches to the next link; that must happen long
     before the node is suspected. `queue_max` limits the queued frames per connection and direction.
     `rekey_ms` is the pause between attempts to move a session to new keys, and `ping_ms` is the
     interval between measurements of the round-trip time.
@@ -29,8 +31,8 @@ class Limits:
     handshake_ms: int = 1500
     connect_ms: int = 1500
     hello_ms: int = 2000
-    path_ms: int = 3000
-    answer_ms: int = 200
+    link_timeout_ms: int = 3000
+    link_failover_ms: int = 200
     redial_min_ms: int = 50
     redial_max_ms: int = 2000
     flush_ms: int = 200
@@ -47,15 +49,15 @@ def endpoint(host: str, port: int | str) -> str:
     return f"[{host}]:{port}" if is_ipv6(host) else f"{host}:{port}"
 
 
-def _common(sock: zmq.Socket[bytes], limits: Limits, host: str) -> None:
+def _set_common_options(sock: zmq.Socket[bytes], limits: MeshLimits, host: str) -> None:
     sock.setsockopt(zmq.LINGER, 0)
     sock.setsockopt(zmq.SNDHWM, limits.queue_max)
     sock.setsockopt(zmq.RCVHWM, limits.queue_max)
     # ZeroMQ silently closes a connection that exceeds MAXMSGSIZE. Allowing twice the limit lets
     # the mesh log a proper refusal for a payload that is only slightly too long.
-    sock.setsockopt(zmq.MAXMSGSIZE, 2 * limits.payload_max_bytes + HEAD_BYTES)
+    sock.setsockopt(zmq.MAXMSGSIZE, 2 * limits.payload_max_bytes + FRAME_TYPE_BYTES)
     sock.setsockopt(zmq.HANDSHAKE_IVL, limits.handshake_ms)
-    sock.setsockopt(zmq.TCP_MAXRT, limits.path_ms)
+    sock.setsockopt(zmq.TCP_MAXRT, limits.link_timeout_ms)
     # ZMTP heartbeats stay off: libzmq aborts if one is due on a dead connection with a full receive
     # queue (libzmq#4364). The mesh sends its own pings, and TCP keepalives cover older peers.
     sock.setsockopt(zmq.TCP_KEEPALIVE, 1)
@@ -65,11 +67,14 @@ def _common(sock: zmq.Socket[bytes], limits: Limits, host: str) -> None:
 
 
 def listening_socket(
-    context: zmq.Context[zmq.Socket[bytes]], host: str, limits: Limits, key: KeyPair | None = None
+    context: zmq.Context[zmq.Socket[bytes]],
+    host: str,
+    limits: MeshLimits,
+    key: KeyPair | None = None,
 ) -> zmq.Socket[bytes]:
     """Return an unbound ROUTER socket for a numeric address. With `key`, it is a CURVE server."""
     sock = context.socket(zmq.ROUTER)
-    _common(sock, limits, host)
+    _set_common_options(sock, limits, host)
     sock.setsockopt(zmq.ROUTER_MANDATORY, 1)
     sock.setsockopt(zmq.BACKLOG, limits.connections_max)
     if key is not None:
@@ -82,7 +87,7 @@ def listening_socket(
 def dialling_socket(
     context: zmq.Context[zmq.Socket[bytes]],
     host: str,
-    limits: Limits,
+    limits: MeshLimits,
     key: KeyPair | None = None,
     server_key: str = "",
 ) -> zmq.Socket[bytes]:
@@ -91,7 +96,7 @@ def dialling_socket(
     Automatic reconnects are off, so that queued messages cannot arrive before the next HELLO.
     """
     sock = context.socket(zmq.DEALER)
-    _common(sock, limits, host)
+    _set_common_options(sock, limits, host)
     sock.setsockopt(zmq.IMMEDIATE, 1)
     sock.setsockopt(zmq.CONNECT_TIMEOUT, limits.connect_ms)
     sock.setsockopt(zmq.RECONNECT_IVL, -1)

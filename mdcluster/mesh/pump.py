@@ -1,8 +1,8 @@
 """Integration of a ZeroMQ socket and its monitor into the asyncio loop.
 
 A ZeroMQ socket's file descriptor is edge-triggered, so the pump reads until the socket is empty.
-It yields to the loop after `TURN_MAX` messages, so that a busy peer cannot starve other work. A
-send can consume the edge of an incoming message, so senders must call `Pump.poke`.
+It yields to the loop after `BATCH_MAX` messages, so that a busy peer cannot starve other work. A
+send can consume the edge of an incoming message, so senders must call `SocketPump.check_after_send`.
 """
 
 import asyncio
@@ -12,11 +12,11 @@ from typing import Protocol
 import zmq
 from zmq.utils.monitor import parse_monitor_message
 
-TURN_MAX = 64
+BATCH_MAX = 64
 _POLLIN = int(zmq.POLLIN)  # A plain int is much faster than the enum member.
 
 
-class Owner(Protocol):
+class PumpHandler(Protocol):
     """The receiver of a pump's messages and events. Any of its callbacks may close the pump."""
 
     def on_event(self, event: int, value: int) -> None:
@@ -29,14 +29,14 @@ class Owner(Protocol):
         """Called when all messages that arrived before the last reported event are delivered."""
 
 
-class Pump:
+class SocketPump:
     """Owns a ZeroMQ socket and its monitor, and delivers their messages and events to `owner`."""
 
-    def __init__(self, sock: zmq.Socket[bytes], events: int, owner: Owner) -> None:
+    def __init__(self, sock: zmq.Socket[bytes], events: int, handler: PumpHandler) -> None:
         """If the monitor cannot be created, close `sock` and raise `zmq.ZMQError`."""
         self.sock = sock
         self._closed = False
-        self._owner = owner
+        self._owner = handler
         self._queued = False
         self._loop = asyncio.get_running_loop()
         try:
@@ -46,16 +46,16 @@ class Pump:
             raise
         self._fds = tuple(int(s.getsockopt(zmq.FD)) for s in (sock, self._monitor))
         for fd in self._fds:
-            self._loop.add_reader(fd, self._turn)
-        self._queue_turn()
+            self._loop.add_reader(fd, self._run_batch)
+        self._schedule_batch()
 
     def closed(self) -> bool:
         return self._closed
 
-    def poke(self) -> None:
+    def check_after_send(self) -> None:
         """Check for incoming messages. Call this after each send, which may hide their wake-up."""
         if not self.closed() and self._ready(self.sock):
-            self._queue_turn()
+            self._schedule_batch()
 
     def drain_events(self) -> None:
         """Deliver all pending monitor events, so that the owner knows every accepted connection."""
@@ -84,12 +84,12 @@ class Pump:
     def _ready(sock: zmq.Socket[bytes]) -> bool:
         return bool(int(sock.getsockopt(zmq.EVENTS)) & _POLLIN)
 
-    def _queue_turn(self) -> None:
+    def _schedule_batch(self) -> None:
         if not self._queued:
             self._queued = True
-            self._loop.call_soon(self._turn)
+            self._loop.call_soon(self._run_batch)
 
-    def _turn(self) -> None:
+    def _run_batch(self) -> None:
         self._queued = False
         drained = False
         try:
@@ -97,14 +97,14 @@ class Pump:
         finally:
             # Continue even if the owner raised, because the remaining messages cause no wake-up.
             if not drained and not self.closed():
-                self._queue_turn()
+                self._schedule_batch()
 
     def _drain(self) -> bool:
         if self.closed():
             return True
         # Events are limited per turn too, because any client that connects causes them.
-        more_events = all(self._report_event() for _ in range(TURN_MAX))
-        for _ in range(TURN_MAX):
+        more_events = all(self._report_event() for _ in range(BATCH_MAX))
+        for _ in range(BATCH_MAX):
             if self.closed():
                 return True
             if not self._ready(self.sock):

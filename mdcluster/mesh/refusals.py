@@ -15,14 +15,14 @@ LINES_PER_MINUTE_MAX = 60
 TEXT_CHARS_MAX = 512
 
 
-class Reason(enum.StrEnum):
+class RefusalReason(enum.StrEnum):
     """The reason for a refusal. The values are the keys of the refusal counters."""
 
     CLUSTER = "cluster"  # The cluster names differ.
     VERSION = "version"  # The nodes have no protocol version in common.
     TIMINGS = "timings"  # The nodes' timing settings differ.
     VOTERS = "voters"  # Before bootstrap, the nodes list different voters.
-    FORMED = "formed"  # The nodes belong to separately bootstrapped clusters.
+    SEPARATE_CLUSTERS = "formed"  # The nodes belong to separately bootstrapped clusters.
     OWN_UUID = "own-uuid"  # The peer has this node's UUID.
     NAME = "name"  # The peer's name is not in clusterips, or is listed for another address.
     ADDRESS = "address"  # A listed node connects from an unlisted address.
@@ -42,46 +42,46 @@ class Reason(enum.StrEnum):
     BY_PEER = "by-peer"  # The peer refused this node.
 
 
-_SAME_FILE = "clusterips is the same on both nodes and each has run mdcadm --reload"
-_ONE_IDENTITY = (
+_CURE_SAME_CLUSTERIPS = "clusterips is the same on both nodes and each has run mdcadm --reload"
+_CURE_DUPLICATE_IDENTITY = (
     "one of the two daemons is stopped; start a cloned host with an empty state directory"
 )
-_ENDS = {
-    Reason.CLUSTER: "mdcluster.toml names the same cluster on both; restart the corrected node",
-    Reason.VERSION: "both nodes run compatible versions of mdcluster",
-    Reason.TIMINGS: "mdcluster.toml has the same timings on both; restart the corrected node",
-    Reason.VOTERS: _SAME_FILE,
-    Reason.FORMED: (
+_CURES = {
+    RefusalReason.CLUSTER: "mdcluster.toml names the same cluster on both; restart the corrected node",
+    RefusalReason.VERSION: "both nodes run compatible versions of mdcluster",
+    RefusalReason.TIMINGS: "mdcluster.toml has the same timings on both; restart the corrected node",
+    RefusalReason.VOTERS: _CURE_SAME_CLUSTERIPS,
+    RefusalReason.SEPARATE_CLUSTERS: (
         "one node leaves its cluster: mdcadm --release its arrays, stop mdclusterd there, and "
         "start it with an empty state directory"
     ),
-    Reason.NAME: _SAME_FILE,
-    Reason.ADDRESS: _SAME_FILE,
-    Reason.PLAIN_TEXT: _SAME_FILE,
-    Reason.UNKNOWN_KEY: _SAME_FILE,
-    Reason.WRONG_KEY: _SAME_FILE,
-    Reason.HANDSHAKE: _SAME_FILE,
-    Reason.OWN_UUID: _ONE_IDENTITY,
-    Reason.DUPLICATE: _ONE_IDENTITY,
-    Reason.RESOLVE: "/etc/hosts or DNS resolves the name, or clusterips lists an IP address",
+    RefusalReason.NAME: _CURE_SAME_CLUSTERIPS,
+    RefusalReason.ADDRESS: _CURE_SAME_CLUSTERIPS,
+    RefusalReason.PLAIN_TEXT: _CURE_SAME_CLUSTERIPS,
+    RefusalReason.UNKNOWN_KEY: _CURE_SAME_CLUSTERIPS,
+    RefusalReason.WRONG_KEY: _CURE_SAME_CLUSTERIPS,
+    RefusalReason.HANDSHAKE: _CURE_SAME_CLUSTERIPS,
+    RefusalReason.OWN_UUID: _CURE_DUPLICATE_IDENTITY,
+    RefusalReason.DUPLICATE: _CURE_DUPLICATE_IDENTITY,
+    RefusalReason.RESOLVE: "/etc/hosts or DNS resolves the name, or clusterips lists an IP address",
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
-    """A reason code with a readable message. If the peer refused, `theirs` is the peer's code."""
+class MeshRefusal:
+    """A reason code with a readable message. If the peer refused, `peer_reason` is the peer's code."""
 
-    reason: Reason
+    reason: RefusalReason
     text: str
-    theirs: Reason | None = None
+    peer_reason: RefusalReason | None = None
 
     @property
-    def ends(self) -> str:
+    def cure(self) -> str:
         """The remedy for this refusal, worded to complete the sentence "this ends when ..."."""
-        return _ENDS.get(self.theirs or self.reason, "a connection attempt succeeds")
+        return _CURES.get(self.peer_reason or self.reason, "a connection attempt succeeds")
 
 
-class Refusals:
+class RefusalLog:
     """Counts refusals by reason, and logs each reason once per source.
 
     Only the latest `REMEMBERED_MAX` combinations of reason and source are remembered as logged.
@@ -92,23 +92,25 @@ class Refusals:
         self.latest: dict[str, str] = {}
         self._logged_s: deque[float] = deque(maxlen=LINES_PER_MINUTE_MAX)
         self._log = log
-        self._said: OrderedDict[tuple[Reason, Reason | None, str], None] = OrderedDict()
+        self._logged: OrderedDict[tuple[RefusalReason, RefusalReason | None, str], None] = (
+            OrderedDict()
+        )
 
-    def note(self, refusal: Refusal, source: str) -> None:
+    def record(self, refusal: MeshRefusal, source: str) -> None:
         """Count the refusal, and log it unless this reason was already logged for `source`."""
         self.counts[refusal.reason.value] += 1
         self.latest[refusal.reason.value] = f"{source}: {refusal.text}"[:TEXT_CHARS_MAX]
-        key = (refusal.reason, refusal.theirs, source)
-        if key in self._said:
-            self._said.move_to_end(key)
+        key = (refusal.reason, refusal.peer_reason, source)
+        if key in self._logged:
+            self._logged.move_to_end(key)
             return
         now_s = time.monotonic()
         if len(self._logged_s) == LINES_PER_MINUTE_MAX and now_s - self._logged_s[0] < 60:
             return
         self._logged_s.append(now_s)
-        self._said[key] = None
-        if len(self._said) > REMEMBERED_MAX:
-            self._said.popitem(last=False)
+        self._logged[key] = None
+        if len(self._logged) > REMEMBERED_MAX:
+            self._logged.popitem(last=False)
         self._log.warning(
             "%s: refused (%s): %s; repeats are counted but not logged",
             source,
@@ -118,5 +120,5 @@ class Refusals:
 
     def forget(self, source: str) -> None:
         """Forget the refusals logged for `source`, so that its next refusal is logged again."""
-        for key in [key for key in self._said if key[2] == source]:
-            del self._said[key]
+        for key in [key for key in self._logged if key[2] == source]:
+            del self._logged[key]

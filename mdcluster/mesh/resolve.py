@@ -8,7 +8,7 @@ import threading
 from collections.abc import Iterable
 
 
-def numeric(host: str) -> str | None:
+def canonical_ip(host: str) -> str | None:
     """Return the canonical form of an IP address, or None if `host` is not an IP address."""
     try:
         address = ipaddress.ip_address(host)
@@ -25,7 +25,7 @@ async def resolve(host: str) -> tuple[str, ...]:
     The lookup runs in a daemon thread. An unresponsive name server would otherwise block ZeroMQ's
     I/O thread, or block asyncio's executor and thereby delay the exit.
     """
-    known = numeric(host)
+    known = canonical_ip(host)
     if known is not None:
         return (known,)
     loop = asyncio.get_running_loop()
@@ -37,7 +37,7 @@ async def resolve(host: str) -> tuple[str, ...]:
     return await answer
 
 
-async def own_address(host: str, others: Iterable[str]) -> str:
+async def listen_address(host: str, others: Iterable[str]) -> str:
     """Return the IP address on which to listen for `host`. `others` are the peers' hosts.
 
     Raise `OSError` if `host` does not resolve, or resolves only to loopback while a peer is remote.
@@ -45,8 +45,8 @@ async def own_address(host: str, others: Iterable[str]) -> str:
     """
     found = await resolve(host)
     away = [address for address in found if not ipaddress.ip_address(address).is_loopback]
-    if not away and any(await asyncio.gather(*map(_is_elsewhere, others))):
-        if numeric(host) is not None:
+    if not away and any(await asyncio.gather(*map(_is_remote, others))):
+        if canonical_ip(host) is not None:
             raise OSError(
                 f"other nodes cannot reach the loopback address {host}; put this host's real "
                 "address into clusterips"
@@ -58,7 +58,7 @@ async def own_address(host: str, others: Iterable[str]) -> str:
     return (away or found)[0]
 
 
-async def _is_elsewhere(host: str) -> bool:
+async def _is_remote(host: str) -> bool:
     try:
         return not any(ipaddress.ip_address(a).is_loopback for a in await resolve(host))
     except OSError:  # A loopback name resolves without a name server, so this host is remote.
@@ -73,7 +73,7 @@ def _look_up(
     hosts: tuple[str, ...] = ()
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-        known = (numeric(str(entry[4][0])) for entry in found)
+        known = (canonical_ip(str(entry[4][0])) for entry in found)
         hosts = tuple(dict.fromkeys(host for host in known if host is not None))
     except (OSError, UnicodeError) as bad:
         error = OSError(f"host name {host!r} cannot be resolved: {bad}")

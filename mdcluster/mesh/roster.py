@@ -19,19 +19,19 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from mdcluster.config.keystore import KeyPair
-from mdcluster.mesh.hello import Greeting, compare
-from mdcluster.mesh.refusals import Reason, Refusal
-from mdcluster.mesh.resolve import numeric
-from mdcluster.mesh.tcp import NO_END, End, shown
+from mdcluster.mesh.hello import Greeting, find_mismatch
+from mdcluster.mesh.refusals import MeshRefusal, RefusalReason
+from mdcluster.mesh.resolve import canonical_ip
+from mdcluster.mesh.tcp import NO_ENDPOINT, Endpoint, format_endpoint
 
 Address = tuple[str, int]
 
-REFUSAL_S = 60.0
+REFUSAL_SHOWN_S = 60.0
 """How long a link's status shows its last refusal. A refused peer retries every few seconds."""
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class PeerSpec:
     """A node's clusterips entry: its name, its (host, port) for each link, and its public keys."""
 
     name: str
@@ -46,7 +46,7 @@ class SessionKeys(NamedTuple):
     own: str = ""
     peer: str = ""
 
-    def listed(self, own_keys: tuple[str, ...], peer: Line) -> bool:
+    def are_listed(self, own_keys: tuple[str, ...], peer: PeerSpec) -> bool:
         """Return whether the keys are still valid. Only a revocation ends a plain-text session."""
         return not peer.revoked and (
             not self.own or (self.own in own_keys and self.peer in peer.keys)
@@ -65,7 +65,7 @@ class Session(Protocol):
         """The contents of the peer's HELLO."""
 
     @property
-    def ends(self) -> tuple[End, End]:
+    def ends(self) -> tuple[Endpoint, Endpoint]:
         """The local and the remote (host, port)."""
 
     @property
@@ -96,7 +96,7 @@ class LinkStatus:
 
     `node` is empty until the first HELLO. `local` and `remote` have the form `host:port`. `since_s`
     is the time spent in `state`. `dialled` means that the link is up and this node opened it.
-    `refusal` is the latest refusal since the link was last up, and expires after `REFUSAL_S`. The
+    `refusal` is the latest refusal since the link was last up, and expires after `REFUSAL_SHOWN_S`. The
     traffic counters count payloads since the link was configured.
     """
 
@@ -112,7 +112,7 @@ class LinkStatus:
     messages_out: int
     bytes_in: int
     bytes_out: int
-    refusal: Refusal | None
+    refusal: MeshRefusal | None
     rtt_us: int | None = None
     key: str = ""  # the peer's public key, if the link is up and encrypted
 
@@ -124,12 +124,12 @@ class Link:
         self.peer = peer
         self.index = index
         self.session: Session | None = None
-        self.kick = asyncio.Event()
+        self.redial_now = asyncio.Event()
         self.changed = asyncio.Event()  # Wakes the dialling task when a connection or key changes.
         self.rtt_us: int | None = None
         self.silent_ticks = 0  # the number of silence checks since the last received frame
         self.aborted_handshakes = 0  # consecutive handshakes that the listener aborted
-        self.refusal: Refusal | None = None
+        self.refusal: MeshRefusal | None = None
         self._refused = False
         self._refused_s = 0.0
         self.messages_in = self.messages_out = self.bytes_in = self.bytes_out = 0
@@ -139,22 +139,22 @@ class Link:
     @property
     def address(self) -> Address:
         """The address on which the peer listens for this link."""
-        return self.peer.line.addresses[self.index]
+        return self.peer.spec.addresses[self.index]
 
-    def note_refused(self, refusal: Refusal) -> None:
+    def record_refusal(self, refusal: MeshRefusal) -> None:
         """Record that this node or the peer refused the last connection attempt."""
         self.refusal, self._refused = refusal, True
         self._refused_s = time.monotonic()
-        self.note_state()
+        self.update_state()
 
-    def note_answered(self, *, forget: bool) -> None:
+    def record_not_refused(self, *, forget: bool) -> None:
         """Record that the last attempt was not refused. `forget` also clears `refusal`."""
         self._refused = False
         if forget:
             self.refusal = None
-        self.note_state()
+        self.update_state()
 
-    def note_state(self) -> None:
+    def update_state(self) -> None:
         """Recompute the link's state, and record the time if the state has changed."""
         if self.session is not None:
             state = LinkState.UP
@@ -167,15 +167,15 @@ class Link:
             self._since_s = time.monotonic()
 
     def status(self) -> LinkStatus:
-        self.note_state()
+        self.update_state()
         session = self.session
-        local, remote = session.ends if session is not None else (NO_END, self.address)
+        local, remote = session.ends if session is not None else (NO_ENDPOINT, self.address)
         return LinkStatus(
-            name=self.peer.line.name,
+            name=self.peer.spec.name,
             node=self.peer.node or "",
             index=self.index,
-            local=shown(local),
-            remote=shown(remote),
+            local=format_endpoint(local),
+            remote=format_endpoint(remote),
             state=self._state,
             since_s=time.monotonic() - self._since_s,
             dialled=session is not None and session.dialled,
@@ -183,7 +183,7 @@ class Link:
             messages_out=self.messages_out,
             bytes_in=self.bytes_in,
             bytes_out=self.bytes_out,
-            refusal=self.refusal if time.monotonic() - self._refused_s < REFUSAL_S else None,
+            refusal=self.refusal if time.monotonic() - self._refused_s < REFUSAL_SHOWN_S else None,
             rtt_us=self.rtt_us if session is not None else None,
             key=session.keys.peer if session is not None else "",
         )
@@ -192,60 +192,62 @@ class Link:
 class Peer:
     """Another node of clusterips. `node` is the UUID from its last HELLO."""
 
-    def __init__(self, line: Line, links: int) -> None:
-        self.line = line
+    def __init__(self, spec: PeerSpec, links: int) -> None:
+        self.spec = spec
         self.node: str | None = None
         self.may_dial = asyncio.Event()
         self.may_dial.set()
         self.links = tuple(Link(self, index) for index in range(links))
         # Maps each listed host to its IP addresses. A host name has none until it is resolved.
         self.hosts: dict[str, tuple[str, ...]] = {
-            host: (known,) if (known := numeric(host)) else () for host, _ in line.addresses
+            host: (known,) if (known := canonical_ip(host)) else () for host, _ in spec.addresses
         }
-        self._first = 0  # the index of the preferred link for sending
-        self._asked_s: float | None = None  # the time of the first unanswered send on that link
+        self._preferred_link = 0  # the index of the preferred link for sending
+        self._unanswered_since_s: float | None = (
+            None  # the time of the first unanswered send on that link
+        )
 
-    def heard(self, link: Link) -> None:
+    def prefer_link(self, link: Link) -> None:
         """Prefer `link` for sending from now on, because a payload has just arrived on it."""
-        self._first, self._asked_s = link.index, None
+        self._preferred_link, self._unanswered_since_s = link.index, None
 
-    def in_turn(self, answer_ms: int) -> list[Link]:
+    def links_in_send_order(self, answer_ms: int) -> list[Link]:
         """Return the links that are up, in the order in which to try them for a payload.
 
         After `answer_ms` without a reply, the next link becomes the first. TCP takes seconds to
         notice a cut cable, and by then the node would count as dead.
         """
-        links = (*self.links[self._first :], *self.links[: self._first])
+        links = (*self.links[self._preferred_link :], *self.links[: self._preferred_link])
         up = [link for link in links if link.session is not None]
         now_s = time.monotonic()
-        if self._asked_s is None:
-            self._asked_s = now_s
-        elif up and now_s - self._asked_s > answer_ms / 1000:
+        if self._unanswered_since_s is None:
+            self._unanswered_since_s = now_s
+        elif up and now_s - self._unanswered_since_s > answer_ms / 1000:
             up = [*up[1:], up[0]]
-            self._first, self._asked_s = up[0].index, now_s
+            self._preferred_link, self._unanswered_since_s = up[0].index, now_s
         return up
 
     @property
-    def live(self) -> "Session | None":
+    def first_session(self) -> "Session | None":
         """The peer's first established session, or None if all its links are down."""
         return next((link.session for link in self.links if link.session is not None), None)
 
-    def is_at(self, host: str) -> bool:
+    def has_address(self, host: str) -> bool:
         """Return whether the IP address `host` belongs to the peer, ignoring IPv6 zones."""
         own = {known.partition("%")[0] for hosts in self.hosts.values() for known in hosts}
-        return numeric(host) in own
+        return canonical_ip(host) in own
 
-    def unresolved(self) -> tuple[str, ...]:
+    def host_names(self) -> tuple[str, ...]:
         """Return the peer's hosts that are listed by name rather than by IP address."""
-        return tuple(host for host in self.hosts if numeric(host) is None)
+        return tuple(host for host in self.hosts if canonical_ip(host) is None)
 
 
 @dataclass(slots=True)
 class Roster:
-    """All peers by name, and the admission rules. `owner` maps a UUID to its committed name."""
+    """All peers by name, and the admission rules. `committed_name` maps a UUID to its committed name."""
 
     me: Greeting
-    owner: Callable[[str], str] = lambda _node: ""
+    committed_name: Callable[[str], str] = lambda _node: ""
     peers: dict[str, Peer] = field(default_factory=dict)
     key: KeyPair | None = None
     own_keys: tuple[str, ...] = ()
@@ -257,108 +259,119 @@ class Roster:
                     yield link.session
 
     def key_owner(self, key: str) -> Peer | None:
-        return next((peer for peer in self.peers.values() if key in peer.line.keys), None)
+        return next((peer for peer in self.peers.values() if key in peer.spec.keys), None)
 
-    def outdated(self, session: Session) -> bool:
+    def has_outdated_keys(self, session: Session) -> bool:
         """Return whether clusterips lists newer keys than the session uses."""
-        theirs = session.link.peer.line.keys
+        theirs = session.link.peer.spec.keys
         return self.key is not None and session.keys != (self.key.public, *theirs[-1:])
 
-    def authenticate(self, greeting: Greeting, keys: SessionKeys) -> Refusal | None:
+    def authenticate(self, greeting: Greeting, keys: SessionKeys) -> MeshRefusal | None:
         """Return a refusal unless `keys` entitle the connection to the identity in `greeting`."""
         if self.key is None:
             return None
         if not keys.own:
-            return Refusal(Reason.PLAIN_TEXT, f"node {self.me.hello.name!r} requires keys")
+            return MeshRefusal(
+                RefusalReason.PLAIN_TEXT, f"node {self.me.hello.name!r} requires keys"
+            )
         if keys.own not in self.own_keys:  # A reload removed the key during the handshake.
             return unknown_key(keys.own)
         hello, owner = greeting.hello, self.key_owner(keys.peer)
         if owner is None:
             return unknown_key(keys.peer)
-        if owner.line.name != hello.name:
-            text = f"node {hello.name!r} uses the key of {owner.line.name!r}"
-            return Refusal(Reason.WRONG_KEY, text)
-        if self.owner(hello.node) == hello.name:  # A commit overrides other peers' UUID claims.
+        if owner.spec.name != hello.name:
+            text = f"node {hello.name!r} uses the key of {owner.spec.name!r}"
+            return MeshRefusal(RefusalReason.WRONG_KEY, text)
+        if (
+            self.committed_name(hello.node) == hello.name
+        ):  # A commit overrides other peers' UUID claims.
             return None
         for other in self.peers.values():
             if other is not owner and other.node == hello.node:
-                text = f"node {hello.name!r} uses the UUID of {other.line.name!r}"
-                return Refusal(Reason.DUPLICATE, text)
+                text = f"node {hello.name!r} uses the UUID of {other.spec.name!r}"
+                return MeshRefusal(RefusalReason.DUPLICATE, text)
         return None
 
     def admit(
         self, greeting: Greeting, index: int, *, host: str = "", dialled: Link | None = None
-    ) -> Link | Refusal:
+    ) -> Link | MeshRefusal:
         """Return the link that the greeting's sender may use, or a refusal.
 
         `host` is the source of an accepted connection. `dialled` is the link of an outgoing one.
         """
         hello = greeting.hello
         name = hello.name
-        if refusal := compare(self.me.hello, hello) or self._own(greeting, dialled):
+        if refusal := find_mismatch(self.me.hello, hello) or self._check_own_uuid(
+            greeting, dialled
+        ):
             return refusal
         if dialled is not None:
-            if name != dialled.peer.line.name:
-                return Refusal(
-                    Reason.NAME,
+            if name != dialled.peer.spec.name:
+                return MeshRefusal(
+                    RefusalReason.NAME,
                     f"node {name!r} answers at the address that clusterips lists for "
-                    f"{dialled.peer.line.name!r}",
+                    f"{dialled.peer.spec.name!r}",
                 )
             link = dialled
         else:
             peer = self.peers.get(name)
             if peer is None:
-                return Refusal(Reason.NAME, f"node {name!r} is not in clusterips")
-            if not peer.is_at(host):
-                known = ", ".join(h for h, _ in peer.line.addresses)
-                return Refusal(
-                    Reason.ADDRESS,
+                return MeshRefusal(RefusalReason.NAME, f"node {name!r} is not in clusterips")
+            if not peer.has_address(host):
+                known = ", ".join(h for h, _ in peer.spec.addresses)
+                return MeshRefusal(
+                    RefusalReason.ADDRESS,
                     f"node {name!r} connects from {host}, but clusterips has {known}",
                 )
             if index >= len(peer.links):
-                return Refusal(
-                    Reason.ADDRESS, f"node {name!r} has no address number {index + 1} in clusterips"
+                return MeshRefusal(
+                    RefusalReason.ADDRESS,
+                    f"node {name!r} has no address number {index + 1} in clusterips",
                 )
             link = peer.links[index]
-        return self._copied(greeting) or self.readmit(greeting, link) or link
+        return (
+            self._check_copied_identity(greeting) or self.recheck_admission(greeting, link) or link
+        )
 
-    def _copied(self, greeting: Greeting) -> Refusal | None:
+    def _check_copied_identity(self, greeting: Greeting) -> MeshRefusal | None:
         hello = greeting.hello
-        owner = self.owner(hello.node)
+        owner = self.committed_name(hello.node)
         if owner in ("", hello.name) or owner not in {*self.peers, self.me.hello.name}:
             return None
-        return Refusal(
-            Reason.DUPLICATE,
+        return MeshRefusal(
+            RefusalReason.DUPLICATE,
             f"node {hello.name!r} has the identity of {owner!r}: its state directory is a copy of "
             "that node's; stop it, and start it with an empty one",
         )
 
-    def _own(self, greeting: Greeting, dialled: Link | None) -> Refusal | None:
+    def _check_own_uuid(self, greeting: Greeting, dialled: Link | None) -> MeshRefusal | None:
         if greeting.hello.node != self.me.hello.node:
             return None
         if greeting.instance != self.me.instance:
-            return Refusal(
-                Reason.OWN_UUID,
+            return MeshRefusal(
+                RefusalReason.OWN_UUID,
                 f"node {greeting.hello.name!r} has our own UUID {greeting.hello.node}: a second "
                 "daemon with this identity, or a copied state directory",
             )
-        whose = repr(dialled.peer.line.name) if dialled is not None else "a peer"
-        return Refusal(Reason.OWN_UUID, f"the address of {whose} in clusterips is our own")
+        whose = repr(dialled.peer.spec.name) if dialled is not None else "a peer"
+        return MeshRefusal(
+            RefusalReason.OWN_UUID, f"the address of {whose} in clusterips is our own"
+        )
 
-    def duplicate(self, greeting: Greeting, peer: Peer) -> Refusal | None:
+    def check_duplicate(self, greeting: Greeting, peer: Peer) -> MeshRefusal | None:
         """Return a refusal if the greeting's UUID or name conflicts with an established session."""
         hello = greeting.hello
         for session in self.sessions():
             other = session.greeting
             same_node = other.hello.node == hello.node
             if session.link.peer is peer and not same_node:
-                return Refusal(
-                    Reason.DUPLICATE,
+                return MeshRefusal(
+                    RefusalReason.DUPLICATE,
                     f"name {hello.name!r} is in use by node {other.hello.node}, not {hello.node}",
                 )
             if same_node and session.link.peer is not peer:
-                return Refusal(
-                    Reason.DUPLICATE,
+                return MeshRefusal(
+                    RefusalReason.DUPLICATE,
                     f"node {hello.node} is connected as {other.hello.name!r}, not {hello.name!r}",
                 )
             if (
@@ -366,22 +379,22 @@ class Roster:
                 and other.instance != greeting.instance
                 and hello.boot_count <= other.hello.boot_count
             ):
-                return Refusal(
-                    Reason.DUPLICATE,
+                return MeshRefusal(
+                    RefusalReason.DUPLICATE,
                     f"node {hello.node} ({hello.name!r}) is connected already, with boot count "
                     f"{other.hello.boot_count} (this one has {hello.boot_count}): two daemons "
                     "with one identity, or an old connection that has not ended yet",
                 )
         return None
 
-    def readmit(self, greeting: Greeting, link: Link) -> Refusal | None:
+    def recheck_admission(self, greeting: Greeting, link: Link) -> MeshRefusal | None:
         """Return a refusal if a reload has removed the peer, or its identity is already in use."""
         name = greeting.hello.name
         if self.peers.get(name) is not link.peer:
-            return Refusal(Reason.NAME, f"node {name!r} is not in clusterips any more")
-        return self.duplicate(greeting, link.peer)
+            return MeshRefusal(RefusalReason.NAME, f"node {name!r} is not in clusterips any more")
+        return self.check_duplicate(greeting, link.peer)
 
-    def learn(self, peer: Peer, node: str) -> bool:
+    def record_uuid(self, peer: Peer, node: str) -> bool:
         """Record the peer's UUID, and return whether this node is the dialling side."""
         peer.node = node
         if self.me.hello.node < node:
@@ -391,5 +404,5 @@ class Roster:
         return False
 
 
-def unknown_key(key: str) -> Refusal:
-    return Refusal(Reason.UNKNOWN_KEY, f"key={key} is not in clusterips")
+def unknown_key(key: str) -> MeshRefusal:
+    return MeshRefusal(RefusalReason.UNKNOWN_KEY, f"key={key} is not in clusterips")

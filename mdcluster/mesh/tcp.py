@@ -12,12 +12,12 @@ from typing import Any
 
 from mdcluster.mesh.errors import MeshError
 
-End = tuple[str, int]
-NO_END: End = ("", 0)
+Endpoint = tuple[str, int]
+NO_ENDPOINT: Endpoint = ("", 0)
 IP_FREEBIND = 15  # linux/in.h
 
 
-def _second(fd: int) -> socket.socket | None:
+def _dup_socket(fd: int) -> socket.socket | None:
     """Return a duplicate of socket `fd`, or None if `fd` is no longer an open socket."""
     try:
         copy = os.dup(fd)
@@ -30,29 +30,29 @@ def _second(fd: int) -> socket.socket | None:
         return None
 
 
-def ends_of(fd: int) -> tuple[End, End]:
-    """Return the local and remote (host, port), or `NO_END` twice if the connection is gone."""
-    copy = _second(fd)
+def endpoints_of(fd: int) -> tuple[Endpoint, Endpoint]:
+    """Return the local and remote (host, port), or `NO_ENDPOINT` twice if the connection is gone."""
+    copy = _dup_socket(fd)
     if copy is None:
-        return NO_END, NO_END
+        return NO_ENDPOINT, NO_ENDPOINT
     with copy:
         try:
             local, remote = copy.getsockname(), copy.getpeername()
         except OSError:
-            return NO_END, NO_END
+            return NO_ENDPOINT, NO_ENDPOINT
         if copy.family not in {socket.AF_INET, socket.AF_INET6}:
-            return NO_END, NO_END
+            return NO_ENDPOINT, NO_ENDPOINT
         return (local[0], local[1]), (remote[0], remote[1])
 
 
-def hang_up(fd: int, ends: tuple[End, End]) -> None:
+def hang_up(fd: int, ends: tuple[Endpoint, Endpoint]) -> None:
     """Shut down the connection on `fd`, provided that its endpoints still equal `ends`.
 
     ZeroMQ's thread may have closed the descriptor, and the kernel may have reused its number.
     """
-    if NO_END in ends:
+    if NO_ENDPOINT in ends:
         return
-    copy = _second(fd)
+    copy = _dup_socket(fd)
     if copy is None:
         return
     with copy:
@@ -63,9 +63,9 @@ def hang_up(fd: int, ends: tuple[End, End]) -> None:
             return  # The connection has already ended.
 
 
-def is_here(host: str) -> bool:
+def is_local_address(host: str) -> bool:
     """Return whether the IP address is configured on this host, judging by a test bind."""
-    family, address = _of(host, 0)
+    family, address = _socket_address(host, 0)
     with socket.socket(family, socket.SOCK_STREAM) as sock:
         try:
             sock.bind(address)
@@ -74,24 +74,24 @@ def is_here(host: str) -> bool:
     return True
 
 
-def absent_of(name: str, hosts: Sequence[str]) -> list[str]:
+def missing_address_warnings(name: str, hosts: Sequence[str]) -> list[str]:
     """Return a warning for each of the node's addresses that is not configured on this host.
 
     Raise `MeshError` only if all are missing: one broken network card must not disable the others.
     """
-    absent = [host for host in hosts if not is_here(host)]
+    absent = [host for host in hosts if not is_local_address(host)]
     texts = [f"address {host} of node {name!r} is not configured on this host" for host in absent]
     if texts and len(texts) == len(hosts):
         raise MeshError(texts[0])
     return texts
 
 
-def listen_early(host: str, port: int, backlog: int, *, share: bool = False) -> int:
+def listen_freebind(host: str, port: int, backlog: int, *, share: bool = False) -> int:
     """Return a listening descriptor, even if the address is not configured yet (IP_FREEBIND).
 
     `share` binds beside an existing listener, as a key change requires. A failure raises `OSError`.
     """
-    family, address = _of(host, port)
+    family, address = _socket_address(host, port)
     with socket.socket(family, socket.SOCK_STREAM) as sock:
         sock.setsockopt(socket.SOL_IP, IP_FREEBIND, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -104,15 +104,15 @@ def listen_early(host: str, port: int, backlog: int, *, share: bool = False) -> 
         return sock.detach()
 
 
-def _of(host: str, port: int) -> tuple[int, Any]:
+def _socket_address(host: str, port: int) -> tuple[int, Any]:
     """Return the address family and the socket address for an IP address and a port."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     return found[0][0], found[0][4]
 
 
-def shown(end: End) -> str:
+def format_endpoint(end: Endpoint) -> str:
     """Format an endpoint as `host:port`, with brackets around an IPv6 address."""
     host, port = end
-    if end == NO_END:
+    if end == NO_ENDPOINT:
         return ""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -10,7 +10,7 @@ from typing import Final
 import zmq
 
 from mdcluster.config.keytext import encode_key
-from mdcluster.mesh.pump import Pump
+from mdcluster.mesh.pump import SocketPump
 
 ENDPOINT: Final = "inproc://zeromq.zap.01"
 
@@ -22,7 +22,7 @@ class ZapHandler:
         self, context: "zmq.Context[zmq.Socket[bytes]]", allow: Callable[[str, str], bool]
     ) -> None:
         self._allow = allow
-        self._pump = Pump(context.socket(zmq.ROUTER), 0, self)
+        self._pump = SocketPump(context.socket(zmq.ROUTER), 0, self)
         self._pump.sock.bind(ENDPOINT)
 
     def close(self) -> None:

@@ -2,7 +2,7 @@
 
 Bit i stands for chunk i, and the lowest bit of a byte comes first. As in md, the bits cover one
 member's data for raid1 and the whole array for raid10. A sector is 512 bytes. On disk, a header
-may precede the bits (see `mdcluster.metadata.slot`).
+may precede the bits (see `mdcluster.metadata.bitmap_slot`).
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ PAGE_CHUNK_MAX_SECTORS: Final = 4096  # unused here, but part of the released in
 DEFAULT_CHUNK_SECTORS: Final = 64 * 2048  # 64 MiB, as in mdadm
 CHUNKS_MIN: Final = 256
 SLOT_BYTES_MAX: Final = 1024 * 1024
-HEAD_BYTES: Final = 256
+BITMAP_HEADER_BYTES: Final = 256
 """The size of md's `bitmap_super_t` (drivers/md/md-bitmap.h), which precedes the bits in a slot
 since Linux 6.18."""
 
-_SET = re.compile(rb"[^\x00]")
-_CLEAR = re.compile(rb"[^\xff]")
+_NONZERO_BYTE = re.compile(rb"[^\x00]")
+_NOT_FULL_BYTE = re.compile(rb"[^\xff]")
 
 
 def chunk_count(covered_sectors: int, chunk_sectors: int) -> int:
@@ -32,7 +32,7 @@ def chunk_count(covered_sectors: int, chunk_sectors: int) -> int:
 
 def slot_bytes(covered_sectors: int, chunk_sectors: int) -> int:
     """Return the size of a slot: md's header plus one bit per chunk, rounded up to 4 KiB."""
-    bits = 8 * HEAD_BYTES + chunk_count(covered_sectors, chunk_sectors)
+    bits = 8 * BITMAP_HEADER_BYTES + chunk_count(covered_sectors, chunk_sectors)
     return -(-bits // (8 * BLOCK)) * BLOCK
 
 
@@ -50,7 +50,7 @@ def choose_chunk_sectors(covered_sectors: int) -> int:
     return chunk
 
 
-def chunks_of(lo_sectors: int, hi_sectors: int, chunk_sectors: int) -> range:
+def chunks_covering(lo_sectors: int, hi_sectors: int, chunk_sectors: int) -> range:
     """Return the numbers of the chunks that overlap the sectors [lo, hi)."""
     if hi_sectors <= lo_sectors:
         return range(0)
@@ -68,7 +68,7 @@ def clear_range(bits: bytearray, first: int, end: int) -> None:
 
 
 def _write_range(bits: bytearray, first: int, end: int, value: bool) -> None:
-    lo, hi, mask = _within(bits, first, end)
+    lo, hi, mask = _byte_range_and_mask(bits, first, end)
     word = int.from_bytes(bits[lo:hi], "little")
     word = word | mask if value else word & ~mask
     bits[lo:hi] = word.to_bytes(hi - lo, "little")
@@ -76,11 +76,11 @@ def _write_range(bits: bytearray, first: int, end: int, value: bool) -> None:
 
 def are_set(bits: bytes | bytearray, first: int, end: int) -> bool:
     """Return whether all bits [first, end) are set. Raise `IndexError` if they exceed `bits`."""
-    lo, hi, mask = _within(bits, first, end)
+    lo, hi, mask = _byte_range_and_mask(bits, first, end)
     return int.from_bytes(bits[lo:hi], "little") & mask == mask
 
 
-def _within(bits: bytes | bytearray, first: int, end: int) -> tuple[int, int, int]:
+def _byte_range_and_mask(bits: bytes | bytearray, first: int, end: int) -> tuple[int, int, int]:
     """Return the byte range [lo, hi) that contains the bits [first, end), and their mask in it."""
     if not 0 <= first <= end <= 8 * len(bits):
         raise IndexError(f"bits [{first}, {end}) are not within {8 * len(bits)}")
@@ -113,7 +113,9 @@ def extents(
     bit, end_bytes = start, -(-end_of_all // 8)
     while bit < end_of_all:
         if bit % 8 == 0:  # Skip whole bytes in which no run starts or ends.
-            found = (_SET if first is None else _CLEAR).search(bits, bit // 8, end_bytes)
+            found = (_NONZERO_BYTE if first is None else _NOT_FULL_BYTE).search(
+                bits, bit // 8, end_bytes
+            )
             bit = 8 * found.start() if found else end_of_all
             if bit >= end_of_all:
                 break
@@ -132,7 +134,7 @@ def sector_extents(
     bits: bytes | bytearray, hi_sectors: int, chunk_sectors: int, *, lo_sectors: int = 0
 ) -> Iterator[tuple[int, int]]:
     """Yield each run of dirty sectors within [lo_sectors, hi_sectors), in ascending order."""
-    chunks = chunks_of(lo_sectors, hi_sectors, chunk_sectors)
+    chunks = chunks_covering(lo_sectors, hi_sectors, chunk_sectors)
     for first, end in extents(bits, chunks.stop, start=chunks.start):
         yield max(first * chunk_sectors, lo_sectors), min(end * chunk_sectors, hi_sectors)
 

@@ -21,6 +21,7 @@ from mdcluster.metadata import bitmap, layout
 from mdcluster.metadata.errors import (
     BadChecksumError,
     DamagedError,
+    DeviceLocation,
     MetadataError,
     NewerFormatError,
     NoAreaError,
@@ -28,7 +29,6 @@ from mdcluster.metadata.errors import (
     TooSmallError,
     TornError,
     UnsupportedError,
-    Where,
 )
 from mdcluster.metadata.layout import HEADER_BYTES, LANE_RECORDS, MAX_NODES, RECORD_BYTES
 from mdcluster.metadata.superblock import BLOCK
@@ -51,8 +51,8 @@ _NODES_AT: Final = 256
 _HEADER_TAIL: Final = struct.Struct("<Q16s")  # a second copy of the generation, then the checksum
 _HEADER_TAIL_AT: Final = HEADER_BYTES - _HEADER_TAIL.size
 
-_NO_LIFE: Final = UUID(int=0)
-_BLANK_BYTES: Final = 1 << 20
+_NO_BOOT_ID: Final = UUID(int=0)
+_ZERO_WRITE_BYTES: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,12 +67,12 @@ class NodeEntry:
     name: str
     voter_index: int | None = None
     bitmap_slot: int | None = None
-    boot_id: UUID = _NO_LIFE
+    boot_id: UUID = _NO_BOOT_ID
     boot_counter: int = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Header:
+class AreaHeader:
     """The owner and layout of a cluster area. `generation` increases with each header write."""
 
     cluster_uuid: UUID
@@ -86,7 +86,7 @@ class Header:
     nodes: tuple[NodeEntry, ...] = ()
 
     @property
-    def copy(self) -> int:
+    def copy_index(self) -> int:
         """The number (0 or 1) of the header copy that stores this generation."""
         return self.generation % layout.HEADER_COPIES
 
@@ -99,27 +99,27 @@ def digest(*parts: bytes) -> bytes:
     return total.digest()[:DIGEST_BYTES]
 
 
-def _name(text: str, what: str) -> bytes:
+def _encode_name(text: str, what: str) -> bytes:
     raw = text.encode("utf-8", "surrogateescape")
     if len(raw) > NAME_BYTES:
         raise TooLargeError(
-            Where("cluster area"), f"{what} {text!r}", f"at most {NAME_BYTES} bytes fit"
+            DeviceLocation("cluster area"), f"{what} {text!r}", f"at most {NAME_BYTES} bytes fit"
         )
     return raw
 
 
-def _text(raw: bytes) -> str:
+def _decode_name(raw: bytes) -> str:
     return raw.rstrip(b"\0").decode("utf-8", "surrogateescape")
 
 
-def encode_header(header: Header) -> bytes:
+def encode_header(header: AreaHeader) -> bytes:
     """Return the 4096 bytes to write at `header.area.header_offset_bytes(header.copy)`.
 
     Raise `TooLargeError` for too many nodes, a name that is too long, or a number out of range.
     """
     if len(header.nodes) > MAX_NODES:
         raise TooLargeError(
-            Where("cluster area"), f"{len(header.nodes)} nodes", f"at most {MAX_NODES} fit"
+            DeviceLocation("cluster area"), f"{len(header.nodes)} nodes", f"at most {MAX_NODES} fit"
         )
     area = header.area
     try:
@@ -131,7 +131,7 @@ def encode_header(header: Header) -> bytes:
             header.cluster_uuid.bytes,
             header.array_uuid.bytes,
             header.device_uuid.bytes,
-            _name(header.cluster_name, "cluster name"),
+            _encode_name(header.cluster_name, "cluster name"),
             area.ring_count,
             area.slot_count,
             RECORD_BYTES,
@@ -145,7 +145,9 @@ def encode_header(header: Header) -> bytes:
         table = b"".join(_encode_node(node) for node in header.nodes)
         generation = struct.pack("<Q", header.generation)
     except struct.error as exc:
-        raise TooLargeError(Where("cluster area"), f"header field out of range: {exc}") from exc
+        raise TooLargeError(
+            DeviceLocation("cluster area"), f"header field out of range: {exc}"
+        ) from exc
     body = (head.ljust(_NODES_AT, b"\0") + table).ljust(_HEADER_TAIL_AT, b"\0") + generation
     return body + digest(body)
 
@@ -157,65 +159,67 @@ def _encode_node(node: NodeEntry) -> bytes:
         node.boot_counter,
         NONE_INDEX if node.voter_index is None else node.voter_index,
         NONE_INDEX if node.bitmap_slot is None else node.bitmap_slot,
-        _name(node.name, "node name"),
+        _encode_name(node.name, "node name"),
     )
 
 
-def blank_area(header: Header) -> Iterator[tuple[int, bytes]]:
+def new_area_writes(header: AreaHeader) -> Iterator[tuple[int, bytes]]:
     """Yield the writes (byte offset, data) that create a cluster area: zeros, then the header.
 
     The header comes last, so an interrupted creation never makes old contents look like metadata.
     """
     area = header.area
-    for offset in range(area.offset_bytes, area.end_bytes, _BLANK_BYTES):
-        yield offset, bytes(min(_BLANK_BYTES, area.end_bytes - offset))
-    yield area.header_offset_bytes(header.copy), encode_header(header)
+    for offset in range(area.offset_bytes, area.end_bytes, _ZERO_WRITE_BYTES):
+        yield offset, bytes(min(_ZERO_WRITE_BYTES, area.end_bytes - offset))
+    yield area.header_offset_bytes(header.copy_index), encode_header(header)
 
 
-def decode_header(raw: bytes, where: Where) -> Header:
-    """Decode one header copy, which was read at `where`.
+def decode_header(raw: bytes, location: DeviceLocation) -> AreaHeader:
+    """Decode one header copy, which was read at `location`.
 
     Raise `NoAreaError`, `UnsupportedError`, `TornError`, `BadChecksumError` or `TooSmallError`.
     """
     if len(raw) < HEADER_BYTES:
         raise TooSmallError(
-            where, f"{len(raw)} bytes are too few for a header", f"{HEADER_BYTES} bytes are needed"
+            location,
+            f"{len(raw)} bytes are too few for a header",
+            f"{HEADER_BYTES} bytes are needed",
         )
     raw = raw[:HEADER_BYTES]
     if raw[:8] != HEADER_MAGIC:
         raise NoAreaError(
-            where, "no cluster area header", "the array was not created or adopted by a cluster"
+            location, "no cluster area header", "the array was not created or adopted by a cluster"
         )
-    _check_seal(raw, where, "header of the cluster area")
+    _verify_checksum(raw, location, "header of the cluster area")
     fields = dict(zip(_HEADER_NAMES, _HEADER.unpack_from(raw), strict=True))
     if fields["version"] != VERSION:
         raise NewerFormatError(
-            where,
+            location,
             f"cluster area of version {fields['version']}",
             f"this program knows version {VERSION}; upgrade mdcluster on this node",
         )
-    return _header(fields, raw, where)
+    return _build_header(fields, raw, location)
 
 
-def _header(fields: dict[str, Any], raw: bytes, where: Where) -> Header:
+def _build_header(fields: dict[str, Any], raw: bytes, location: DeviceLocation) -> AreaHeader:
     area = layout.AreaLayout(
         layout.AREA_OFFSET_BYTES, fields["rings"], fields["slots"], fields["slot_bytes"]
     )
     shape = tuple(fields[name] for name in ("record_bytes", "lane_records", "lanes", "area_bytes"))
     known = (RECORD_BYTES, LANE_RECORDS, layout.LANES, area.size_bytes)
     nodes, chunk_sectors = fields["nodes"], fields["chunk_sectors"]
-    if shape != known or not _plausible(area) or nodes > MAX_NODES:
-        raise UnsupportedError(where, f"cluster area with an unknown layout {shape}, {area}")
+    if shape != known or not _is_valid_layout(area) or nodes > MAX_NODES:
+        raise UnsupportedError(location, f"cluster area with an unknown layout {shape}, {area}")
     covered = fields["covered_sectors"]
     if not chunk_sectors or bitmap.chunk_count(covered, chunk_sectors) > 8 * area.slot_bytes:
         raise UnsupportedError(
-            where,
+            location,
             f"bitmap slots of {area.slot_bytes} bytes for {covered} sectors in chunks of "
             f"{chunk_sectors}",
         )
-    return Header(
+    return AreaHeader(
         UUID(bytes=fields["cluster"]),
-        _text(fields["cluster_name"]),
+        _decode_name(fields["cluster_name"]),
         UUID(bytes=fields["array"]),
         UUID(bytes=fields["device"]),
         fields["generation"],
@@ -226,8 +230,8 @@ def _header(fields: dict[str, Any], raw: bytes, where: Where) -> Header:
     )
 
 
-def _plausible(area: layout.AreaLayout) -> bool:
-    largest_rings, largest_slots = layout.PROFILES[0]
+def _is_valid_layout(area: layout.AreaLayout) -> bool:
+    largest_rings, largest_slots = layout.AREA_PROFILES[0]
     return (
         0 < area.ring_count <= largest_rings
         and 0 < area.slot_count <= largest_slots
@@ -236,7 +240,7 @@ def _plausible(area: layout.AreaLayout) -> bool:
     )
 
 
-def _check_seal(raw: bytes, where: Where, what: str) -> None:
+def _verify_checksum(raw: bytes, location: DeviceLocation, what: str) -> None:
     """Verify a header's checksum. A bad header counts as torn if its two generations differ."""
     (head_generation,) = struct.unpack_from("<Q", raw, 16)
     tail_generation, stored = _HEADER_TAIL.unpack_from(raw, _HEADER_TAIL_AT)
@@ -244,12 +248,14 @@ def _check_seal(raw: bytes, where: Where, what: str) -> None:
         return
     if head_generation != tail_generation:
         raise TornError(
-            where,
+            location,
             f"{what} is torn (begins as generation {head_generation}, ends as {tail_generation})",
             "the other copy is used; the next writer repairs it",
         )
     raise BadChecksumError(
-        where, f"{what} has a wrong checksum", "the other copy is used; the next writer repairs it"
+        location,
+        f"{what} has a wrong checksum",
+        "the other copy is used; the next writer repairs it",
     )
 
 
@@ -257,7 +263,7 @@ def _decode_node(raw: bytes, number: int) -> NodeEntry:
     node, boot, counter, voter, slot, name = _NODE.unpack_from(raw, _NODES_AT + number * _NODE.size)
     return NodeEntry(
         UUID(bytes=node),
-        _text(name),
+        _decode_name(name),
         None if voter == NONE_INDEX else voter,
         None if slot == NONE_INDEX else slot,
         UUID(bytes=boot),
@@ -265,7 +271,7 @@ def _decode_node(raw: bytes, number: int) -> NodeEntry:
     )
 
 
-def has_header_of(copies: Sequence[bytes], array: UUID, device: UUID) -> bool:
+def may_have_header_of(copies: Sequence[bytes], array: UUID, device: UUID) -> bool:
     """Return whether a header copy is unreadable or names this member. Checksums are ignored."""
     ids = array.bytes, device.bytes
     own = (raw.startswith(HEADER_MAGIC) and all(one in raw[:512] for one in ids) for raw in copies)
@@ -274,21 +280,21 @@ def has_header_of(copies: Sequence[bytes], array: UUID, device: UUID) -> bool:
 
 def newest_header(
     copies: Sequence[bytes], path: str
-) -> tuple[Header | None, tuple[MetadataError, ...]]:
+) -> tuple[AreaHeader | None, tuple[MetadataError, ...]]:
     """Return the valid header with the highest generation, and the errors of the other copies.
 
     An empty item of `copies` is skipped, because the caller has reported its read error. If no
     copy was ever written, the result is None and one `NoAreaError`. Both copies exist from
     generation 2 on, so a blank copy then counts as damage.
     """
-    good: list[Header] = []
+    good: list[AreaHeader] = []
     bad: list[MetadataError] = []
     for number, raw in enumerate(copies):
-        where = Where(path, layout.AREA_OFFSET_BYTES + number * HEADER_BYTES)
+        location = DeviceLocation(path, layout.AREA_OFFSET_BYTES + number * HEADER_BYTES)
         if not raw:
             continue
         try:
-            good.append(decode_header(raw, where))
+            good.append(decode_header(raw, location))
         except MetadataError as exc:
             bad.append(exc)
     newest = max(good, key=lambda header: header.generation, default=None)
@@ -297,13 +303,13 @@ def newest_header(
         return None, tuple(blank[:1] if len(blank) == len(bad) else bad)
     bad = [exc for exc in bad if exc not in blank]
     if newest.generation > 1:
-        bad += [_lost(exc.where) for exc in blank]
+        bad += [_missing_copy_error(exc.where) for exc in blank]
     return newest, tuple(bad)
 
 
-def _lost(where: Where) -> DamagedError:
+def _missing_copy_error(location: DeviceLocation) -> DamagedError:
     return DamagedError(
-        where,
+        location,
         "one of the two cluster area headers is missing",
         "the other, possibly older, copy is used; the next change of the node table restores it",
     )

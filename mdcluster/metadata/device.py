@@ -25,9 +25,9 @@ from uuid import uuid4
 
 from mdcluster.metadata.errors import (
     DeviceError,
+    DeviceLocation,
     TooSmallError,
-    UnsteadyError,
-    Where,
+    UnstableReadError,
     WriteRejectedError,
 )
 from mdcluster.metadata.superblock import BLOCK
@@ -39,13 +39,19 @@ READ_ATTEMPTS: Final = 5
 READ_PAUSE_S: Final = 0.001
 """The base pause between read attempts. It doubles each time, since a commit takes a few ms."""
 
-KEPT_BUFFER_BYTES: Final = 64 * 1024
+REUSED_BUFFER_BYTES: Final = 64 * 1024
 
 T = TypeVar("T")
 _per_thread = threading.local()
 
-_DIRECT_REFUSED: Final = (errno.EINVAL, errno.EOPNOTSUPP)
-REJECTED: Final = (errno.EREMOTEIO, errno.ENODATA, errno.ENOSPC, errno.EILSEQ, errno.EPERM)
+_NO_DIRECT_IO_ERRNOS: Final = (errno.EINVAL, errno.EOPNOTSUPP)
+WRITE_REJECTED_ERRNOS: Final = (
+    errno.EREMOTEIO,
+    errno.ENODATA,
+    errno.ENOSPC,
+    errno.EILSEQ,
+    errno.EPERM,
+)
 """The errors by which a device rejects a write: those that pass an error gate (`blk_path_error`),
 and EPERM from a read-only device. A reservation conflict is omitted, since it concerns the host."""
 
@@ -56,7 +62,7 @@ def _open(path: str, flags: int) -> tuple[int, bool]:
     try:
         return os.open(path, flags | os.O_DIRECT), True
     except OSError as exc:
-        if exc.errno not in _DIRECT_REFUSED:
+        if exc.errno not in _NO_DIRECT_IO_ERRNOS:
             raise
     return os.open(path, flags), False
 
@@ -78,16 +84,16 @@ def _open_unwatched(path: str, flags: int) -> tuple[int, bool]:
     return _open(path, flags)
 
 
-def _aligned(length_bytes: int) -> memoryview:
+def _aligned_buffer(length_bytes: int) -> memoryview:
     """Return a buffer for O_DIRECT, which stays valid until this thread's next call.
 
     Small buffers are reused, because mapping a buffer costs more than the I/O.
     """
-    if length_bytes > KEPT_BUFFER_BYTES:
+    if length_bytes > REUSED_BUFFER_BYTES:
         return memoryview(mmap.mmap(-1, length_bytes))
     if not hasattr(_per_thread, "buffer"):
         # MAP_PRIVATE keeps a forked child from sharing the buffer.
-        _per_thread.buffer = mmap.mmap(-1, KEPT_BUFFER_BYTES, mmap.MAP_PRIVATE)
+        _per_thread.buffer = mmap.mmap(-1, REUSED_BUFFER_BYTES, mmap.MAP_PRIVATE)
     return memoryview(_per_thread.buffer)[:length_bytes]
 
 
@@ -102,7 +108,7 @@ def _size_bytes(fd: int) -> int:
     raise OSError(errno.EINVAL, "neither a block device nor a regular file")
 
 
-def _refused(where: Where, action: str, exc: OSError) -> DeviceError:
+def _device_error(location: DeviceLocation, action: str, exc: OSError) -> DeviceError:
     advice = {
         errno.ENOENT: "check the path",
         errno.EACCES: "run as root or as the owner of the device",
@@ -111,9 +117,11 @@ def _refused(where: Where, action: str, exc: OSError) -> DeviceError:
     }.get(exc.errno or 0, "")
     if (action, exc.errno) == ("write", errno.EPERM):  # A read-only device fails writes with EPERM.
         advice = "it is write-protected on this host (blockdev --getro)"
-    rejected = exc.errno == errno.EROFS or (action == "write" and exc.errno in REJECTED)
+    rejected = exc.errno == errno.EROFS or (
+        action == "write" and exc.errno in WRITE_REJECTED_ERRNOS
+    )
     kind = WriteRejectedError if rejected else DeviceError
-    return kind(where, f"cannot {action}: {exc.strerror or exc}", advice)
+    return kind(location, f"cannot {action}: {exc.strerror or exc}", advice)
 
 
 class _Device:
@@ -124,12 +132,12 @@ class _Device:
             self._fd, self.direct = (_open_unwatched if quiet else _open)(path, flags)
         except (OSError, ValueError) as exc:  # A null byte in the path raises `ValueError`.
             cause = exc if isinstance(exc, OSError) else OSError(errno.EINVAL, str(exc))
-            raise _refused(Where(path), "open it", cause) from exc
+            raise _device_error(DeviceLocation(path), "open it", cause) from exc
         try:
             self.size_bytes = _size_bytes(self._fd)
         except OSError as exc:
             self.close()
-            raise _refused(Where(path), "determine its size", exc) from exc
+            raise _device_error(DeviceLocation(path), "determine its size", exc) from exc
 
     def close(self) -> None:
         fd, self._fd = self._fd, -1
@@ -153,7 +161,7 @@ class DeviceReader(_Device):
 
     def __init__(self, path: str) -> None:
         super().__init__(path, os.O_RDONLY)
-        self._seen: hashlib._Hash | None = None
+        self._read_hash: hashlib._Hash | None = None
 
     @property
     def block_bytes(self) -> int:
@@ -163,7 +171,7 @@ class DeviceReader(_Device):
         try:
             return int.from_bytes(fcntl.ioctl(self._fd, BLKSSZGET, bytes(4)), sys.byteorder)
         except OSError as exc:
-            raise _refused(Where(self.path), "determine its block size", exc) from exc
+            raise _device_error(DeviceLocation(self.path), "determine its block size", exc) from exc
 
     def read(self, offset_bytes: int, length_bytes: int) -> bytes:
         """Return exactly the requested bytes, read from the device and not from the page cache.
@@ -171,64 +179,68 @@ class DeviceReader(_Device):
         Raise `TooSmallError` beyond the end of the device, `DeviceError` if the read fails, and
         `ValueError` for more than `READ_BYTES_MAX` bytes.
         """
-        where = Where(self.path, offset_bytes)
+        location = DeviceLocation(self.path, offset_bytes)
         if offset_bytes < 0 or not 0 <= length_bytes <= READ_BYTES_MAX:
             raise ValueError(f"cannot read {length_bytes} bytes at {offset_bytes}")
         if offset_bytes + length_bytes > self.size_bytes:
             raise TooSmallError(
-                where,
+                location,
                 f"device ends at byte {self.size_bytes}",
                 f"{offset_bytes + length_bytes} bytes are needed",
             )
         lo = offset_bytes // BLOCK * BLOCK
         hi = -(-(offset_bytes + length_bytes) // BLOCK) * BLOCK
-        raw = self._read_aligned(lo, hi - lo, where)
+        raw = self._read_aligned(lo, hi - lo, location)
         piece = raw[offset_bytes - lo : offset_bytes - lo + length_bytes]
         if len(piece) < length_bytes:
-            raise DeviceError(where, f"read {len(piece)} of {length_bytes} bytes", "it has shrunk")
-        if self._seen is not None:
-            self._seen.update(piece)
+            raise DeviceError(
+                location, f"read {len(piece)} of {length_bytes} bytes", "it has shrunk"
+            )
+        if self._read_hash is not None:
+            self._read_hash.update(piece)
         return piece
 
-    def read_steady(self, read: Callable[[], T]) -> T:
-        """Return the result of `read` once two runs read equal bytes, or raise `UnsteadyError`."""
-        given, unsteady = self.steadily(read)
+    def read_stable(self, read: Callable[[], T]) -> T:
+        """Return the result of `read` once two runs read equal bytes, or raise `UnstableReadError`."""
+        given, unsteady = self.try_read_stable(read)
         if unsteady is not None:
             raise unsteady
         return given
 
-    def steadily(self, read: Callable[[], T]) -> tuple[T, UnsteadyError | None]:
+    def try_read_stable(self, read: Callable[[], T]) -> tuple[T, UnstableReadError | None]:
         """Repeat `read` until two consecutive runs read equal bytes, to exclude a concurrent write.
 
         Return the last result, together with an error if no two of `READ_ATTEMPTS` runs agreed.
         The pause between runs grows, so that a writer can finish. Calls must not be nested.
         """
-        given, last = self._hashed(read)
+        given, last = self._run_and_hash(read)
         for attempt in range(1, READ_ATTEMPTS):
-            again, now = self._hashed(read)
+            again, now = self._run_and_hash(read)
             if now == last:
                 return again, None
             given, last = again, now
             time.sleep(READ_PAUSE_S * 2**attempt)
-        unsteady = UnsteadyError(
-            Where(self.path),
+        unsteady = UnstableReadError(
+            DeviceLocation(self.path),
             f"the metadata changed during each of {READ_ATTEMPTS} reads",
             "the array is being updated continuously; the output may mix different commits",
         )
         return given, unsteady
 
-    def _hashed(self, read: Callable[[], T]) -> tuple[T, bytes]:
-        self._seen = hashlib.sha256()
+    def _run_and_hash(self, read: Callable[[], T]) -> tuple[T, bytes]:
+        self._read_hash = hashlib.sha256()
         try:
-            return read(), self._seen.digest()
+            return read(), self._read_hash.digest()
         finally:
-            self._seen = None
+            self._read_hash = None
 
-    def _read_aligned(self, offset_bytes: int, length_bytes: int, where: Where) -> bytes:
+    def _read_aligned(
+        self, offset_bytes: int, length_bytes: int, location: DeviceLocation
+    ) -> bytes:
         if not length_bytes:
             return b""
         parts = bytearray()
-        with _aligned(length_bytes) as buffer:
+        with _aligned_buffer(length_bytes) as buffer:
             try:
                 if not self.direct:
                     os.posix_fadvise(self._fd, offset_bytes, length_bytes, os.POSIX_FADV_DONTNEED)
@@ -238,7 +250,7 @@ class DeviceReader(_Device):
                     if done % BLOCK or not done:  # A short read means the end of an image file.
                         break
             except OSError as exc:
-                raise _refused(where, "read", exc) from exc
+                raise _device_error(location, "read", exc) from exc
         return bytes(parts)
 
 
@@ -273,20 +285,20 @@ class DeviceWriter(_Device):
     def _write(self, offset_bytes: int, data: bytes, unit_bytes: int) -> None:
         if offset_bytes < 0 or offset_bytes % unit_bytes or len(data) % unit_bytes or not data:
             raise ValueError(f"write of {len(data)} bytes at {offset_bytes} is not aligned")
-        where = Where(self.path, offset_bytes)
+        location = DeviceLocation(self.path, offset_bytes)
         if offset_bytes + len(data) > self.size_bytes:
             raise TooSmallError(
-                where,
+                location,
                 f"device ends at byte {self.size_bytes}",
                 f"{offset_bytes + len(data)} bytes are needed",
             )
         with mmap.mmap(-1, len(data)) as buffer:
             buffer[:] = data
             with memoryview(buffer) as view:
-                self._write_all(view, offset_bytes, where, unit_bytes)
+                self._write_all(view, offset_bytes, location, unit_bytes)
 
     def _write_all(
-        self, view: memoryview, offset_bytes: int, where: Where, unit_bytes: int
+        self, view: memoryview, offset_bytes: int, location: DeviceLocation, unit_bytes: int
     ) -> None:
         done = 0
         while done < len(view):
@@ -295,9 +307,11 @@ class DeviceWriter(_Device):
                 with view[done:] as rest:
                     step = os.pwrite(self._fd, rest, offset_bytes + done)
             except OSError as exc:
-                raise _refused(where.plus(done), "write", exc) from exc
+                raise _device_error(location.offset_by(done), "write", exc) from exc
             if step % unit_bytes or not step:
                 raise DeviceError(
-                    where.plus(done), f"wrote only {step} bytes", "the block there may be torn"
+                    location.offset_by(done),
+                    f"wrote only {step} bytes",
+                    "the block there may be torn",
                 )
             done += step

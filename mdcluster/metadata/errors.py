@@ -12,7 +12,7 @@ from mdcluster.errors import MdclusterError
 
 
 @dataclass(frozen=True, slots=True)
-class Where:
+class DeviceLocation:
     """The device and byte offset that an error message refers to. `path` is never opened.
 
     An offset of None stands for the whole device, or for a value that is not on a device yet.
@@ -21,8 +21,8 @@ class Where:
     path: str
     offset_bytes: int | None = None
 
-    def plus(self, delta_bytes: int) -> Where:
-        return Where(self.path, (self.offset_bytes or 0) + delta_bytes)
+    def offset_by(self, delta_bytes: int) -> DeviceLocation:
+        return DeviceLocation(self.path, (self.offset_bytes or 0) + delta_bytes)
 
     def __str__(self) -> str:
         return (
@@ -35,10 +35,10 @@ class MetadataError(MdclusterError):
 
     kind = "metadata"
 
-    def __init__(self, where: Where, what: str, advice: str = "") -> None:
-        text = f"{where}: {what}"
+    def __init__(self, location: DeviceLocation, what: str, advice: str = "") -> None:
+        text = f"{location}: {what}"
         super().__init__(f"{text}; {advice}" if advice else text)
-        self.where = where
+        self.where = location
         self.what = what
         self.advice = advice
 
@@ -153,7 +153,7 @@ class WriteRejectedError(DeviceError):
     """The device itself rejected a write, so the cause is not a path failure."""
 
 
-class UnsteadyError(MetadataError):
+class UnstableReadError(MetadataError):
     """No two consecutive reads were equal, because the metadata is being rewritten constantly."""
 
     kind = "unsteady"

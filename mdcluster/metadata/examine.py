@@ -12,9 +12,9 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
+from mdcluster.formatting import human_size, human_size_brief, printable, shell_value
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.superblock import Superblock, md_uuid
-from mdcluster.texts import human_size, human_size_brief, printable, shell_value
 
 _LEVELS: Final = {
     -1: "linear",
@@ -74,12 +74,12 @@ def array_size_bytes(superblock: Superblock) -> int | None:
     return (superblock.size_sectors << 9) * data // copies
 
 
-def _date(stamp: int) -> str:
+def _date(timestamp: int) -> str:
     """Format an md timestamp as mdadm does, with the first 24 characters of `ctime()`."""
     try:
-        return time.ctime(stamp & _SECONDS_MASK)[:24]
+        return time.ctime(timestamp & _SECONDS_MASK)[:24]
     except (OverflowError, ValueError, OSError):
-        return str(stamp & _SECONDS_MASK)
+        return str(timestamp & _SECONDS_MASK)
 
 
 def _raid10_layout(layout: int) -> str:
@@ -155,13 +155,13 @@ def examine_text(
     is the cluster name from the bitmap of an md-cluster member.
     """
     blocks = (
-        _identity(superblock, homehost, md_cluster),
-        _sizes(superblock, device_size_bytes // sb.SECTOR),
-        _extras(superblock),
-        _reshape(superblock),
-        _condition(superblock, stored_checksum),
-        _shape(superblock),
-        _roles(superblock),
+        _identity_lines(superblock, homehost, md_cluster),
+        _size_lines(superblock, device_size_bytes // sb.SECTOR),
+        _bitmap_lines(superblock),
+        _reshape_lines(superblock),
+        _update_lines(superblock, stored_checksum),
+        _layout_lines(superblock),
+        _role_lines(superblock),
     )
     return "".join(f"{line}\n" for block in blocks for line in block)
 
@@ -170,7 +170,7 @@ def _line(label: str, value: object) -> str:
     return f"{label:>15} : {value}"
 
 
-def _identity(superblock: Superblock, homehost: str, md_cluster: str) -> Iterator[str]:
+def _identity_lines(superblock: Superblock, homehost: str, md_cluster: str) -> Iterator[str]:
     name = printable(superblock.set_name)
     if 0 < len(homehost) < 32 and superblock.set_name.startswith(f"{homehost}:"):
         name += f"  (local to host {homehost})"
@@ -187,7 +187,7 @@ def _identity(superblock: Superblock, homehost: str, md_cluster: str) -> Iterato
     yield ""
 
 
-def _sizes(superblock: Superblock, device_sectors: int) -> Iterator[str]:
+def _size_lines(superblock: Superblock, device_sectors: int) -> Iterator[str]:
     data, used = superblock.data_size_sectors, superblock.size_sectors
     yield _line("Avail Dev Size", f"{data} sectors{human_size(data << 9)}")
     if superblock.level != 0:  # mdadm's test is unsigned, so negative levels pass it too.
@@ -213,7 +213,7 @@ def _sizes(superblock: Superblock, device_sectors: int) -> Iterator[str]:
     yield ""
 
 
-def _extras(superblock: Superblock) -> Iterator[str]:
+def _bitmap_lines(superblock: Superblock) -> Iterator[str]:
     if superblock.feature_map & sb.FEATURE_BITMAP:
         yield _line("Internal Bitmap", f"{superblock.bitmap_offset} sectors from superblock")
     elif superblock.feature_map & (sb.FEATURE_PPL | sb.FEATURE_MULTIPLE_PPLS):
@@ -221,7 +221,7 @@ def _extras(superblock: Superblock) -> Iterator[str]:
         yield _line("PPL", f"{size} sectors at offset {offset} sectors from superblock")
 
 
-def _reshape(superblock: Superblock) -> Iterator[str]:
+def _reshape_lines(superblock: Superblock) -> Iterator[str]:
     if superblock.feature_map & sb.FEATURE_RESHAPE:
         position, delta = superblock.reshape_position_sectors, superblock.delta_disks
         yield _line("Reshape pos'n", f"{position // 2}{human_size(position << 9)}")
@@ -242,7 +242,7 @@ def _reshape(superblock: Superblock) -> Iterator[str]:
         yield f"          Flags :{flags}"
 
 
-def _condition(superblock: Superblock, stored: int | None) -> Iterator[str]:
+def _update_lines(superblock: Superblock, stored: int | None) -> Iterator[str]:
     yield _line("Update Time", _date(superblock.utime))
     if superblock.bblog_size_sectors and superblock.bblog_offset_sectors:
         entries = superblock.bblog_size_sectors * 512 // 8
@@ -256,7 +256,7 @@ def _condition(superblock: Superblock, stored: int | None) -> Iterator[str]:
     yield ""
 
 
-def _shape(superblock: Superblock) -> Iterator[str]:
+def _layout_lines(superblock: Superblock) -> Iterator[str]:
     level, layout = superblock.level, superblock.layout
     if level == 0 and superblock.feature_map & sb.FEATURE_RAID0_LAYOUT:
         yield _line("Layout", _RAID0_LAYOUTS.get(layout, "-unknown-"))
@@ -271,7 +271,7 @@ def _shape(superblock: Superblock) -> Iterator[str]:
     yield ""
 
 
-def _roles(superblock: Superblock) -> Iterator[str]:
+def _role_lines(superblock: Superblock) -> Iterator[str]:
     state = array_state(superblock)
     yield f"   Device Role : {device_role(superblock)}"
     yield f"   Array State : {state} ('A' == active, '.' == missing, 'R' == replacing)"
@@ -320,7 +320,7 @@ def as_dict(superblock: Superblock) -> dict[str, object]:
         "data_size_sectors": superblock.data_size_sectors,
         "super_offset_sectors": superblock.super_offset_sectors,
         "feature_map": superblock.feature_map,
-        "guarded": superblock.guarded,
+        "guarded": superblock.has_guard_bit,
         "device_uuid": md_uuid(superblock.device_uuid),
         "device_number": superblock.dev_number,
         "device_role": device_role(superblock),

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from mdcluster.metadata import bitmap
-from mdcluster.metadata.errors import TooSmallError, UnsupportedError, Where
+from mdcluster.metadata.errors import DeviceLocation, TooSmallError, UnsupportedError
 from mdcluster.metadata.superblock import (
     BLOCK,
     SECTOR,
@@ -30,7 +30,7 @@ LANE_RECORDS: Final = 4
 RING_BYTES: Final = RECORD_BYTES * LANES * LANE_RECORDS
 MAX_NODES: Final = 32
 
-PROFILES: Final = ((32, 64), (16, 32), (8, 16), (4, 8))
+AREA_PROFILES: Final = ((32, 64), (16, 32), (8, 16), (4, 8))
 """The possible (rings, bitmap slots) of a cluster area, largest first. A new array gets the first
 pair, and an adopted array the first that fits. A node needs slots for two incarnations."""
 
@@ -69,22 +69,22 @@ class AreaLayout:
 
     def header_offset_bytes(self, copy: int) -> int:
         """Return the offset of header copy 0 or 1. Raise `IndexError` for any other number."""
-        return self.offset_bytes + HEADER_BYTES * _within(copy, HEADER_COPIES, "header copy")
+        return self.offset_bytes + HEADER_BYTES * _checked_index(copy, HEADER_COPIES, "header copy")
 
     def ring_offset_bytes(self, voter_index: int) -> int:
         """Return the offset of a voter's ring. Raise `IndexError` if the area has no such ring."""
-        index = _within(voter_index, self.ring_count, "ring")
+        index = _checked_index(voter_index, self.ring_count, "ring")
         return self.offset_bytes + HEADER_COPIES * HEADER_BYTES + index * RING_BYTES
 
     def slot_offset_bytes(self, slot: int) -> int:
         """Return the offset of a bitmap slot. Raise `IndexError` if the area has no such slot."""
-        index = _within(slot, self.slot_count, "bitmap slot")
+        index = _checked_index(slot, self.slot_count, "bitmap slot")
         rings_end = self.offset_bytes + HEADER_COPIES * HEADER_BYTES + self.ring_count * RING_BYTES
         return rings_end + index * self.slot_bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class MemberLayout:
     """The layout of one member of a new array."""
 
     area: AreaLayout
@@ -93,7 +93,7 @@ class Layout:
     bitmap_chunk_sectors: int
 
 
-def _within(index: int, bound: int, what: str) -> int:
+def _checked_index(index: int, bound: int, what: str) -> int:
     if not 0 <= index < bound:
         raise IndexError(f"{what} {index} does not exist, there are {bound}")
     return index
@@ -113,7 +113,7 @@ def component_sectors(room_sectors: int, chunk_sectors: int) -> int:
     return max(room_sectors, 0) // rounding * rounding
 
 
-def covered_sectors(superblock: Superblock) -> int:
+def bitmap_covered_sectors(superblock: Superblock) -> int:
     """Return the number of sectors that the array's bitmaps cover, which is md's resync size.
 
     For raid1 this is the component size. For raid10 it is the array size in whole chunks.
@@ -125,32 +125,34 @@ def covered_sectors(superblock: Superblock) -> int:
     return size - size % max(superblock.chunksize_sectors, 1)
 
 
-def area_with(slot_count: int, slot_bytes: int) -> AreaLayout:
-    """Return the area layout for `slot_count`. Raise `UnsupportedError` if `PROFILES` has none."""
-    for rings, slots in PROFILES:
+def area_for_slots(slot_count: int, slot_bytes: int) -> AreaLayout:
+    """Return the area layout for `slot_count`. Raise `UnsupportedError` if `AREA_PROFILES` has none."""
+    for rings, slots in AREA_PROFILES:
         if slots == slot_count:
             return AreaLayout(AREA_OFFSET_BYTES, rings, slots, slot_bytes)
-    raise UnsupportedError(Where("array"), f"a cluster area of {slot_count} bitmap slots")
+    raise UnsupportedError(DeviceLocation("array"), f"a cluster area of {slot_count} bitmap slots")
 
 
-def plan_area(data_start_bytes: int, covered_sectors: int, where: Where) -> tuple[AreaLayout, int]:
+def plan_area(
+    data_start_bytes: int, covered_sectors: int, location: DeviceLocation
+) -> tuple[AreaLayout, int]:
     """Return the area layout and the bitmap chunk size (in sectors) for an array to be adopted.
 
     Choose the area with the most rings that fits before the data. If necessary, coarsen the bitmap
     until a slot is a single block. Raise `TooSmallError` if no area fits.
     """
-    least = AreaLayout(AREA_OFFSET_BYTES, *PROFILES[-1], BLOCK)
-    for _, slots in PROFILES:
+    least = AreaLayout(AREA_OFFSET_BYTES, *AREA_PROFILES[-1], BLOCK)
+    for _, slots in AREA_PROFILES:
         chunk = bitmap.choose_chunk_sectors(covered_sectors)
         while True:
-            area = area_with(slots, bitmap.slot_bytes(covered_sectors, chunk))
+            area = area_for_slots(slots, bitmap.slot_bytes(covered_sectors, chunk))
             if area.end_bytes <= data_start_bytes:
                 return area, chunk
             if area.slot_bytes <= BLOCK:
                 break
             chunk *= 2
     raise TooSmallError(
-        where,
+        location,
         f"its data begins {data_start_bytes // 1024} KiB from the start of the device",
         f"the cluster area needs {least.end_bytes // 1024} KiB before the data: the array cannot "
         "be adopted without moving its data",
@@ -189,7 +191,7 @@ def plan_layout(
     chunk_sectors: int = DEFAULT_CHUNK_SECTORS,
     name: str = "member",
     bitmap_chunk_sectors: int | None = None,
-) -> Layout:
+) -> MemberLayout:
     """Return the member layout of a new array whose smallest device has `device_size_bytes`.
 
     Raise `TooSmallError`, with the required size, if the device has no room for data.
@@ -198,14 +200,14 @@ def plan_layout(
     device_sectors = device_size_bytes // SECTOR
     upper = array_size_sectors(level, layout, raid_disks, device_sectors)
     bits = bitmap_chunk_sectors or bitmap.choose_chunk_sectors(upper)
-    area = AreaLayout(AREA_OFFSET_BYTES, *PROFILES[0], bitmap.slot_bytes(upper, bits))
+    area = AreaLayout(AREA_OFFSET_BYTES, *AREA_PROFILES[0], bitmap.slot_bytes(upper, bits))
     data_offset = max(mdadm_data_offset_sectors(device_sectors, chunk), area.data_start_sectors)
     component = component_sectors(device_sectors - data_offset, chunk)
     if not component:
         least = data_offset + (chunk or RAID1_ROUND_SECTORS)
         raise TooSmallError(
-            Where(name),
+            DeviceLocation(name),
             f"{device_size_bytes} bytes are too few for a member",
             f"at least {least * SECTOR} bytes are needed",
         )
-    return Layout(area, data_offset, component, bits)
+    return MemberLayout(area, data_offset, component, bits)

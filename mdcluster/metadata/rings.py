@@ -16,10 +16,11 @@ from typing import Final, Literal
 from uuid import UUID
 
 from mdcluster.metadata import layout
-from mdcluster.metadata.cluster_area import DIGEST_BYTES, VERSION, Header, digest
+from mdcluster.metadata.cluster_area import DIGEST_BYTES, VERSION, AreaHeader, digest
 from mdcluster.metadata.errors import (
     BadChecksumError,
     DamagedError,
+    DeviceLocation,
     ForeignError,
     MetadataError,
     MisplacedError,
@@ -30,7 +31,6 @@ from mdcluster.metadata.errors import (
     TooSmallError,
     TornError,
     UnsupportedError,
-    Where,
 )
 from mdcluster.metadata.layout import LANE_RECORDS, RECORD_BYTES
 
@@ -49,7 +49,7 @@ _ADVICE: Final = "earlier commits are valid; if this one was committed, other vo
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class RingRecord:
     """One commit in a ring, with the whole new state of the array or the cluster as `payload`.
 
     `index` numbers the records of the voter's lane, starts at 0 and never decreases.
@@ -66,12 +66,12 @@ class Record:
     payload: bytes
 
     @property
-    def key(self) -> str:
+    def entry_key(self) -> str:
         """The key of the replicated entry that the record stores: `cluster`, or an array UUID."""
         return "cluster" if self.lane == "cluster" else str(self.array_uuid)
 
     @property
-    def at(self) -> tuple[int, int]:
+    def version(self) -> tuple[int, int]:
         """The commit version (term, seq), which orders the commits of one entry."""
         return self.term, self.seq
 
@@ -81,14 +81,14 @@ class Ring:
     """One voter's decoded ring: valid records, sorted by lane and index, and the errors found."""
 
     voter_index: int
-    records: tuple[Record, ...]
+    records: tuple[RingRecord, ...]
     problems: tuple[MetadataError, ...]
 
-    def records_of(self, lane: Lane) -> tuple[Record, ...]:
+    def records_of(self, lane: Lane) -> tuple[RingRecord, ...]:
         """Return the valid records of a lane, in ascending order of `index`."""
         return tuple(record for record in self.records if record.lane == lane)
 
-    def newest(self, lane: Lane) -> Record | None:
+    def newest(self, lane: Lane) -> RingRecord | None:
         return max(self.records_of(lane), key=lambda record: record.index, default=None)
 
     def next_index(self, lane: Lane) -> int:
@@ -100,12 +100,12 @@ class Ring:
         return 0 if last is None else last.index + 1
 
 
-def encode_record(record: Record) -> bytes:
+def encode_record(record: RingRecord) -> bytes:
     """Encode a record. Raise `TooLargeError` for an oversized payload or a number out of range."""
     if len(record.payload) > PAYLOAD_BYTES_MAX:
         raise TooLargeError(
-            Where("ring"),
-            f"the state of {record.key} is {len(record.payload)} bytes",
+            DeviceLocation("ring"),
+            f"the state of {record.entry_key} is {len(record.payload)} bytes",
             f"a commit in a ring holds at most {PAYLOAD_BYTES_MAX}",
         )
     try:
@@ -124,42 +124,44 @@ def encode_record(record: Record) -> bytes:
         )
         tail = struct.pack("<Q", record.index)
     except struct.error as exc:
-        raise TooLargeError(Where("ring"), f"commit record field out of range: {exc}") from exc
+        raise TooLargeError(
+            DeviceLocation("ring"), f"commit record field out of range: {exc}"
+        ) from exc
     body = record.payload.ljust(PAYLOAD_BYTES_MAX, b"\0") + tail
     gap = bytes(_PAYLOAD_AT - _RECORD_DIGEST_AT - DIGEST_BYTES)
     return head + digest(head, gap, body) + gap + body
 
 
-def decode_record(raw: bytes, where: Where) -> Record:
-    """Decode one record, which was read at `where`.
+def decode_record(raw: bytes, location: DeviceLocation) -> RingRecord:
+    """Decode one record, which was read at `location`.
 
     Raise `NotFoundError` for an empty position, and `TornError`, `BadChecksumError`,
     `DamagedError`, `UnsupportedError` or `TooSmallError` for an unusable record.
     """
     if len(raw) < RECORD_BYTES:
         raise TooSmallError(
-            where,
+            location,
             f"{len(raw)} bytes are too few for a commit record",
             f"{RECORD_BYTES} bytes are needed",
         )
     raw = raw[:RECORD_BYTES]
     if raw == bytes(len(raw)):  # Most positions are empty, and `any()` is slow on 16 KiB.
-        raise NotFoundError(where, "no commit was written here")
+        raise NotFoundError(location, "no commit was written here")
     if raw[:8] != RECORD_MAGIC:
-        raise DamagedError(where, "neither a commit record nor empty", _ADVICE)
-    _check_record_seal(raw, where)
+        raise DamagedError(location, "neither a commit record nor empty", _ADVICE)
+    _verify_record_checksum(raw, location)
     _magic, version, lane, voter, length, cluster, array, node, term, seq, index = (
         _RECORD.unpack_from(raw)
     )
     if version != VERSION:
         raise NewerFormatError(
-            where,
+            location,
             f"commit record of version {version}",
             f"this program knows version {VERSION}; upgrade mdcluster on this node",
         )
     if lane >= layout.LANES or length > PAYLOAD_BYTES_MAX:
-        raise UnsupportedError(where, f"commit record of lane {lane} with {length} bytes")
-    return Record(
+        raise UnsupportedError(location, f"commit record of lane {lane} with {length} bytes")
+    return RingRecord(
         UUID(bytes=cluster),
         UUID(bytes=array),
         UUID(bytes=node),
@@ -172,7 +174,7 @@ def decode_record(raw: bytes, where: Where) -> Record:
     )
 
 
-def _check_record_seal(raw: bytes, where: Where) -> None:
+def _verify_record_checksum(raw: bytes, location: DeviceLocation) -> None:
     digest_end = _RECORD_DIGEST_AT + DIGEST_BYTES
     if raw[_RECORD_DIGEST_AT:digest_end] == digest(raw[:_RECORD_DIGEST_AT], raw[digest_end:]):
         return
@@ -180,11 +182,11 @@ def _check_record_seal(raw: bytes, where: Where) -> None:
     (tail_index,) = struct.unpack_from("<Q", raw, _RECORD_TAIL_AT)
     if head_index != tail_index:
         raise TornError(
-            where,
+            location,
             f"commit record is torn (begins as number {head_index}, ends as {tail_index})",
             _ADVICE,
         )
-    raise BadChecksumError(where, "commit record has a wrong checksum", _ADVICE)
+    raise BadChecksumError(location, "commit record has a wrong checksum", _ADVICE)
 
 
 def record_offset_bytes(area: layout.AreaLayout, voter_index: int, lane: Lane, index: int) -> int:
@@ -193,67 +195,67 @@ def record_offset_bytes(area: layout.AreaLayout, voter_index: int, lane: Lane, i
     return area.ring_offset_bytes(voter_index) + place * RECORD_BYTES
 
 
-def decode_ring(raw: bytes, voter_index: int, header: Header, path: str) -> Ring:
+def decode_ring(raw: bytes, voter_index: int, header: AreaHeader, path: str) -> Ring:
     """Decode one voter's ring. `raw` may be incomplete, and `header` is the cluster area's header.
 
     Torn, damaged, misplaced and foreign records are left out and reported in `Ring.problems`.
     Records whose commit versions decrease are reported too, but are kept.
     """
     start = header.area.ring_offset_bytes(voter_index)
-    found: list[tuple[Where, Record]] = []
+    found: list[tuple[DeviceLocation, RingRecord]] = []
     problems: list[MetadataError] = []
     for place in range(layout.LANES * LANE_RECORDS):
-        where = Where(path, start + place * RECORD_BYTES)
+        location = DeviceLocation(path, start + place * RECORD_BYTES)
         piece = raw[place * RECORD_BYTES : (place + 1) * RECORD_BYTES]
         try:
-            record = decode_record(piece, where)
-            _check_record_place(record, place, voter_index, header, where)
+            record = decode_record(piece, location)
+            _check_record_position(record, place, voter_index, header, location)
         except NotFoundError:
             continue
         except MetadataError as exc:
             problems.append(exc)
         else:
-            found.append((where, record))
+            found.append((location, record))
     found.sort(key=lambda pair: (LANE_NAMES.index(pair[1].lane), pair[1].index))
-    problems.extend(_disorder(found))
+    problems.extend(_out_of_order_errors(found))
     return Ring(voter_index, tuple(record for _, record in found), tuple(problems))
 
 
-def _check_record_place(
-    record: Record, place: int, voter_index: int, header: Header, where: Where
+def _check_record_position(
+    record: RingRecord, place: int, voter_index: int, header: AreaHeader, location: DeviceLocation
 ) -> None:
     if record.cluster_uuid != header.cluster_uuid:
         raise ForeignError(
-            where,
+            location,
             f"commit of cluster {record.cluster_uuid}, expected {header.cluster_uuid}",
             "it is ignored; the voter's next commits replace it",
         )
     if record.array_uuid != header.array_uuid:
         raise ForeignError(
-            where,
+            location,
             f"commit of array {record.array_uuid}, expected {header.array_uuid}",
             "it is ignored; the voter's next commits replace it",
         )
     right = LANE_NAMES.index(record.lane) * LANE_RECORDS + record.index % LANE_RECORDS
     if (record.voter_index, right) != (voter_index, place):
         raise MisplacedError(
-            where,
+            location,
             f"record {record.index} of voter {record.voter_index}, lane {record.lane}, "
             f"at place {place} of voter {voter_index}'s ring",
             "blocks are misplaced; do not trust this member",
         )
 
 
-def _disorder(found: Sequence[tuple[Where, Record]]) -> list[MetadataError]:
+def _out_of_order_errors(found: Sequence[tuple[DeviceLocation, RingRecord]]) -> list[MetadataError]:
     """Return an error for each record with a lower commit version than its lane predecessor."""
     return [
         StaleError(
-            where,
-            f"record {later.index} of {later.key} has (term, seq) {later.at}, "
-            f"record {earlier.index} before it has {earlier.at}",
+            location,
+            f"record {later.index} of {later.entry_key} has (term, seq) {later.version}, "
+            f"record {earlier.index} before it has {earlier.version}",
             "the voter's commits went backwards; its state directory may have been restored from "
             "a backup",
         )
-        for (_, earlier), (where, later) in pairwise(found)
-        if earlier.lane == later.lane and later.at < earlier.at
+        for (_, earlier), (location, later) in pairwise(found)
+        if earlier.lane == later.lane and later.version < earlier.version
     ]

@@ -1,6 +1,6 @@
 """Device scans, which read and check each device and group the members into arrays.
 
-A bad device raises no exception. Its errors go into `Member.problems`, so that it cannot hide the
+A bad device raises no exception. Its errors go into `ScannedDevice.problems`, so that it cannot hide the
 other devices. As in mdadm (Assemble.c), the member with the highest `events` is the freshest, and a
 member that is one event behind counts as current.
 """
@@ -15,11 +15,12 @@ from uuid import UUID
 
 from mdcluster.blockdev import duplicate_advice
 from mdcluster.metadata import layout
-from mdcluster.metadata.cluster_area import Header, newest_header
+from mdcluster.metadata.cluster_area import AreaHeader, newest_header
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import (
     DamagedError,
     DeviceError,
+    DeviceLocation,
     ForeignError,
     ForkedError,
     MetadataError,
@@ -28,9 +29,8 @@ from mdcluster.metadata.errors import (
     StaleError,
     TooSmallError,
     UnsupportedError,
-    Where,
 )
-from mdcluster.metadata.rings import Lane, Record, Ring, decode_ring
+from mdcluster.metadata.rings import Lane, Ring, RingRecord, decode_ring
 from mdcluster.metadata.superblock import (
     MAGIC,
     ROLE_FAULTY,
@@ -47,7 +47,7 @@ from mdcluster.metadata.superblock import (
 MAX_DEVICES: Final = 16_384
 EVENT_MARGIN: Final = 1  # mdadm treats a member that is one event behind as current (Assemble.c).
 # These superblock fields must be equal on all members (mdadm's super1.c, `compare_super1`).
-_CONSTANTS: Final = (
+_ARRAY_WIDE_FIELDS: Final = (
     "ctime",
     "level",
     "layout",
@@ -58,47 +58,47 @@ _CONSTANTS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class ScannedDevice:
     """The metadata read from one device. Without a usable `superblock`, `problems` says why.
 
-    `cut_short` holds the superblock of a device that is shorter than this superblock requires. It
+    `truncated_superblock` holds the superblock of a device that is shorter than this superblock requires. It
     identifies the device in reports, and must not be used for anything else.
     """
 
     path: str
     size_bytes: int = 0
     superblock: Superblock | None = None
-    header: Header | None = None
+    header: AreaHeader | None = None
     rings: tuple[Ring, ...] = ()
     problems: tuple[MetadataError, ...] = ()
-    cut_short: Superblock | None = None
+    truncated_superblock: Superblock | None = None
 
     @property
-    def shown(self) -> Superblock | None:
+    def display_superblock(self) -> Superblock | None:
         """The superblock to display, which may belong to a truncated device."""
-        return self.superblock or self.cut_short
+        return self.superblock or self.truncated_superblock
 
     @property
     def array_uuid(self) -> UUID | None:
         """The array's UUID from the superblock, or else from the cluster area's header."""
-        if self.shown is not None:
-            return self.shown.set_uuid
+        if self.display_superblock is not None:
+            return self.display_superblock.set_uuid
         return self.header.array_uuid if self.header is not None else None
 
     @property
     def device_uuid(self) -> UUID | None:
         """The device's UUID from the superblock, or else from the cluster area's header."""
-        known = self.shown or self.header
+        known = self.display_superblock or self.header
         return known.device_uuid if known is not None else None
 
     @property
-    def newest_at(self) -> tuple[int, int]:
+    def newest_version(self) -> tuple[int, int]:
         """The newest commit version (term, seq) of the array on this device, or (0, 0).
 
         The rings count as well as the superblock. A former writer's late write can replace a newer
         superblock, but reaches only that writer's own ring.
         """
-        found = [record.at for ring in self.rings for record in ring.records_of("array")]
+        found = [record.version for ring in self.rings for record in ring.records_of("array")]
         if self.superblock is not None:
             found.append((self.superblock.term, self.superblock.seq))
         return max(found, default=(0, 0))
@@ -117,66 +117,66 @@ class ArrayMembers:
     cluster area. `usable` lists the members that mdadm would accept, judging by events and roles,
     and `outdated` has an error for each other member. A cluster's commits override that judgement.
     `problems` reports duplicate devices, and cluster areas of two different clusters. A member is
-    out of date unless it has reached the commit version `least_at`.
+    out of date unless it has reached the commit version `required_version`.
     """
 
     set_uuid: UUID
-    members: tuple[Member, ...]
-    freshest: Member
-    usable: tuple[Member, ...]
+    members: tuple[ScannedDevice, ...]
+    freshest: ScannedDevice
+    usable: tuple[ScannedDevice, ...]
     outdated: tuple[MetadataError, ...]
     problems: tuple[MetadataError, ...]
-    least_at: tuple[int, int]
-    damaged: tuple[Member, ...] = ()
+    required_version: tuple[int, int]
+    damaged: tuple[ScannedDevice, ...] = ()
 
     @property
-    def all_members(self) -> tuple[Member, ...]:
+    def all_members(self) -> tuple[ScannedDevice, ...]:
         return self.members + self.damaged
 
     @property
-    def newest_at(self) -> tuple[int, int]:
+    def newest_version(self) -> tuple[int, int]:
         """The newest commit version (term, seq) on any member."""
-        return max(member.newest_at for member in self.all_members)
+        return max(device.newest_version for device in self.all_members)
 
 
 @dataclass(frozen=True, slots=True)
-class Scan:
+class ScanResult:
     """The result of a scan: the arrays, sorted by UUID, and the devices that are in no array.
 
     If no superblock of an array is readable, its devices are listed in `others`.
     """
 
     arrays: tuple[ArrayMembers, ...]
-    others: tuple[Member, ...]
+    others: tuple[ScannedDevice, ...]
 
     @property
     def problems(self) -> tuple[MetadataError, ...]:
         """The errors of all devices and arrays, except for the errors about outdated members."""
-        found = [exc for member in self.others for exc in member.all_problems]
+        found = [exc for device in self.others for exc in device.all_problems]
         for array in self.arrays:
-            found += [exc for member in array.all_members for exc in member.all_problems]
+            found += [exc for device in array.all_members for exc in device.all_problems]
             found += array.problems
         return tuple(found)
 
     @property
-    def newest_at(self) -> dict[UUID, tuple[int, int]]:
+    def newest_versions(self) -> dict[UUID, tuple[int, int]]:
         """The newest commit version (term, seq) of each array, by array UUID."""
-        return {array.set_uuid: array.newest_at for array in self.arrays}
+        return {array.set_uuid: array.newest_version for array in self.arrays}
 
     @property
-    def all_members(self) -> tuple[Member, ...]:
+    def all_members(self) -> tuple[ScannedDevice, ...]:
         """All scanned devices, with the members of arrays first."""
-        return (*(member for array in self.arrays for member in array.all_members), *self.others)
+        return (*(device for array in self.arrays for device in array.all_members), *self.others)
 
 
 def scan(
     paths: Iterable[str],
     with_rings: bool = True,
-    known_at: Mapping[UUID, tuple[int, int]] = MappingProxyType({}),
-) -> Scan:
+    known_versions: Mapping[UUID, tuple[int, int]] = MappingProxyType({}),
+) -> ScanResult:
     """Read the devices and group them into arrays. `with_rings` reads 4 MiB more per device.
 
-    `known_at` is `Scan.newest_at` of a previous scan. A running array can get commits between the
+    `known_versions` is `ScanResult.newest_versions` of a previous scan. A running array can get commits between the
     reads of two members, so a member is out of date only if it lacks a commit known before.
     Raise `ValueError` for more than `MAX_DEVICES` paths.
     """
@@ -184,60 +184,60 @@ def scan(
     if len(names) > MAX_DEVICES:
         raise ValueError(f"{len(names)} devices at once, at most {MAX_DEVICES}")
     members = [read_member(path, with_rings) for path in names]
-    groups: dict[UUID, list[Member]] = {}
-    for member in members:
-        if member.superblock is not None:
-            groups.setdefault(member.superblock.set_uuid, []).append(member)
-    damaged: dict[UUID, list[Member]] = {}
+    groups: dict[UUID, list[ScannedDevice]] = {}
+    for device in members:
+        if device.superblock is not None:
+            groups.setdefault(device.superblock.set_uuid, []).append(device)
+    damaged: dict[UUID, list[ScannedDevice]] = {}
     others = []
-    for member in members:
-        if member.superblock is not None:
+    for device in members:
+        if device.superblock is not None:
             continue
-        if member.array_uuid is not None and member.array_uuid in groups:
-            damaged.setdefault(member.array_uuid, []).append(member)
+        if device.array_uuid is not None and device.array_uuid in groups:
+            damaged.setdefault(device.array_uuid, []).append(device)
         else:
-            others.append(member)
+            others.append(device)
     arrays = (
-        group_members(groups[key], damaged.get(key, ()), known_at.get(key))
+        group_members(groups[key], damaged.get(key, ()), known_versions.get(key))
         for key in sorted(groups, key=str)
     )
-    return Scan(tuple(arrays), tuple(others))
+    return ScanResult(tuple(arrays), tuple(others))
 
 
-def read_member(path: str, with_rings: bool = True) -> Member:
+def read_member(path: str, with_rings: bool = True) -> ScannedDevice:
     """Read the superblock, cluster area header and rings of one device.
 
     The reads are repeated until two runs agree, so that the result shows one point in time. If no
-    two runs agree, the member's `problems` include an `UnsteadyError`.
+    two runs agree, the member's `problems` include an `UnstableReadError`.
     """
     try:
         with DeviceReader(path) as device:
-            member, unsteady = device.steadily(lambda: _read_all(device, with_rings))
+            scanned_device, unsteady = device.try_read_stable(lambda: _read_all(device, with_rings))
     except MetadataError as exc:
-        return Member(path, problems=(exc,))
+        return ScannedDevice(path, problems=(exc,))
     if unsteady is None:
-        return member
-    return replace(member, problems=(*member.problems, unsteady))
+        return scanned_device
+    return replace(scanned_device, problems=(*scanned_device.problems, unsteady))
 
 
-def _read_all(device: DeviceReader, with_rings: bool) -> Member:
+def _read_all(device: DeviceReader, with_rings: bool) -> ScannedDevice:
     """Read the superblock first. Its commit was written to a ring earlier, so the rings show it."""
     problems: list[MetadataError] = []
-    found = _superblock(device, problems)
-    short = _cut_short(device, found) if found is not None else None
+    found = _try_read_superblock(device, problems)
+    short = _truncation_error(device, found) if found is not None else None
     if short is not None:
         problems.append(short)
     superblock = found if short is None else None
-    header = _header(device, superblock, problems)
-    rings = _rings(device, header, problems) if header and with_rings else ()
-    return Member(
+    header = _member_header(device, superblock, problems)
+    rings = _read_rings(device, header, problems) if header and with_rings else ()
+    return ScannedDevice(
         device.path,
         device.size_bytes,
         superblock,
         header,
         rings,
         tuple(problems),
-        cut_short=found if superblock is None else None,
+        truncated_superblock=found if superblock is None else None,
     )
 
 
@@ -245,12 +245,12 @@ def _read_superblock(device: DeviceReader) -> Superblock:
     """Read the superblock. If the device has another md metadata version, the error names it."""
     raw = device.read(SUPER_OFFSET_BYTES, SUPER_BYTES)
     try:
-        return decode(raw, Where(device.path, SUPER_OFFSET_BYTES))
+        return decode(raw, DeviceLocation(device.path, SUPER_OFFSET_BYTES))
     except NoSuperblockError as exc:
-        raise _other_superblock(device) or exc from exc
+        raise _other_version_error(device) or exc from exc
 
 
-def _cut_short(device: DeviceReader, superblock: Superblock) -> TooSmallError | None:
+def _truncation_error(device: DeviceReader, superblock: Superblock) -> TooSmallError | None:
     """Return an error if the device is shorter than its superblock requires.
 
     A write journal is exempt: it can have any size, and its superblock gives the array's sizes.
@@ -260,21 +260,21 @@ def _cut_short(device: DeviceReader, superblock: Superblock) -> TooSmallError | 
     if whole or end <= device.size_bytes:
         return None
     return TooSmallError(
-        Where(device.path, SUPER_OFFSET_BYTES),
+        DeviceLocation(device.path, SUPER_OFFSET_BYTES),
         f"device has {device.size_bytes} bytes, its superblock needs {end}",
         "the device was truncated, or the superblock was copied from a larger one",
     )
 
 
-def _other_superblock(device: DeviceReader) -> UnsupportedError | None:
+def _other_version_error(device: DeviceReader) -> UnsupportedError | None:
     """Return an error if the device has md metadata 0.90, 1.0 or 1.1."""
-    for version, offset in other_superblocks(device):
-        where = Where(device.path, offset)
-        return UnsupportedError(where, f"md metadata {version}", "only 1.2 is supported")
+    for version, offset in other_version_superblocks(device):
+        location = DeviceLocation(device.path, offset)
+        return UnsupportedError(location, f"md metadata {version}", "only 1.2 is supported")
     return None
 
 
-def other_superblocks(device: DeviceReader) -> Iterator[tuple[str, int]]:
+def other_version_superblocks(device: DeviceReader) -> Iterator[tuple[str, int]]:
     """Yield the version and byte offset of each md superblock 0.90, 1.0 or 1.1 on the device.
 
     Only the magic number is tested. The offsets come from mdadm's super1.c and super0.c.
@@ -292,7 +292,7 @@ def other_superblocks(device: DeviceReader) -> Iterator[tuple[str, int]]:
             yield version, offset
 
 
-def _superblock(device: DeviceReader, problems: list[MetadataError]) -> Superblock | None:
+def _try_read_superblock(device: DeviceReader, problems: list[MetadataError]) -> Superblock | None:
     try:
         return _read_superblock(device)
     except MetadataError as exc:
@@ -300,29 +300,29 @@ def _superblock(device: DeviceReader, problems: list[MetadataError]) -> Superblo
         return None
 
 
-def _header(
+def _member_header(
     device: DeviceReader, superblock: Superblock | None, problems: list[MetadataError]
-) -> Header | None:
+) -> AreaHeader | None:
     """Return the newest cluster area header if it belongs to this member, or else None.
 
     A member with the guard bit must have a header, so errors go into `problems`. A plain member may
     have anything at that offset, such as an earlier array's area, so its errors are dropped.
     """
     found: list[MetadataError] = []
-    header = _header_read(device, superblock, found)
-    if superblock is not None and superblock.guarded:
+    header = _read_checked_header(device, superblock, found)
+    if superblock is not None and superblock.has_guard_bit:
         problems += found
     elif superblock is None:  # The cluster area may still identify the device.
         problems += [exc for exc in found if not isinstance(exc, (NoAreaError, TooSmallError))]
     return header
 
 
-def _header_read(
+def _read_checked_header(
     device: DeviceReader, superblock: Superblock | None, problems: list[MetadataError]
-) -> Header | None:
+) -> AreaHeader | None:
     data_start = superblock.data_offset_sectors * SECTOR if superblock else device.size_bytes
     try:
-        header, bad = newest_header(header_copies(device, problems), device.path)
+        header, bad = newest_header(read_header_copies(device, problems), device.path)
         problems += bad
         if header is not None:
             check_header(header, superblock, data_start, device.path)
@@ -332,12 +332,12 @@ def _header_read(
     return header
 
 
-def header_copies(device: DeviceReader, problems: list[MetadataError]) -> list[bytes]:
+def read_header_copies(device: DeviceReader, problems: list[MetadataError]) -> list[bytes]:
     """Read both header copies. An unreadable copy is b"", and its error goes into `problems`."""
-    return [_header_copy(device, number, problems) for number in range(layout.HEADER_COPIES)]
+    return [_read_header_copy(device, number, problems) for number in range(layout.HEADER_COPIES)]
 
 
-def _header_copy(device: DeviceReader, number: int, problems: list[MetadataError]) -> bytes:
+def _read_header_copy(device: DeviceReader, number: int, problems: list[MetadataError]) -> bytes:
     try:
         at = layout.AREA_OFFSET_BYTES + number * layout.HEADER_BYTES
         return device.read(at, layout.HEADER_BYTES)
@@ -347,14 +347,14 @@ def _header_copy(device: DeviceReader, number: int, problems: list[MetadataError
 
 
 def check_header(
-    header: Header, superblock: Superblock | None, data_start_bytes: int, path: str
+    header: AreaHeader, superblock: Superblock | None, data_start_bytes: int, path: str
 ) -> None:
     """Raise `ForeignError` if the cluster area belongs to another array or device, and
     `DamagedError` if the area overlaps the data."""
-    where = Where(path, header.area.header_offset_bytes(header.copy))
+    location = DeviceLocation(path, header.area.header_offset_bytes(header.copy_index))
     if header.area.end_bytes > data_start_bytes:
         raise DamagedError(
-            where,
+            location,
             f"cluster area ends at byte {header.area.end_bytes}, data start at {data_start_bytes}",
             "do not write to this member; its superblock or header is from another device",
         )
@@ -362,21 +362,23 @@ def check_header(
         return
     if header.array_uuid != superblock.set_uuid:
         raise ForeignError(
-            where,
+            location,
             f"cluster area of array {md_uuid(header.array_uuid)}, but superblock of "
             f"{md_uuid(superblock.set_uuid)}",
             "left over from an earlier array; it is ignored",
         )
     if header.device_uuid != superblock.device_uuid:
         raise ForeignError(
-            where,
+            location,
             f"cluster area of device {md_uuid(header.device_uuid)}, but superblock of "
             f"{md_uuid(superblock.device_uuid)}",
             "one of them was copied from another device",
         )
 
 
-def _rings(device: DeviceReader, header: Header, problems: list[MetadataError]) -> tuple[Ring, ...]:
+def _read_rings(
+    device: DeviceReader, header: AreaHeader, problems: list[MetadataError]
+) -> tuple[Ring, ...]:
     rings = []
     for voter_index in range(header.area.ring_count):
         raw = read_ring(device, header.area.ring_offset_bytes(voter_index), problems)
@@ -402,24 +404,24 @@ def read_ring(device: DeviceReader, offset_bytes: int, problems: list[MetadataEr
 
 
 def group_members(
-    members: Sequence[Member],
-    damaged: Sequence[Member] = (),
-    known_at: tuple[int, int] | None = None,
+    members: Sequence[ScannedDevice],
+    damaged: Sequence[ScannedDevice] = (),
+    known_version: tuple[int, int] | None = None,
 ) -> ArrayMembers:
     """Compare the members of one array, each of which has a superblock with the same UUID.
 
-    `known_at` is the newest commit version (term, seq) that existed before the members were read.
+    `known_version` is the newest commit version (term, seq) that existed before the members were read.
     """
-    pairs = [(member, member.superblock) for member in members if member.superblock is not None]
+    pairs = [(device, device.superblock) for device in members if device.superblock is not None]
     freshest, newest = max(pairs, key=lambda pair: pair[1].events)
-    newest_at = max(member.newest_at for member in (*members, *damaged))
-    least_at = newest_at if known_at is None else min(newest_at, known_at)
-    problems = (*_copies(pairs), *_clusters((*members, *damaged)))
+    newest_at = max(device.newest_version for device in (*members, *damaged))
+    least_at = newest_at if known_version is None else min(newest_at, known_version)
+    problems = (*_duplicate_device_errors(pairs), *_mixed_cluster_errors((*members, *damaged)))
     usable, outdated = [], []
-    for member, superblock in pairs:
-        problem = _unusable(member, superblock, freshest, newest, least_at)
+    for device, superblock in pairs:
+        problem = _why_unusable(device, superblock, freshest, newest, least_at)
         if problem is None:
-            usable.append(member)
+            usable.append(device)
         else:
             outdated.append(problem)
     return ArrayMembers(
@@ -434,102 +436,106 @@ def group_members(
     )
 
 
-def _copies(pairs: Sequence[tuple[Member, Superblock]]) -> list[MetadataError]:
+def _duplicate_device_errors(
+    pairs: Sequence[tuple[ScannedDevice, Superblock]],
+) -> list[MetadataError]:
     """Report paths that share a device UUID. They are clones or two paths to the same disk."""
     first: dict[UUID, str] = {}
     problems: list[MetadataError] = []
-    for member, superblock in pairs:
-        other = first.setdefault(superblock.device_uuid, member.path)
-        if other != member.path:
+    for device, superblock in pairs:
+        other = first.setdefault(superblock.device_uuid, device.path)
+        if other != device.path:
             problems.append(
                 ForeignError(
-                    Where(member.path, SUPER_OFFSET_BYTES),
+                    DeviceLocation(device.path, SUPER_OFFSET_BYTES),
                     f"same device UUID {md_uuid(superblock.device_uuid)} as {other}",
-                    duplicate_advice(other, member.path),
+                    duplicate_advice(other, device.path),
                 )
             )
     return problems
 
 
-def _clusters(members: Sequence[Member]) -> list[MetadataError]:
+def _mixed_cluster_errors(members: Sequence[ScannedDevice]) -> list[MetadataError]:
     """Report members of another cluster, as left by an adoption while some members were absent."""
-    headers = [(member, member.header) for member in members if member.header is not None]
+    headers = [(device, device.header) for device in members if device.header is not None]
     return [
         ForeignError(
-            Where(member.path, header.area.header_offset_bytes(header.copy)),
+            DeviceLocation(device.path, header.area.header_offset_bytes(header.copy_index)),
             f"cluster area of {cluster_label(header)}, {headers[0][0].path} has one of "
             f"{cluster_label(headers[0][1])}",
             "find out which cluster owns the array before either writes to it",
         )
-        for member, header in headers
+        for device, header in headers
         if header.cluster_uuid != headers[0][1].cluster_uuid
     ]
 
 
-def cluster_label(header: Header) -> str:
+def cluster_label(header: AreaHeader) -> str:
     return f"cluster {header.cluster_name!r} ({header.cluster_uuid})"
 
 
-def newest_record(array: ArrayMembers, lane: Lane) -> Record | None:
+def newest_record(array: ArrayMembers, lane: Lane) -> RingRecord | None:
     """Return the valid record with the highest commit version in any ring of any member.
 
     The record is a hint for a cold start. Only a quorum can decide that the commit counts.
     """
-    rings = (ring for member in array.all_members for ring in member.rings)
+    rings = (ring for device in array.all_members for ring in device.rings)
     newest = (record for ring in rings if (record := ring.newest(lane)) is not None)
-    return max(newest, key=lambda record: record.at, default=None)
+    return max(newest, key=lambda record: record.version, default=None)
 
 
-def _unusable(
-    member: Member,
+def _why_unusable(
+    device: ScannedDevice,
     superblock: Superblock,
-    freshest: Member,
+    freshest: ScannedDevice,
     newest: Superblock,
     least_at: tuple[int, int],
 ) -> MetadataError | None:
     """Return the error that makes this member unusable beside the freshest member, or None."""
-    where = Where(member.path, SUPER_OFFSET_BYTES)
-    if has_failed(newest, superblock) and has_failed(superblock, newest):
+    location = DeviceLocation(device.path, SUPER_OFFSET_BYTES)
+    if marks_as_failed(newest, superblock) and marks_as_failed(superblock, newest):
         return ForkedError(
-            where,
+            location,
             f"this member and {freshest.path} mark each other as failed",
             "each may hold writes that the other lacks: keep both, and copy what you need from one "
             "before it is re-added",
         )
     if superblock.events + EVENT_MARGIN < min(newest.events, least_at[0] << 32 | least_at[1]):
         return StaleError(
-            where,
-            f"events {_events(superblock)} are behind {_events(newest)} on {freshest.path}",
+            location,
+            f"events {_format_events(superblock)} are behind {_format_events(newest)} on {freshest.path}",
             "its data is out of date; re-add it to recover it",
         )
-    if has_failed(newest, superblock):
+    if marks_as_failed(newest, superblock):
         return StaleError(
-            where,
+            location,
             f"{freshest.path} says this member (number {superblock.dev_number}) has failed",
             "re-add it to recover it",
         )
-    differing = [name for name in _CONSTANTS if getattr(superblock, name) != getattr(newest, name)]
+    differing = [
+        name for name in _ARRAY_WIDE_FIELDS if getattr(superblock, name) != getattr(newest, name)
+    ]
     if differing:
         return ForeignError(
-            where,
+            location,
             f"same array UUID as {freshest.path}, but a different {', '.join(differing)}",
             "one of them belongs to another array or was altered; mdadm would not assemble them",
         )
     return None
 
 
-def has_failed(told: Superblock, of: Superblock) -> bool:
-    """Return whether `of` claims an active role, but superblock `told` gives that device none.
+def marks_as_failed(reporter: Superblock, subject: Superblock) -> bool:
+    """Return whether `subject` claims an active role, but superblock `reporter` gives that device none.
 
     md records an absent member as a spare, or as faulty before Linux 4.13 (md.c, `super_1_sync`).
     So any value other than an active role counts as failed, as in mdadm (Assemble.c, `devmap`).
     """
-    number = of.dev_number
-    known = told.dev_roles[number] if number < len(told.dev_roles) else ROLE_FAULTY
-    return known > ROLE_MAX >= of.role
+    number = subject.dev_number
+    known = reporter.dev_roles[number] if number < len(reporter.dev_roles) else ROLE_FAULTY
+    return known > ROLE_MAX >= subject.role
 
 
-def _events(superblock: Superblock) -> str:
-    if superblock.guarded:
+def _format_events(superblock: Superblock) -> str:
+    if superblock.has_guard_bit:
         return f"{superblock.events} (term {superblock.term}, seq {superblock.seq})"
     return str(superblock.events)

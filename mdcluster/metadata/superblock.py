@@ -14,12 +14,12 @@ from uuid import UUID
 
 from mdcluster.metadata.errors import (
     BadChecksumError,
+    DeviceLocation,
     MisplacedError,
     NoSuperblockError,
     TooLargeError,
     TooSmallError,
     UnsupportedError,
-    Where,
 )
 
 SECTOR: Final = 512
@@ -27,9 +27,9 @@ BLOCK: Final = 4096
 SUPER_OFFSET_BYTES: Final = 4096
 SUPER_OFFSET_SECTORS: Final = SUPER_OFFSET_BYTES // SECTOR
 SUPER_BYTES: Final = 4096
-HEAD_BYTES: Final = 256
+FIXED_FIELDS_BYTES: Final = 256
 MAGIC: Final = 0xA92B4EFC
-MAX_DEVS: Final = (SUPER_BYTES - HEAD_BYTES) // 2
+MAX_DEVS: Final = (SUPER_BYTES - FIXED_FIELDS_BYTES) // 2
 MAX_SECTOR: Final = (1 << 64) - 1  # the `resync_offset` of an array that is in sync
 NAME_BYTES: Final = 32
 
@@ -94,7 +94,7 @@ _FIELDS: Final = (
     ("pad3", "32s"),
 )
 _NAMES: Final = tuple(name for name, _ in _FIELDS)
-_HEAD: Final = struct.Struct("<" + "".join(kind for _, kind in _FIELDS))
+_FIXED_FIELDS: Final = struct.Struct("<" + "".join(kind for _, kind in _FIELDS))
 _CHECKSUM_AT: Final = 216
 _MAX_DEV_AT: Final = 220
 
@@ -151,7 +151,7 @@ class Superblock:
         return ROLE_SPARE
 
     @property
-    def guarded(self) -> bool:
+    def has_guard_bit(self) -> bool:
         """Whether the guard bit is set, which marks the array as owned by a cluster."""
         return bool(self.feature_map & GUARD_BIT)
 
@@ -165,7 +165,7 @@ class Superblock:
 
         md records the resync position only while no writes are active (md.c, `super_1_sync`).
         """
-        return not self.guarded and self.resync_offset_sectors == 0
+        return not self.has_guard_bit and self.resync_offset_sectors == 0
 
     @property
     def block_bytes(self) -> int:
@@ -188,7 +188,7 @@ class Superblock:
         raw = encode(self)
         return int.from_bytes(raw[_CHECKSUM_AT:_MAX_DEV_AT], "little")
 
-    def with_guard(self, owned: bool) -> Superblock:
+    def with_guard_bit(self, owned: bool) -> Superblock:
         """Return a copy whose guard bit equals `owned`."""
         rest = self.feature_map & ~GUARD_BIT
         return replace(self, feature_map=rest | GUARD_BIT if owned else rest)
@@ -211,7 +211,7 @@ def checksum(raw: bytes) -> int:
     `raw` must hold the fixed fields and `max_dev` roles. The stored checksum counts as zero.
     """
     roles = int.from_bytes(raw[_MAX_DEV_AT : _MAX_DEV_AT + 4], "little")
-    size = HEAD_BYTES + 2 * roles
+    size = FIXED_FIELDS_BYTES + 2 * roles
     words = struct.unpack_from(f"<{size // 4}I", raw)
     total: int = sum(words) - words[_CHECKSUM_AT // 4]
     if size % 4:
@@ -223,8 +223,8 @@ def stored_checksum(raw: bytes) -> int:
     return int.from_bytes(raw[_CHECKSUM_AT:_MAX_DEV_AT], "little")
 
 
-def decode(raw: bytes, where: Where, *, whole: bool = True) -> Superblock:
-    """Decode the 4096 bytes of a superblock, which were read at `where`.
+def decode(raw: bytes, location: DeviceLocation, *, verify_checksum: bool = True) -> Superblock:
+    """Decode the 4096 bytes of a superblock, which were read at `location`.
 
     `whole=False` accepts a wrong checksum, and the result is then only fit for display. Raise
     `NoSuperblockError`, `UnsupportedError`, `TooSmallError`, `BadChecksumError`, or
@@ -232,57 +232,61 @@ def decode(raw: bytes, where: Where, *, whole: bool = True) -> Superblock:
     """
     if len(raw) < SUPER_BYTES:
         raise TooSmallError(
-            where,
+            location,
             f"{len(raw)} bytes are too few for a superblock",
             f"{SUPER_BYTES} bytes are needed",
         )
     magic, major = struct.unpack_from("<II", raw)
     if magic != MAGIC:
         raise NoSuperblockError(
-            where,
+            location,
             f"no md superblock (magic {magic:08x}, expected {MAGIC:08x})",
             "check that this is the whole member and not a partition of it or the array itself",
         )
     if major != 1:
-        raise UnsupportedError(where, f"md superblock of version {major}", "only 1.2 is supported")
+        raise UnsupportedError(
+            location, f"md superblock of version {major}", "only 1.2 is supported"
+        )
     max_dev = int.from_bytes(raw[_MAX_DEV_AT : _MAX_DEV_AT + 4], "little")
     if max_dev > MAX_DEVS:
         raise UnsupportedError(
-            where, f"superblock claims {max_dev} device roles", f"at most {MAX_DEVS} fit 4 KiB"
+            location, f"superblock claims {max_dev} device roles", f"at most {MAX_DEVS} fit 4 KiB"
         )
     stored, computed = stored_checksum(raw), checksum(raw)
-    if whole and stored != computed:
+    if verify_checksum and stored != computed:
         raise BadChecksumError(
-            where,
+            location,
             f"superblock checksum is {stored:x}, expected {computed:x}",
             "a write was torn, or the block was damaged; compare it with the other members",
         )
-    return _validated(_unpack(raw, max_dev), where)
+    return _validated(_unpack(raw, max_dev), location)
 
 
 def _unpack(raw: bytes, max_dev: int) -> Superblock:
     """Unpack a superblock whose magic number and `max_dev` the caller has validated."""
-    fields = dict(zip(_NAMES, _HEAD.unpack_from(raw), strict=True))
+    fields = dict(zip(_NAMES, _FIXED_FIELDS.unpack_from(raw), strict=True))
     for name in ("magic", "major_version", "sb_csum", "max_dev"):
         del fields[name]
     fields["set_uuid"] = UUID(bytes=fields["set_uuid"])
     fields["device_uuid"] = UUID(bytes=fields["device_uuid"])
     fields["set_name"] = fields["set_name"].split(b"\0")[0].decode("utf-8", "surrogateescape")
-    return Superblock(**fields, dev_roles=struct.unpack_from(f"<{max_dev}H", raw, HEAD_BYTES))
+    return Superblock(
+        **fields, dev_roles=struct.unpack_from(f"<{max_dev}H", raw, FIXED_FIELDS_BYTES)
+    )
 
 
-def _validated(superblock: Superblock, where: Where) -> Superblock:
+def _validated(superblock: Superblock, location: DeviceLocation) -> Superblock:
     """Check the superblock's location, as md does at load, and the limit on `raid_disks`."""
     at_sectors = superblock.super_offset_sectors
     if at_sectors != SUPER_OFFSET_SECTORS:
         raise MisplacedError(
-            where,
+            location,
             f"superblock gives its location as sector {at_sectors}, not {SUPER_OFFSET_SECTORS}",
             "it was copied from elsewhere, or is version 1.0 or 1.1; only 1.2 is supported",
         )
     if superblock.raid_disks > MAX_DEVS:
         raise UnsupportedError(
-            where, f"{superblock.raid_disks} raid disks", f"md has at most {MAX_DEVS}"
+            location, f"{superblock.raid_disks} raid disks", f"md has at most {MAX_DEVS}"
         )
     return superblock
 
@@ -297,11 +301,13 @@ def encode(superblock: Superblock) -> bytes:
     roles = superblock.dev_roles
     if len(name) > NAME_BYTES:
         raise TooLargeError(
-            Where("superblock"), f"array name {superblock.set_name!r}", "at most 32 bytes fit"
+            DeviceLocation("superblock"),
+            f"array name {superblock.set_name!r}",
+            "at most 32 bytes fit",
         )
     if len(roles) > MAX_DEVS:
         raise TooLargeError(
-            Where("superblock"), f"{len(roles)} device roles", f"at most {MAX_DEVS} fit"
+            DeviceLocation("superblock"), f"{len(roles)} device roles", f"at most {MAX_DEVS} fit"
         )
     values |= {
         "magic": MAGIC,
@@ -312,10 +318,10 @@ def encode(superblock: Superblock) -> bytes:
         "max_dev": len(roles),
     }
     try:
-        head = _HEAD.pack(*values.values())
+        head = _FIXED_FIELDS.pack(*values.values())
         table = struct.pack(f"<{len(roles)}H", *roles)
     except struct.error as exc:
-        raise TooLargeError(Where("superblock"), f"field out of range: {exc}") from exc
+        raise TooLargeError(DeviceLocation("superblock"), f"field out of range: {exc}") from exc
     raw = bytearray(head + table).ljust(SUPER_BYTES, b"\0")
     raw[_CHECKSUM_AT:_MAX_DEV_AT] = checksum(bytes(raw)).to_bytes(4, "little")
     return bytes(raw)

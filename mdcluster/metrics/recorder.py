@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterable
 
 from prometheus_client import CollectorRegistry, Counter, Histogram
 
-from mdcluster.core.effects import Effect, HoldRange, PersistEntry
-from mdcluster.core.messages import HoldReport
-from mdcluster.core.model import Stamp
-from mdcluster.runtime.observe import Facts
+from mdcluster.core.effects import Effect, PersistEntry, SetSuspendedRange
+from mdcluster.core.messages import SuspendedRangeReport
+from mdcluster.core.model.ids import CommitVersion
+from mdcluster.runtime.observe import EventFields
 
 BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
 
@@ -18,7 +18,7 @@ class Recorder:
         self.registry = registry = CollectorRegistry()
         self._clock_s = clock_s
         self._term = 0
-        self._proposed: dict[str, tuple[Stamp, float]] = {}
+        self._proposed: dict[str, tuple[CommitVersion, float]] = {}
         self._suspended: dict[str, tuple[tuple[int, int], float]] = {}
 
         def counter(name: str, text: str) -> Counter:
@@ -41,30 +41,30 @@ class Recorder:
     def on_effects(self, effects: list[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, PersistEntry):
-                key, stamp = effect.entry.key, effect.entry.stamp
-                if key not in self._proposed or self._proposed[key][0] != stamp:
-                    self._proposed[key] = stamp, self._clock_s()
-            elif isinstance(effect, HoldRange):
+                key, version = effect.entry.key, effect.entry.version
+                if key not in self._proposed or self._proposed[key][0] != version:
+                    self._proposed[key] = version, self._clock_s()
+            elif isinstance(effect, SetSuspendedRange):
                 self._suspended_since_s(effect)
 
-    def on_event(self, kind: str, facts: Facts) -> None:
+    def on_event(self, kind: str, facts: EventFields) -> None:
         if kind in self._counters:
             self._counters[kind].inc()
         elif kind == "writer_changed" and int(facts["term"]) > self._term:
             self._term = int(facts["term"])
             self._elections.inc()
         elif kind == "committed" and (proposed := self._proposed.get(str(facts["key"]))):
-            stamp, since_s = proposed
-            if (stamp.term, stamp.seq) == (facts["term"], facts["seq"]):
+            version, since_s = proposed
+            if (version.term, version.seq) == (facts["term"], facts["seq"]):
                 self._commit.observe(self._clock_s() - since_s)
 
-    def suspended_ages_s(self, ranges: Iterable[HoldReport]) -> dict[str, float]:
+    def suspended_ages_s(self, ranges: Iterable[SuspendedRangeReport]) -> dict[str, float]:
         """Return, by array UUID, the time since each suspended range last moved."""
         since = {r.array: self._suspended_since_s(r) for r in ranges if r.lo_sectors < r.hi_sectors}
         self._suspended = {array: self._suspended[array] for array in since}
         return {array: self._clock_s() - since_s for array, since_s in since.items()}
 
-    def _suspended_since_s(self, held: HoldRange | HoldReport) -> float:
+    def _suspended_since_s(self, held: SetSuspendedRange | SuspendedRangeReport) -> float:
         bounds = held.lo_sectors, held.hi_sectors
         if held.array not in self._suspended or self._suspended[held.array][0] != bounds:
             self._suspended[held.array] = bounds, self._clock_s()

@@ -5,10 +5,10 @@ from itertools import chain
 
 from prometheus_client import Metric
 
-from mdcluster.control.arrays import ArrayDetail, Health, MemberWord
+from mdcluster.control.arrays import ArrayDetail, Health, MemberStateName
 from mdcluster.control.member_io import MemberCounters
 from mdcluster.control.status import ClusterStatus, NodeRole
-from mdcluster.mesh.refusals import Reason
+from mdcluster.mesh.refusals import RefusalReason
 
 SECTOR_BYTES = 512
 HELP = {
@@ -92,7 +92,9 @@ def _cluster(status: ClusterStatus) -> Samples:
     for cause, since_ms in oldest.items():
         yield "waiting_seconds", {"cause": cause}, since_ms / 1000
     refused = {count.reason: count.total for count in status.refused}
-    for reason in Reason:  # Export zeros too, or Prometheus's increase() misses the first refusal.
+    for (
+        reason
+    ) in RefusalReason:  # Export zeros too, or Prometheus's increase() misses the first refusal.
         yield "refusals_total", {"reason": reason.value}, refused.get(reason, 0)
 
 
@@ -128,10 +130,10 @@ def _array(array: ArrayDetail, suspended_s: float) -> Samples:
     yield "array_running_nodes", name, len(array.serving if array.health else array.running)
     yield "array_size_bytes", name, array.array_sectors * SECTOR_BYTES
     yield "array_created_timestamp_seconds", name, array.created_s
-    yield "array_degraded", name, array.raid_disks - states.count(MemberWord.IN_SYNC)
+    yield "array_degraded", name, array.raid_disks - states.count(MemberStateName.IN_SYNC)
     yield "array_suspended_seconds", name, suspended_s
     yield "array_mismatch_bytes", name, array.mismatched_sectors * SECTOR_BYTES
-    for state in MemberWord:
+    for state in MemberStateName:
         yield "array_members", {**name, "state": state.value}, states.count(state)
     for member in array.members:
         yield "member_state", {**name, "member": member.uuid, "state": member.state.value}, 1

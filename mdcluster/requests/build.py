@@ -12,8 +12,8 @@ from uuid import UUID, uuid4
 from mdcluster.control.verbs import (
     MISSING,
     ActionArgs,
-    ActionWord,
     AdoptArgs,
+    ArrayModeArgs,
     AssembleArgs,
     CreateArgs,
     EraseArgs,
@@ -22,27 +22,21 @@ from mdcluster.control.verbs import (
     NodeArgs,
     ReleaseArgs,
     ReplaceArgs,
-    StillArgs,
     StopArgs,
+    SyncActionName,
     Verb,
 )
-from mdcluster.core.cures import DEVICE, Hint, mdcadm, to_start
-from mdcluster.core.model import (
+from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
+from mdcluster.core.model.changes import (
     AddMember,
     AdoptArray,
-    ArrayState,
     BeginSync,
     BindVoter,
-    ClusterState,
-    DeviceId,
+    CancelScrub,
     EraseDevice,
     FailMember,
     ForgetArray,
-    HandOver,
-    Member,
-    MemberState,
     NewMember,
-    NodeId,
     ReAddMember,
     ReleaseArray,
     RemoveMember,
@@ -53,45 +47,47 @@ from mdcluster.core.model import (
     SetReadonly,
     StartArray,
     StopArray,
-    StopLooking,
-    SyncKind,
+    TransferWriter,
 )
-from mdcluster.core.reasons import Code, Reason, prefixed, reason_of
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments
+from mdcluster.core.model.ids import DeviceId, NodeId
+from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.rules.adoption import adoption_problem
-from mdcluster.core.rules.arrays import Refused, apply_change, if_last_copy_is_lost
+from mdcluster.core.rules.arrays import Refused, apply_change, last_copy_lost_hint
 from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.rules.geometry import copies_of, survives_without
-from mdcluster.core.rules.hints import give_up, take_out
+from mdcluster.core.rules.hints import forget_command, remove_command
 from mdcluster.core.rules.statecheck import bitmap_problem
-from mdcluster.members.look import Look
-from mdcluster.members.nonces import loss_by_adding, objection
+from mdcluster.members.claims import claim_problem, loss_by_adding
+from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.ownership import adopted_reason
 from mdcluster.metadata.superblock import SECTOR
+from mdcluster.requests.change_request import ChangeRequest, DeviceScans
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.forced_start import before_start
 from mdcluster.requests.names import (
-    belongs_to,
+    describe_membership,
     find_array,
     find_member,
     find_node,
-    shown,
-    uuid_in,
+    parse_uuid,
+    printable,
 )
 from mdcluster.requests.resize import resize
-from mdcluster.requests.wish import Looks, Wish
 
 MemberChange = FailMember | RemoveMember | AddMember | ReAddMember | ReplaceMember
 NewUuid = Callable[[], UUID]
 
-FAULTY_WORDS = ("failed", "faulty")
+FAULTY_KEYWORDS = ("failed", "faulty")
 DETACHED = "detached"
-SETS = ("set-A", "set-B", "set-C", "set-D")
+RAID10_SETS = ("set-A", "set-B", "set-C", "set-D")
 """mdadm's names for the sets of a raid10. Each set of members holds one full copy of the data."""
-KEYWORDS = (*FAULTY_WORDS, DETACHED, MISSING, *SETS)
+KEYWORDS = (*FAULTY_KEYWORDS, DETACHED, MISSING, *RAID10_SETS)
 
 
 @dataclass(frozen=True, slots=True)
-class Places:
+class MemberPaths:
     """Members' paths on this node: `known` has the last seen paths, `present` the current ones."""
 
     known: Mapping[DeviceId, str]
@@ -111,11 +107,11 @@ def devices_named(
     return tuple(dict.fromkeys(name for name in names if name.startswith("/")))
 
 
-def look_at(name: str, looks: Looks) -> Look:
+def scan_of(name: str, looks: DeviceScans) -> DeviceScan:
     """Return the scan result for this device. Raise RequestError if the device is unusable."""
     seen = looks.get(name)
     if seen is None:
-        raise RequestError(f"{shown(name)} is not an absolute device path")
+        raise RequestError(f"{printable(name)} is not an absolute device path")
     if seen.problem:
         raise RequestError(seen.problem)
     return seen
@@ -124,118 +120,123 @@ def look_at(name: str, looks: Looks) -> Look:
 # --- changes to whole arrays -------------------------------------------------------------------
 
 
-def restore(
-    args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks, visible: Looks | None = None
-) -> tuple[Wish, ...]:
+def restore_before_start(
+    args: AssembleArgs,
+    arrays: Sequence[ArrayState],
+    looks: DeviceScans,
+    visible: DeviceScans | None = None,
+) -> tuple[ChangeRequest, ...]:
     """Return the changes that must precede a forced start from overwritten members."""
     return before_start(args, _array_to_start(args, arrays, looks), looks, visible or {})
 
 
-def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks) -> Wish:
+def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], looks: DeviceScans) -> ChangeRequest:
     """Build the change that starts an array. Any named devices must be its members."""
     state = _array_to_start(args, arrays, looks)
-    if args.uuid is not None and uuid_in(args.uuid) != uuid_in(state.uuid):
+    if args.uuid is not None and parse_uuid(args.uuid) != parse_uuid(state.uuid):
         raise RequestError(
-            f"array {state.name} has the UUID {state.uuid}, not {shown(args.uuid)}: not started"
+            f"array {state.name} has the UUID {state.uuid}, not {printable(args.uuid)}: not started"
         )
     listed = set()
     for name in args.devices:
-        seen = look_at(name, looks)
-        array, device = seen.overwritten or (seen.array, seen.device)
-        if array is None or uuid_in(array) != uuid_in(state.uuid):
-            cause = f"{shown(name)} is not a member of array {state.name}"
-            raise RequestError(prefixed(cause, _whose(seen, arrays)))
+        seen = scan_of(name, looks)
+        array, device = seen.overwritten_member or (seen.array, seen.device)
+        if array is None or parse_uuid(array) != parse_uuid(state.uuid):
+            cause = f"{printable(name)} is not a member of array {state.name}"
+            raise RequestError(prefixed(cause, _describe_owner(seen, arrays)))
         listed.add(device)
     if listed and not state.running and listed.isdisjoint(m.device for m in state.in_sync):
-        raise RequestError(_only_outdated(state, args.devices))
+        raise RequestError(_only_outdated_refusal(state, args.devices))
     unlisted = (m.device for m in state.writable if m.role >= 0 and m.device not in listed)
     omit = tuple(unlisted) if listed and not state.running else ()
     start = StartArray(state.uuid, args.force, args.run, args.readonly, omit=omit)
-    return Wish(replace(start, run_after_wait=args.run_after_wait), args.force)
+    return ChangeRequest(replace(start, run_after_wait=args.run_after_wait), args.force)
 
 
-def _only_outdated(state: ArrayState, devices: Sequence[str]) -> Reason:
-    name, paths = state.name, " ".join(map(shown, devices))
+def _only_outdated_refusal(state: ArrayState, devices: Sequence[str]) -> Reason:
+    name, paths = state.name, " ".join(map(printable, devices))
     return Reason(
         Code.PREPARE_FAILED,
         f"cannot start {name} from {paths}, even with --force: no member in sync is named",
-        Hint(
-            "run ", mdcadm("--assemble", name), ", which finds them; ", if_last_copy_is_lost(name)
-        ),
+        Hint("run ", mdcadm("--assemble", name), ", which finds them; ", last_copy_lost_hint(name)),
     )
 
 
-def _array_to_start(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks) -> ArrayState:
+def _array_to_start(
+    args: AssembleArgs, arrays: Sequence[ArrayState], looks: DeviceScans
+) -> ArrayState:
     """Find the array to start. If there is none, the error names the devices' actual array."""
     try:
         return find_array(arrays, args.array)
     except RequestError as error:
-        uuid = uuid_in(args.uuid or "")
-        if named := next((s for s in arrays if uuid and uuid_in(s.uuid) == uuid), None):
-            text = Hint(f"{error}; {named.uuid} is called {named.name}", _by_name(named))
+        uuid = parse_uuid(args.uuid or "")
+        if named := next((s for s in arrays if uuid and parse_uuid(s.uuid) == uuid), None):
+            text = Hint(f"{error}; {named.uuid} is called {named.name}", _start_by_name_hint(named))
             raise RequestError(Reason(Code.NOT_FOUND, text)) from None
         if not args.devices:
             raise
         name = args.devices[0]
-        text = Hint(f"{error}; {shown(name)}: ", _whose(look_at(name, looks), arrays))
+        text = Hint(f"{error}; {printable(name)}: ", _describe_owner(scan_of(name, looks), arrays))
         raise RequestError(text) from None
 
 
-def _whose(seen: Look, arrays: Sequence[ArrayState]) -> str:
+def _describe_owner(seen: DeviceScan, arrays: Sequence[ArrayState]) -> str:
     """Describe the device's array, and how to start that array if it belongs to this cluster."""
     state = next((one for one in arrays if one.uuid == seen.array), None)
-    return Hint(belongs_to(seen), _by_name(state) if state else "")
+    return Hint(describe_membership(seen), _start_by_name_hint(state) if state else "")
 
 
-def _by_name(state: ArrayState) -> str:
+def _start_by_name_hint(state: ArrayState) -> str:
     return Hint(
-        "; start it by its name: ", mdcadm(*to_start(state.name, exclusive=state.exclusive))
+        "; start it by its name: ", mdcadm(*start_arguments(state.name, exclusive=state.exclusive))
     )
 
 
-def adopted(args: AdoptArgs, change: AdoptArray, arrays: Sequence[ArrayState]) -> Wish:
+def adopt(args: AdoptArgs, change: AdoptArray, arrays: Sequence[ArrayState]) -> ChangeRequest:
     """Return the request to adopt a plain array. Raise RequestError if it cannot be adopted."""
     if problem := adoption_problem(change, arrays):
         raise RequestError(problem)
-    return Wish(change, args.force)
+    return ChangeRequest(change, args.force)
 
 
-def release(args: ReleaseArgs, arrays: Sequence[ArrayState]) -> Wish:
+def release(args: ReleaseArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
     """Build the change that converts a cluster array to a plain md array."""
-    return Wish(ReleaseArray(find_array(arrays, args.array).uuid), args.force)
+    return ChangeRequest(ReleaseArray(find_array(arrays, args.array).uuid), args.force)
 
 
-def stop(args: StopArgs, arrays: Sequence[ArrayState]) -> Wish:
-    return Wish(StopArray(find_array(arrays, args.array).uuid))
+def stop(args: StopArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
+    return ChangeRequest(StopArray(find_array(arrays, args.array).uuid))
 
 
-def forget(args: StopArgs, arrays: Sequence[ArrayState]) -> Wish:
+def forget(args: StopArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
     """Build the change that removes a stopped array whose members are lost."""
-    return Wish(ForgetArray(find_array(arrays, args.array).uuid, lost=True))
+    return ChangeRequest(ForgetArray(find_array(arrays, args.array).uuid, lost=True))
 
 
-def still(verb: Verb, args: StillArgs, arrays: Sequence[ArrayState], now_s: int) -> Wish:
+def set_readonly_or_paused(
+    verb: Verb, args: ArrayModeArgs, arrays: Sequence[ArrayState], now_s: int
+) -> ChangeRequest:
     """Build the change for `--readonly`, `--readwrite`, `--pause` or `--resume`."""
     array = find_array(arrays, args.array).uuid
     if verb in (Verb.READONLY, Verb.READWRITE):
-        return Wish(SetReadonly(array, on=verb is Verb.READONLY))
-    return Wish(SetPaused(array, verb is Verb.PAUSE, now_s))
+        return ChangeRequest(SetReadonly(array, on=verb is Verb.READONLY))
+    return ChangeRequest(SetPaused(array, verb is Verb.PAUSE, now_s))
 
 
-def action(args: ActionArgs, arrays: Sequence[ArrayState], now_s: int = 0) -> Wish:
+def sync_action(args: ActionArgs, arrays: Sequence[ArrayState], now_s: int = 0) -> ChangeRequest:
     """Build the change that starts or cancels a check or repair."""
     array = find_array(arrays, args.array).uuid
-    if args.action is ActionWord.IDLE:
-        return Wish(StopLooking(array))
-    return Wish(BeginSync(array, SyncKind(args.action.value), now_s))
+    if args.action is SyncActionName.IDLE:
+        return ChangeRequest(CancelScrub(array))
+    return ChangeRequest(BeginSync(array, SyncKind(args.action.value), now_s))
 
 
 # --- members -----------------------------------------------------------------------------------
 
 
 def add(
-    args: MemberArgs, arrays: Sequence[ArrayState], looks: Looks, new_uuid: NewUuid = uuid4
-) -> Wish:
+    args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, new_uuid: NewUuid = uuid4
+) -> ChangeRequest:
     """Build the change that adds a spare. The spare takes a vacant role at once, if any."""
     return _add_all((args.device,), args, arrays, looks, new_uuid)[0]
 
@@ -244,21 +245,23 @@ def _add_all(
     names: Sequence[str],
     args: MemberArgs | GrowArgs,
     arrays: Sequence[ArrayState],
-    looks: Looks,
+    looks: DeviceScans,
     new_uuid: NewUuid,
-) -> list[Wish]:
+) -> list[ChangeRequest]:
     state = find_array(arrays, args.array)
-    devices = [look_at(name, looks) for name in names]
+    devices = [scan_of(name, looks) for name in names]
     members = [_new_member(state, seen, new_uuid) for seen in devices]
-    if problem := objection(state.uuid, members, devices, arrays, args.force):
+    if problem := claim_problem(state.uuid, members, devices, arrays, args.force):
         raise RequestError(prefixed(f"{state.name}: cannot add the device", problem))
     return [
-        Wish(AddMember(state.uuid, member), args.force, warning=loss_by_adding(seen, arrays))
+        ChangeRequest(
+            AddMember(state.uuid, member), args.force, warning=loss_by_adding(seen, arrays)
+        )
         for member, seen in zip(members, devices, strict=True)
     ]
 
 
-def _new_member(state: ArrayState, seen: Look, new_uuid: NewUuid) -> NewMember:
+def _new_member(state: ArrayState, seen: DeviceScan, new_uuid: NewUuid) -> NewMember:
     offset = min(member.data_offset_sectors for member in state.members)
     room = seen.size_bytes // SECTOR - offset
     if room < state.size_sectors:
@@ -267,25 +270,27 @@ def _new_member(state: ArrayState, seen: Look, new_uuid: NewUuid) -> NewMember:
             f"{seen.path} is too small for array {state.name}: {missing}K are missing, at least "
             f"{(offset + state.size_sectors) // 2}K are needed"
         )
-    return NewMember(DeviceId(str(new_uuid())), seen.everywhere or seen.path, offset, room)
+    return NewMember(DeviceId(str(new_uuid())), seen.stable_path or seen.path, offset, room)
 
 
-def attach(args: MemberArgs, arrays: Sequence[ArrayState], looks: Looks) -> Wish:
+def add_or_re_add(
+    args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans
+) -> ChangeRequest:
     """Re-add a former member if possible, or else add it anew, like `mdadm --add` (Manage.c)."""
     state = find_array(arrays, args.array)
-    seen = look_at(args.device, looks)
+    seen = scan_of(args.device, looks)
     former = None
     if seen.device is not None and seen.array == state.uuid:
-        former = state.former(seen.device)
-    if seen.plain or seen.other_cluster or seen.lost_header:
+        former = state.removed_member(seen.device)
+    if seen.plain_md_problem or seen.other_cluster or seen.lost_header:
         former = None
-    if former is None or seen.stamp is None or seen.stamp < former.left_at:
+    if former is None or seen.version is None or seen.version < former.version_at_failure:
         return add(args, arrays, looks)
     again = ReAddMember(state.uuid, former.device, seen.path)
     others = [other for other in arrays if other is not state]
     if isinstance(apply_change(state, again, others=others), Refused):
         return add(args, arrays, looks)
-    return Wish(again, args.force)
+    return ChangeRequest(again, args.force)
 
 
 def _bitmap_changes(args: GrowArgs, state: ArrayState) -> tuple[SetBitmap, ...]:
@@ -301,8 +306,8 @@ def _bitmap_changes(args: GrowArgs, state: ArrayState) -> tuple[SetBitmap, ...]:
 
 
 def grow(
-    args: GrowArgs, arrays: Sequence[ArrayState], looks: Looks, new_uuid: NewUuid = uuid4
-) -> tuple[Wish, ...]:
+    args: GrowArgs, arrays: Sequence[ArrayState], looks: DeviceScans, new_uuid: NewUuid = uuid4
+) -> tuple[ChangeRequest, ...]:
     """Build the changes for `--grow`, omitting the steps that an interrupted request completed.
 
     New members are added as spares before the device count changes. With a vacant role the order
@@ -313,7 +318,7 @@ def grow(
     if args.bitmap is not None or args.bitmap_chunk_sectors is not None:
         if any(asked) or args.devices:
             raise RequestError("a bitmap change cannot be combined with other changes")
-        return tuple(map(Wish, _bitmap_changes(args, state)))
+        return tuple(map(ChangeRequest, _bitmap_changes(args, state)))
     if sum(asked) != 1:
         raise RequestError(
             "cannot change component size at the same time as other changes: give either a number "
@@ -323,25 +328,27 @@ def grow(
         if args.devices:
             hint = Hint("add them with ", mdcadm(state.name, "--add", *args.devices))
             raise RequestError(Hint("a change of size cannot add devices; ", hint))
-        return tuple(Wish(change, args.force) for change in resize(args, state, looks.values()))
+        return tuple(
+            ChangeRequest(change, args.force) for change in resize(args, state, looks.values())
+        )
     if len(set(args.devices)) != len(args.devices):
         raise RequestError("a device is named twice")
     names = [name for name in args.devices if not _was_added(args, state, looks.get(name))]
-    wishes = _add_all(names, args, arrays, looks, new_uuid)
-    if wishes and state.raid_disks == args.raid_disks:
-        return tuple(wishes)
-    shape = Wish(SetRaidDisks(state.uuid, args.raid_disks), args.force)
+    requests = _add_all(names, args, arrays, looks, new_uuid)
+    if requests and state.raid_disks == args.raid_disks:
+        return tuple(requests)
+    shape = ChangeRequest(SetRaidDisks(state.uuid, args.raid_disks), args.force)
     in_use = sum(member.role >= 0 for member in state.members)
-    return (shape, *wishes) if in_use < state.raid_disks else (*wishes, shape)
+    return (shape, *requests) if in_use < state.raid_disks else (*requests, shape)
 
 
 def wants_bitmap(kind: str) -> bool:
     if kind not in ("internal", "none"):
-        raise RequestError(f"unknown bitmap {shown(kind)}; use internal or none")
+        raise RequestError(f"unknown bitmap {printable(kind)}; use internal or none")
     return kind == "internal"
 
 
-def _was_added(args: GrowArgs, state: ArrayState, seen: Look | None) -> bool:
+def _was_added(args: GrowArgs, state: ArrayState, seen: DeviceScan | None) -> bool:
     """Return whether an earlier attempt at this request has added the device: the device is a
     spare, or it is in use and the array already has the requested device count."""
     member = state.member(seen.device) if seen is not None and seen.device is not None else None
@@ -353,97 +360,100 @@ def _was_added(args: GrowArgs, state: ArrayState, seen: Look | None) -> bool:
 def re_add(
     args: MemberArgs,
     arrays: Sequence[ArrayState],
-    looks: Looks,
-    places: Places,
-) -> tuple[Wish, ...]:
+    looks: DeviceScans,
+    paths: MemberPaths,
+) -> tuple[ChangeRequest, ...]:
     """Build the changes that re-add former members. The keywords `failed` and `faulty` select all
     faulty members found on this node, and `missing` also selects the removed members."""
     state = find_array(arrays, args.array)
-    if args.device in (*FAULTY_WORDS, MISSING):
-        here, gone = places.present, state.removed if args.device == MISSING else ()
+    if args.device in (*FAULTY_KEYWORDS, MISSING):
+        here, gone = paths.present, state.removed if args.device == MISSING else ()
         found = [m for m in (*_faulty(state), *gone) if m.device in here]
         return tuple(
-            Wish(ReAddMember(state.uuid, m.device, here[m.device]), args.force) for m in found
+            ChangeRequest(ReAddMember(state.uuid, m.device, here[m.device]), args.force)
+            for m in found
         )
     seen = looks.get(args.device)
     known = replace(state, members=(*state.members, *state.removed))
-    member = find_member(known, args.device, places.known, seen)
-    path = args.device if seen is not None else places.known.get(member.device)
+    member = find_member(known, args.device, paths.known, seen)
+    path = args.device if seen is not None else paths.known.get(member.device)
     if path is None:
         cause = f"member {member.device} was not found on this node"
         hint = Hint("give its path, or run ", mdcadm(state.name, "--add", DEVICE))
         raise RequestError(Reason(Code.NOT_FOUND, cause, hint))
-    return (Wish(ReAddMember(state.uuid, member.device, path), args.force),)
+    return (ChangeRequest(ReAddMember(state.uuid, member.device, path), args.force),)
 
 
 def replacement(
     args: ReplaceArgs,
     arrays: Sequence[ArrayState],
-    looks: Looks,
-    places: Places,
-) -> Wish:
+    looks: DeviceScans,
+    paths: MemberPaths,
+) -> ChangeRequest:
     """Build the change that replaces a member with a spare. The member stays in use meanwhile."""
     state = find_array(arrays, args.array)
     old, by = (
-        find_member(state, name, places.known, looks.get(name)).device if name else None
+        find_member(state, name, paths.known, looks.get(name)).device if name else None
         for name in (args.device, args.by)
     )
     if old is None:
         raise RequestError("no device given to replace")
-    return Wish(ReplaceMember(state.uuid, old, by), args.force)
+    return ChangeRequest(ReplaceMember(state.uuid, old, by), args.force)
 
 
 def fail(
     args: MemberArgs,
     arrays: Sequence[ArrayState],
-    looks: Looks,
-    places: Places,
-) -> tuple[Wish, ...]:
+    looks: DeviceScans,
+    paths: MemberPaths,
+) -> tuple[ChangeRequest, ...]:
     """Build the changes that fail a member, all `detached` members, or a raid10 set (`set-A`)."""
     state = find_array(arrays, args.array)
     if args.device == DETACHED:
-        gone = [m for m in state.writable if m.device not in places.present]
-    elif args.device in SETS:
-        gone = in_set(state, args.device)
+        gone = [m for m in state.writable if m.device not in paths.present]
+    elif args.device in RAID10_SETS:
+        gone = members_in_set(state, args.device)
     else:
-        gone = [find_member(state, args.device, places.known, looks.get(args.device))]
+        gone = [find_member(state, args.device, paths.known, looks.get(args.device))]
     why = "an administrator set it faulty"
-    return tuple(Wish(FailMember(state.uuid, m.device, why), args.force) for m in gone)
+    return tuple(ChangeRequest(FailMember(state.uuid, m.device, why), args.force) for m in gone)
 
 
 def remove(
     args: MemberArgs,
     arrays: Sequence[ArrayState],
-    looks: Looks,
-    places: Places,
-) -> tuple[Wish, ...]:
+    looks: DeviceScans,
+    paths: MemberPaths,
+) -> tuple[ChangeRequest, ...]:
     """Build the changes that remove a member, all `faulty` ones, or the `detached` faulty ones."""
     state = find_array(arrays, args.array)
-    if args.device in FAULTY_WORDS:
+    if args.device in FAULTY_KEYWORDS:
         gone = _faulty(state)
     elif args.device == DETACHED:
-        gone = [m for m in _faulty(state) if m.device not in places.present]
+        gone = [m for m in _faulty(state) if m.device not in paths.present]
     else:
-        gone = [find_member(state, args.device, places.known, looks.get(args.device))]
+        gone = [find_member(state, args.device, paths.known, looks.get(args.device))]
     for member in (m for m in gone if m.role >= 0 and state.exclusive and not state.running):
-        cause = f"{state.name}: hot remove failed for {args.device}: it is {member.state.words}"
-        raise RequestError(Reason(Code.CONFLICT, cause, Hint("run ", take_out(state, member))))
-    return tuple(Wish(RemoveMember(state.uuid, m.device), args.force) for m in gone)
+        cause = f"{state.name}: hot remove failed for {args.device}: it is {member.state.label}"
+        raise RequestError(
+            Reason(Code.CONFLICT, cause, Hint("run ", remove_command(state, member)))
+        )
+    return tuple(ChangeRequest(RemoveMember(state.uuid, m.device), args.force) for m in gone)
 
 
 def erase(
-    args: EraseArgs, arrays: Sequence[ArrayState], looks: Looks, places: Places
-) -> tuple[Wish, ...]:
+    args: EraseArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
+) -> tuple[ChangeRequest, ...]:
     """Build the changes for `--zero-superblock`. Raise RequestError if the device is in use.
 
     A member of a stopped array is first removed from the array. If the member has the last copy
     of any data, the whole array is removed instead, as it would be lost with mdadm.
     """
-    seen = look_at(args.device, looks)
-    if seen.left_by is None:
+    seen = scan_of(args.device, looks)
+    if seen.member_ids is None:
         raise RequestError(f"{seen.path} has no mdcluster metadata; use mdadm --zero-superblock")
-    array, device = seen.left_by
-    erased = Wish(EraseDevice(array, device, seen.path), args.force)
+    array, device = seen.member_ids
+    erased = ChangeRequest(EraseDevice(array, device, seen.path), args.force)
     state = next((state for state in arrays if state.member(device) is not None), None)
     if state is None:
         return (erased,)
@@ -452,20 +462,22 @@ def erase(
             "to overwrite it anyway, first run ",
             mdcadm(state.name, "--remove", device, risky=True),
             ", or ",
-            give_up(state.name),
+            forget_command(state.name),
         )
         raise RequestError(adopted_reason(seen.path, seen.other_cluster, hint))
     if state.active or state.running or state.released:
         raise RequestError(erase_problem(device, seen.path, arrays))
-    _refuse_copy(seen, device, looks, places)
+    _refuse_copy(seen, device, looks, paths)
     if survives_without(state, device):
-        return Wish(RemoveMember(state.uuid, device)), erased
-    return Wish(ForgetArray(state.uuid)), erased
+        return ChangeRequest(RemoveMember(state.uuid, device)), erased
+    return ChangeRequest(ForgetArray(state.uuid)), erased
 
 
-def _refuse_copy(seen: Look, device: DeviceId, looks: Looks, places: Places) -> None:
+def _refuse_copy(
+    seen: DeviceScan, device: DeviceId, looks: DeviceScans, paths: MemberPaths
+) -> None:
     """Raise RequestError unless the device is the member itself, not a copy with the same UUID."""
-    known = looks.get(places.present.get(device, ""))
+    known = looks.get(paths.present.get(device, ""))
     if known is None:
         raise RequestError(
             f"{seen.path} is one of several devices with the UUID of member {device}; detach the "
@@ -477,29 +489,31 @@ def _refuse_copy(seen: Look, device: DeviceId, looks: Looks, places: Places) -> 
         )
 
 
-def foreseen(arrays: Sequence[ArrayState], wish: Wish) -> tuple[tuple[ArrayState, ...], str]:
+def predict_states(
+    arrays: Sequence[ArrayState], request: ChangeRequest
+) -> tuple[tuple[ArrayState, ...], str]:
     """Predict the arrays after the change, for building a request's next step. If the writer is
     likely to refuse the change, return the unchanged arrays and the reason."""
-    change = wish.change
+    change = request.change
     if not isinstance(change, MemberChange):
         return tuple(arrays), ""
     state = next(state for state in arrays if state.uuid == change.array)
     others = [other for other in arrays if other is not state]
-    after = apply_change(state, change, others=others, force=wish.force)
+    after = apply_change(state, change, others=others, force=request.force)
     if isinstance(after, Refused):
         return tuple(arrays), reason_of(after.why, Code.CONFLICT)
     return tuple(after if one is state else one for one in arrays), ""
 
 
-def in_set(state: ArrayState, word: str) -> list[Member]:
+def members_in_set(state: ArrayState, word: str) -> list[Member]:
     """Return the members in a raid10 set such as `set-A`, by mdadm's rule (Manage.c, add_set)."""
     copies = copies_of(state.layout) if state.level == 10 else 1
-    if state.raid_disks % copies or SETS.index(word) >= copies or copies == 1:
+    if state.raid_disks % copies or RAID10_SETS.index(word) >= copies or copies == 1:
         raise RequestError(
             f"{word} is not meaningful with array {state.name}: only a raid10 has sets, one per "
             "copy, and only if its device count is a multiple of its copy count"
         )
-    return [m for m in state.members if m.role >= 0 and m.role % copies == SETS.index(word)]
+    return [m for m in state.members if m.role >= 0 and m.role % copies == RAID10_SETS.index(word)]
 
 
 def _faulty(state: ArrayState) -> list[Member]:
@@ -510,24 +524,28 @@ def _faulty(state: ArrayState) -> list[Member]:
 # --- nodes -------------------------------------------------------------------------------------
 
 
-def transfer(args: NodeArgs, names: Mapping[NodeId, str], there: Container[NodeId]) -> Wish:
+def transfer(
+    args: NodeArgs, names: Mapping[NodeId, str], connected: Container[NodeId]
+) -> ChangeRequest:
     """Build the change that transfers the writer role to a node."""
-    return Wish(HandOver(find_node(names, there, args.node)))
+    return ChangeRequest(TransferWriter(find_node(names, connected, args.node)))
 
 
 def admit(
-    args: NodeArgs, cluster: ClusterState, names: Mapping[NodeId, str], there: Container[NodeId]
-) -> Wish:
+    args: NodeArgs, cluster: ClusterState, names: Mapping[NodeId, str], connected: Container[NodeId]
+) -> ChangeRequest:
     """Build the change that gives a voter's vote to the node now connected under its name."""
-    node = find_node(names, there, args.node)
+    node = find_node(names, connected, args.node)
     name = names[node]
-    if cluster.named(name) is None:
-        raise RequestError(f"node {shown(name)} is not a voter of this cluster; check clusterips")
-    if node not in there:  # The vote could otherwise go to a replaced host's old identity.
+    if cluster.voter_named(name) is None:
+        raise RequestError(
+            f"node {printable(name)} is not a voter of this cluster; check clusterips"
+        )
+    if node not in connected:  # The vote could otherwise go to a replaced host's old identity.
         raise RequestError(
             Reason(
                 Code.CONFLICT,
-                f"node {shown(name)} does not answer: start its daemon, then admit it",
+                f"node {printable(name)} does not answer: start its daemon, then admit it",
             )
         )
-    return Wish(BindVoter(name, node, replace=True))
+    return ChangeRequest(BindVoter(name, node, replace=True))

@@ -1,6 +1,6 @@
 """Construction of the change for `--create`: members and on-disk layout. This module does no I/O.
 
-As in `mdcluster.requests.build`, the checks here only give an early error in the user's terms.
+As in `mdcluster.requests.from_json`, the checks here only give an early error in the user's terms.
 """
 
 from collections.abc import Sequence
@@ -8,116 +8,110 @@ from dataclasses import replace
 from uuid import UUID, uuid4
 
 from mdcluster.control.verbs import MISSING, CreateArgs, Scope
-from mdcluster.core.cures import Hint
-from mdcluster.core.model import (
-    MEMBERS_MAX,
-    ArrayId,
-    ArrayState,
-    CreateArray,
-    DeviceId,
-    ForgetArray,
-    NewMember,
-)
-from mdcluster.core.ranges import Ranges, union
-from mdcluster.core.reasons import Code, Reason, prefixed, reason_of
-from mdcluster.core.rules.bad_sectors import too_many
-from mdcluster.core.rules.creation import taken
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import CreateArray, ForgetArray, NewMember
+from mdcluster.core.model.cures import Hint
+from mdcluster.core.model.ids import MEMBERS_MAX, ArrayId, DeviceId
+from mdcluster.core.model.ranges import Ranges, union
+from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
+from mdcluster.core.model.refusal_texts import FORCE_HINT, OVERWRITE_HINT
+from mdcluster.core.rules.creation import name_conflict
 from mdcluster.core.rules.geometry import copy_orders
-from mdcluster.core.rules.hints import destroy
+from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
-from mdcluster.devnames import plain_name
-from mdcluster.errors import IF_MEANT, IF_OVERWRITTEN
-from mdcluster.members.look import Look
-from mdcluster.members.nonces import objection
+from mdcluster.core.rules.sync.bad_sectors import overflow_problem
+from mdcluster.devnames import array_name_of
+from mdcluster.members.claims import claim_problem
+from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata import bitmap
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.layout import (
+    AREA_PROFILES,
     DEFAULT_CHUNK_SECTORS,
-    PROFILES,
     RAID10_NEAR2,
-    Layout,
-    area_with,
+    MemberLayout,
+    area_for_slots,
     array_size_sectors,
     component_sectors,
     plan_layout,
 )
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.requests.build import NewUuid, look_at, wants_bitmap
+from mdcluster.requests.build import NewUuid, scan_of, wants_bitmap
+from mdcluster.requests.change_request import ChangeRequest, DeviceScans
 from mdcluster.requests.errors import RequestError
-from mdcluster.requests.names import shown, uuid_in
+from mdcluster.requests.names import parse_uuid, printable
 from mdcluster.requests.stale import roles_to_recover
-from mdcluster.requests.wish import Looks, Wish
 
 
-def create_over(
+def create_or_replace(
     args: CreateArgs,
-    looks: Looks,
+    looks: DeviceScans,
     arrays: Sequence[ArrayState],
     now_s: int,
     scope: Scope = Scope.CLUSTER,
-) -> tuple[Wish, ...]:
+) -> tuple[ChangeRequest, ...]:
     """Build a `--create` that replaces a stopped array of the same name, if it reuses a member.
 
     With per-node stops, a stopped array counts as absent, as in mdadm, so no reuse is required.
     """
-    old = next((state for state in arrays if state.name == plain_name(args.name)), None)
+    old = next((state for state in arrays if state.name == array_name_of(args.name)), None)
     reused = old and any(seen.device and old.member(seen.device) for seen in looks.values())
     # `--force` without `--run` asks for no confirmation, so it must not replace the old array.
     unasked = args.force and not args.run
     keeps_name = unasked or not (reused or scope is Scope.NODE)
     if old is None or keeps_name or old.active or old.running or old.released:
         return (create(args, looks, arrays, now_s),)
-    if uuid_in(args.uuid or "") == uuid_in(old.uuid):
+    if parse_uuid(args.uuid or "") == parse_uuid(old.uuid):
         raise RequestError(
             Hint(
                 f"cannot create {old.name} with the UUID of the array that it replaces, whose "
                 "disks would pass for members; leave out --uuid, or, ",
-                destroy(old.name),
+                destroy_hint(old.name),
             )
         )
     cause = f"the stopped array {old.name} would be replaced"
     try:
         others = [state for state in arrays if state is not old]
-        wish = create(args, looks, others, now_s, replaces=old if reused else None)
+        request = create(args, looks, others, now_s, replaces=old if reused else None)
         if args.run:
-            return Wish(ForgetArray(old.uuid)), wish
+            return ChangeRequest(ForgetArray(old.uuid)), request
     except RequestError as error:
         if error.refusal.code != Code.NEEDS_CONFIRMATION:
             raise
         cause = f"{error.refusal.cause}; {cause}"
-    raise RequestError(Reason(Code.NEEDS_CONFIRMATION, cause, IF_OVERWRITTEN))
+    raise RequestError(Reason(Code.NEEDS_CONFIRMATION, cause, OVERWRITE_HINT))
 
 
 def create(
     args: CreateArgs,
-    looks: Looks,
+    looks: DeviceScans,
     arrays: Sequence[ArrayState],
     now_s: int,
     new_uuid: NewUuid = uuid4,
     replaces: ArrayState | None = None,
-) -> Wish:
+) -> ChangeRequest:
     """Build the change that creates the array. Raise RequestError if it cannot be created."""
-    name, force = plain_name(args.name), args.force or args.run
+    name, force = array_name_of(args.name), args.force or args.run
     _check_create(name, args, arrays)
     devices = _devices_of(args, looks)
     present = [seen for seen in devices if seen is not None]
-    chunk, layout = _shape(args)
-    plan = _plan(args, chunk, layout, present)
+    chunk, layout = _chunk_and_layout(args)
+    plan = _disk_layout(args, chunk, layout, present)
     array = ArrayId(str(_array_uuid(args.uuid, new_uuid)))
     members = tuple(
         NewMember(
             DeviceId(str(new_uuid())),
-            seen.everywhere or seen.path,
-            offset := _offset_on(seen, args, plan),
+            seen.stable_path or seen.path,
+            offset := _data_offset_on(seen, args, plan),
             seen.size_bytes // SECTOR - offset,
             role if role < args.raid_disks else -1,
         )
         for role, seen in enumerate(devices)
         if seen is not None
     )
-    problem = objection(array, members, present, arrays, force)
+    problem = claim_problem(array, members, present, arrays, force)
     if args.size_sectors is None and not force:
-        problem = _or_unlike(problem, present, plan)
+        problem = _with_size_warning(problem, present, plan)
     if problem:
         raise RequestError(prefixed(f"cannot create {name}", problem))
     orders = copy_orders(args.level, layout, args.raid_disks)
@@ -140,18 +134,20 @@ def create(
         slot_count=plan.area.slot_count,
     )
     sources = [seen for role, seen in enumerate(devices) if seen and role not in recover]
-    return Wish(replace(change, unreadable=_filler_on(sources, replaces)), force)
+    return ChangeRequest(
+        replace(change, unreadable=_inherited_unreadable(sources, replaces)), force
+    )
 
 
-def _filler_on(sources: Sequence[Look], replaces: ArrayState | None) -> Ranges:
+def _inherited_unreadable(sources: Sequence[DeviceScan], replaces: ArrayState | None) -> Ranges:
     """Return the earlier array's unreadable ranges, which stay lost since the data is not moved."""
     found = union(replaces.unreadable if replaces else (), *(seen.unreadable for seen in sources))
-    return () if too_many(found) else found
+    return () if overflow_problem(found) else found
 
 
 def _check_create(name: str, args: CreateArgs, arrays: Sequence[ArrayState]) -> None:
     problem = name_problem(name)
-    problem = problem or taken(name, arrays)
+    problem = problem or name_conflict(name, arrays)
     wanted = args.raid_disks + args.spare_disks
     if not 0 <= args.spare_disks <= MEMBERS_MAX:
         problem = f"{args.spare_disks} spare devices; expected 0 to {MEMBERS_MAX}"
@@ -165,21 +161,21 @@ def _check_create(name: str, args: CreateArgs, arrays: Sequence[ArrayState]) -> 
             f"{len(args.devices)} of {wanted}"
         )
     if problem:
-        raise RequestError(prefixed(f"cannot create {shown(name)}", problem))
+        raise RequestError(prefixed(f"cannot create {printable(name)}", problem))
 
 
 def _array_uuid(text: str | None, new_uuid: NewUuid) -> UUID:
     if text is None:
         return new_uuid()
-    uuid = uuid_in(text)
+    uuid = parse_uuid(text)
     if uuid is None:
-        raise RequestError(f"{shown(text)} is not a UUID: expected 32 hex digits")
+        raise RequestError(f"{printable(text)} is not a UUID: expected 32 hex digits")
     return uuid
 
 
-def _devices_of(args: CreateArgs, looks: Looks) -> list[Look | None]:
+def _devices_of(args: CreateArgs, looks: DeviceScans) -> list[DeviceScan | None]:
     """Return the devices in command-line order, with None for each `missing`."""
-    found: list[Look | None] = []
+    found: list[DeviceScan | None] = []
     names: set[str] = set()
     for role, name in enumerate(args.devices):
         if name == MISSING:
@@ -188,15 +184,15 @@ def _devices_of(args: CreateArgs, looks: Looks) -> list[Look | None]:
             found.append(None)
             continue
         if name in names:
-            raise RequestError(f"{shown(name)} is named twice")
+            raise RequestError(f"{printable(name)} is named twice")
         names.add(name)
-        found.append(look_at(name, looks))
+        found.append(scan_of(name, looks))
     if not names:
         raise RequestError("no real devices given: name at least one")
     return found
 
 
-def _shape(args: CreateArgs) -> tuple[int, int]:
+def _chunk_and_layout(args: CreateArgs) -> tuple[int, int]:
     """Return the chunk size in sectors and md's layout number."""
     level = args.level
     chunk = DEFAULT_CHUNK_SECTORS if args.chunk_sectors is None else args.chunk_sectors
@@ -206,11 +202,13 @@ def _shape(args: CreateArgs) -> tuple[int, int]:
     if not problem and max(chunk, args.size_sectors or 0) > SECTORS_MAX:
         problem = "chunk or size is out of range"
     if problem:
-        raise RequestError(f"cannot create {shown(args.name)}: {problem}")
+        raise RequestError(f"cannot create {printable(args.name)}: {problem}")
     return chunk, layout
 
 
-def _plan(args: CreateArgs, chunk: int, layout: int, devices: Sequence[Look]) -> Layout:
+def _disk_layout(
+    args: CreateArgs, chunk: int, layout: int, devices: Sequence[DeviceScan]
+) -> MemberLayout:
     """Compute the on-disk layout. Members of an earlier array keep their data offset."""
     least = min(devices, key=lambda seen: seen.size_bytes)
     level, disks, sectors = args.level, args.raid_disks, least.size_bytes // SECTOR
@@ -227,23 +225,23 @@ def _plan(args: CreateArgs, chunk: int, layout: int, devices: Sequence[Look]) ->
     elif former:
         plan = _with_offset(plan, args, min(former), "cannot keep the members' data offset")
 
-    def room_on(seen: Look) -> int:
+    def room_on(seen: DeviceScan) -> int:
         # The data ends before a trailing signature, as a stalled writer's wipe could land late.
         exact = args.assume_clean or args.size_sectors is not None
         end_bytes = seen.size_bytes if exact else seen.tail_signature_bytes or seen.size_bytes
-        return component_sectors(end_bytes // SECTOR - _offset_on(seen, args, plan), chunk)
+        return component_sectors(end_bytes // SECTOR - _data_offset_on(seen, args, plan), chunk)
 
     least = min(devices, key=room_on)
-    return replace(plan, component_size_sectors=_component(args, room_on(least), chunk, least))
+    return replace(plan, component_size_sectors=_component_size(args, room_on(least), chunk, least))
 
 
-def _offset_on(seen: Look, args: CreateArgs, plan: Layout) -> int:
+def _data_offset_on(seen: DeviceScan, args: CreateArgs, plan: MemberLayout) -> int:
     if args.data_offset_sectors is None and seen.superblock is not None:
         return seen.superblock.data_offset_sectors
     return plan.data_offset_sectors
 
 
-def _or_unlike(problem: str, devices: Sequence[Look], plan: Layout) -> str:
+def _with_size_warning(problem: str, devices: Sequence[DeviceScan], plan: MemberLayout) -> str:
     """Add mdadm's warning about a much larger disk, often the wrong one, to `problem` (Create.c).
     All warnings are shown together, because one confirmation overrides them all."""
     largest = max(devices, key=lambda seen: seen.size_bytes)
@@ -255,12 +253,14 @@ def _or_unlike(problem: str, devices: Sequence[Look], plan: Layout) -> str:
         return problem
     unlike = f"largest drive ({largest.path}) exceeds size ({size // 2}K) by more than 1%"
     cause = f"{unlike}; {other.cause}" if problem else unlike
-    return Reason(Code.NEEDS_CONFIRMATION, cause, other.hint or IF_MEANT)
+    return Reason(Code.NEEDS_CONFIRMATION, cause, other.hint or FORCE_HINT)
 
 
-def _with_offset(plan: Layout, args: CreateArgs, offset_sectors: int, refusal: str) -> Layout:
+def _with_offset(
+    plan: MemberLayout, args: CreateArgs, offset_sectors: int, refusal: str
+) -> MemberLayout:
     """Return the layout with this data offset and the largest cluster area that fits before it."""
-    areas = [area_with(slots, plan.area.slot_bytes) for _, slots in PROFILES]
+    areas = [area_for_slots(slots, plan.area.slot_bytes) for _, slots in AREA_PROFILES]
     area = next((one for one in areas if one.end_bytes <= offset_sectors * SECTOR), None)
     if area is None or offset_sectors % 8 or offset_sectors > SECTORS_MAX:
         chosen = args.data_offset_sectors is not None
@@ -284,7 +284,7 @@ def _check_bitmap_chunk(wanted: int, covered_sectors: int) -> None:
         )
 
 
-def _component(args: CreateArgs, room: int, chunk: int, least: Look) -> int:
+def _component_size(args: CreateArgs, room: int, chunk: int, least: DeviceScan) -> int:
     if args.size_sectors is None:
         size = room
     else:

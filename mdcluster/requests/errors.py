@@ -1,6 +1,6 @@
 """The error for a request that is refused before it becomes a proposal."""
 
-from mdcluster.core.reasons import Code
+from mdcluster.core.model.reasons import Code
 from mdcluster.errors import MdclusterError
 
 

@@ -3,59 +3,62 @@
 from dataclasses import replace
 
 from mdcluster.control.verbs import ActivateArgs, ExclusiveArgs, Verb
-from mdcluster.core.model import (
-    ArrayState,
-    CreateArray,
-    NodeId,
-    SetExclusive,
-    StartArray,
-    StopArray,
-)
-from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules.exclusive import not_exclusive
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import CreateArray, SetExclusive, StartArray, StopArray
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.exclusive import not_exclusive_refusal
 from mdcluster.core.view import NodeView
+from mdcluster.requests.change_request import ChangeRequest
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array
-from mdcluster.requests.views import names_of, states_of
-from mdcluster.requests.wish import Wish
+from mdcluster.status.views import names_of, states_of
 
 
-def exclusive_change(verb: Verb, args: ActivateArgs | ExclusiveArgs, view: NodeView) -> Wish:
+def exclusive_change(
+    verb: Verb, args: ActivateArgs | ExclusiveArgs, view: NodeView
+) -> ChangeRequest:
     state = find_array(states_of(view), args.array)
     if isinstance(args, ActivateArgs):
-        node = _data_node(view, f"activate {state.name}")
+        node = _require_voter(view, f"activate {state.name}")
         start = StartArray(state.uuid, run=args.run, node=node, exclusive=True)
-        return Wish(replace(start, migrate=args.migrate, run_after_wait=args.run_after_wait))
+        return ChangeRequest(
+            replace(start, migrate=args.migrate, run_after_wait=args.run_after_wait)
+        )
     if verb is not Verb.DEACTIVATE:
-        return Wish(SetExclusive(state.uuid, verb is Verb.EXCLUSIVE, view.me.node))
+        return ChangeRequest(SetExclusive(state.uuid, verb is Verb.EXCLUSIVE, view.me.node))
     # The stored entry may be newer than the applied state.
     stored = (entry.state for entry in view.entries if entry.key == state.uuid)
     if not any(isinstance(s, ArrayState) and s.exclusive for s in (state, *stored)):
-        raise RequestError(not_exclusive(state.name))
-    return Wish(StopArray(state.uuid, _data_node(view, f"deactivate {state.name}")))
+        raise RequestError(not_exclusive_refusal(state.name))
+    return ChangeRequest(StopArray(state.uuid, _require_voter(view, f"deactivate {state.name}")))
 
 
-def deactivation_note(wish: Wish, view: NodeView) -> str:
+def deactivation_note(request: ChangeRequest, view: NodeView) -> str:
     """Return the message that replaces "deactivated" if the array is not active here, or ''."""
-    assert isinstance(wish.change, StopArray)
-    state, names = find_array(states_of(view), wish.change.array), names_of(view)
-    if any(life.node == view.me.node for life in state.running):
+    assert isinstance(request.change, StopArray)
+    state, names = find_array(states_of(view), request.change.array), names_of(view)
+    if any(incarnation.node == view.me.node for incarnation in state.running):
         return ""
-    owners = " and ".join(sorted(names.get(life.node, life.node) for life in state.running))
+    owners = " and ".join(
+        sorted(names.get(incarnation.node, incarnation.node) for incarnation in state.running)
+    )
     return f"{state.name} was not active on this node" + f"; it is active on {owners}" * bool(
         owners
     )
 
 
-def owned_here(wishes: tuple[Wish, ...], view: NodeView) -> tuple[Wish, ...]:
+def with_local_owner(
+    requests: tuple[ChangeRequest, ...], view: NodeView
+) -> tuple[ChangeRequest, ...]:
     """Amend the changes of a `--create` so that the array is exclusive and active on this node."""
-    *first, last = wishes
+    *first, last = requests
     assert isinstance(last.change, CreateArray)
-    owner = _data_node(view, "create an exclusive array")
+    owner = _require_voter(view, "create an exclusive array")
     return (*first, replace(last, change=replace(last.change, owner=owner)))
 
 
-def _data_node(view: NodeView, action: str) -> NodeId:
+def _require_voter(view: NodeView, action: str) -> NodeId:
     if view.cluster.voter(view.me.node) is None:
         cause = f"cannot {action} on {view.name}: it is a spectator, or has no vote yet"
         raise RequestError(Reason(Code.CONFLICT, cause, "run the command on a voter"))

@@ -8,34 +8,33 @@ from collections.abc import Mapping
 from uuid import uuid4
 
 from mdcluster.control.verbs import AssembleArgs
-from mdcluster.core.model import (
-    ZERO,
+from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.changes import (
     AddMember,
-    ArrayState,
-    DeviceId,
-    Member,
     NewMember,
     NoteBadSectors,
     RemoveMember,
     RestoreSuperblocks,
-    Stamp,
 )
-from mdcluster.core.ranges import difference, union
-from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules.bad_sectors import that_fit
-from mdcluster.core.rules.loss import is_dispensable
-from mdcluster.members.look import Look
+from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId
+from mdcluster.core.model.ranges import difference, union
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.data_loss import is_dispensable
+from mdcluster.core.rules.sync.bad_sectors import fitting_prefix
+from mdcluster.members.discovery.device_scan import DeviceScan
+from mdcluster.requests.change_request import ChangeRequest, DeviceScans
 from mdcluster.requests.errors import RequestError
-from mdcluster.requests.wish import Looks, Wish
 
 
 def before_start(
-    args: AssembleArgs, state: ArrayState, named: Looks, visible: Looks
-) -> tuple[Wish, ...]:
+    args: AssembleArgs, state: ArrayState, named: DeviceScans, visible: DeviceScans
+) -> tuple[ChangeRequest, ...]:
     """Return the changes that precede the start. `visible` has all members found on this node."""
     given = _by_device(state, named)
     looks = _by_device(state, visible) | given
-    damaged = [m for m in state.writable if m.device in given and given[m.device].overwritten]
+    damaged = [
+        m for m in state.writable if m.device in given and given[m.device].overwritten_member
+    ]
     if damaged and not args.force:
         cause = f"the superblock on {given[damaged[0].device].path} was overwritten"
         hint = "use --force to recover it from an intact member; a last copy is taken as it is"
@@ -48,43 +47,53 @@ def before_start(
             cause = f"{given[member.device].path} was overwritten, and an intact copy was not named"
             hint = f"name all members (see mdcadm --detail {state.name})"
             raise RequestError(Reason(Code.CONFLICT, cause, hint))
-    wishes = list(_list_filler(state, looks))
+    requests = list(_mark_unreadable(state, looks))
     if kept := tuple(_as_new(m, m.device, given[m.device]) for m in damaged if m not in recover):
-        wishes.append(Wish(RestoreSuperblocks(state.uuid, kept), force=True))
+        requests.append(ChangeRequest(RestoreSuperblocks(state.uuid, kept), force=True))
     for member in recover:
         new = _as_new(member, DeviceId(str(uuid4())), given[member.device])
-        wishes.append(Wish(RemoveMember(state.uuid, member.device), force=True))
-        wishes.append(Wish(AddMember(state.uuid, new), force=True))
-    return tuple(wishes)
+        requests.append(ChangeRequest(RemoveMember(state.uuid, member.device), force=True))
+        requests.append(ChangeRequest(AddMember(state.uuid, new), force=True))
+    return tuple(requests)
 
 
-def _by_device(state: ArrayState, looks: Looks) -> dict[DeviceId, Look]:
-    owners = ((seen.overwritten or (seen.array, seen.device), seen) for seen in looks.values())
+def _by_device(state: ArrayState, looks: DeviceScans) -> dict[DeviceId, DeviceScan]:
+    owners = (
+        (seen.overwritten_member or (seen.array, seen.device), seen) for seen in looks.values()
+    )
     return {device: seen for (array, device), seen in owners if device and array == state.uuid}
 
 
-def _as_new(member: Member, device: DeviceId, seen: Look) -> NewMember:
+def _as_new(member: Member, device: DeviceId, seen: DeviceScan) -> NewMember:
     room = member.data_offset_sectors, member.data_size_sectors
-    path = seen.everywhere or seen.path
+    path = seen.stable_path or seen.path
     return NewMember(device, path, *room, site=member.site, write_mostly=member.write_mostly)
 
 
-def _rank(seen: Look) -> tuple[bool, Stamp, bool, bool]:
+def _rank(seen: DeviceScan) -> tuple[bool, CommitVersion, bool, bool]:
     """Rank a copy by preference: current, then least outdated, intact, and free of signatures."""
-    age = seen.last_commit.stamp if seen.outdated and seen.last_commit else ZERO
-    return not seen.outdated, age, not seen.overwritten, seen.tail_signature_bytes is None
+    age = seen.last_commit.version if seen.outdated and seen.last_commit else ZERO_VERSION
+    return not seen.outdated, age, not seen.overwritten_member, seen.tail_signature_bytes is None
 
 
-def _has_better_copy(state: ArrayState, member: Member, looks: Mapping[DeviceId, Look]) -> bool:
+def _has_better_copy(
+    state: ArrayState, member: Member, looks: Mapping[DeviceId, DeviceScan]
+) -> bool:
     rank = _rank(looks[member.device])
     better = {device for device, seen in looks.items() if _rank(seen) > rank}
     return is_dispensable(state, member.device, {m.device for m in state.in_sync} - better)
 
 
-def _list_filler(state: ArrayState, looks: Mapping[DeviceId, Look]) -> tuple[Wish, ...]:
+def _mark_unreadable(
+    state: ArrayState, looks: Mapping[DeviceId, DeviceScan]
+) -> tuple[ChangeRequest, ...]:
     """Mark as unreadable the ranges that were unreadable in an old copy which stays in use."""
     used = (m for m in state.in_sync if m.device in looks and not _has_better_copy(state, m, looks))
     old = (looks[m.device] for m in used if looks[m.device].outdated)
-    new = that_fit(state, difference(union(*(seen.unreadable for seen in old)), state.unreadable))
+    new = fitting_prefix(
+        state, difference(union(*(seen.unreadable for seen in old)), state.unreadable)
+    )
     changes = NoteBadSectors(state.uuid, new, unreadable=True), NoteBadSectors(state.uuid, new)
-    return tuple(Wish(change, force=True) for change in changes if new and not state.running)
+    return tuple(
+        ChangeRequest(change, force=True) for change in changes if new and not state.running
+    )

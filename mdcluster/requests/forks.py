@@ -7,82 +7,84 @@ import time
 from collections.abc import Sequence
 
 from mdcluster.control.verbs import MemberArgs, ResolveForkArgs
-from mdcluster.core.model import (
-    AdoptArray,
-    ArrayChange,
-    ArrayState,
-    FailMember,
-    MemberState,
-    RemoveMember,
-)
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.array import ArrayState, MemberState
+from mdcluster.core.model.changes import AdoptArray, ArrayChange, FailMember, RemoveMember
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.arrays import Refused, apply_change
-from mdcluster.core.rules.forks import half_of, is_forked
+from mdcluster.core.rules.forks import fork_half, is_forked
 from mdcluster.core.rules.geometry import survives_without
-from mdcluster.members.forks import ForkedMember, Forks
-from mdcluster.members.look import Look
+from mdcluster.members.discovery.device_scan import DeviceScan
+from mdcluster.members.forks import ForkDetector, ForkedMember
 from mdcluster.requests import build
+from mdcluster.requests.change_request import ChangeRequest
 from mdcluster.requests.errors import RequestError
-from mdcluster.requests.names import find_array, shown
-from mdcluster.requests.wish import Wish
+from mdcluster.requests.names import find_array, printable
 
-_Steps = tuple[list[ArrayChange], list[Look]]
+_Steps = tuple[list[ArrayChange], list[DeviceScan]]
 """The changes that reduce the array to the kept half, and the devices to add afterwards."""
 
 
 async def resolve_fork(
-    args: ResolveForkArgs, arrays: Sequence[ArrayState], looks: Sequence[Look], forks: Forks
-) -> tuple[Wish, ...]:
+    args: ResolveForkArgs,
+    arrays: Sequence[ArrayState],
+    looks: Sequence[DeviceScan],
+    detector: ForkDetector,
+) -> tuple[ChangeRequest, ...]:
     """Build the changes. `looks` has the scan of `args.keep`, then those of all visible members."""
     state, keep = find_array(arrays, args.array), looks[0]
     mine = [seen for seen in looks[1:] if seen.array == state.uuid]
-    forked = [one for seen in mine if (one := await forks.check(seen))]
+    forked = [one for seen in mine if (one := await detector.check(seen))]
     if not forked:
         cause = f"no disk that this node sees is forked from {state.name}"
         raise RequestError(Reason(Code.CONFLICT, cause, "see mdcadm --why on each node"))
     if all(seen.identity != keep.identity for seen in mine):
-        cause = f"{shown(args.keep)} is not a member of either half of {state.name}"
+        cause = f"{printable(args.keep)} is not a member of either half of {state.name}"
         raise RequestError(Reason(Code.NOT_FOUND, cause, "see mdcinspect compare"))
     chosen = next((one for one in forked if one.device == keep.device), None)
     if chosen is None:
         changes, lost = _keep_current(state, keep, forked, mine)
     else:
         changes, lost = _keep_other(state, chosen, forked, mine)
-    wishes = _wishes(args, state, arrays, changes, lost)
+    requests = _requests(args, state, arrays, changes, lost)
     if not args.force:
-        raise RequestError(Reason(Code.NEEDS_FORCE, _loss(state, lost), "confirm with --force"))
-    return wishes
+        raise RequestError(
+            Reason(Code.NEEDS_FORCE, _describe_loss(state, lost), "confirm with --force")
+        )
+    return requests
 
 
 def _keep_current(
-    state: ArrayState, keep: Look, forked: Sequence[ForkedMember], mine: Sequence[Look]
+    state: ArrayState, keep: DeviceScan, forked: Sequence[ForkedMember], mine: Sequence[DeviceScan]
 ) -> _Steps:
     others = {one.device for one in forked}
-    _require_whole(state, keep, [seen for seen in mine if seen.device not in others])
+    _require_complete(state, keep, [seen for seen in mine if seen.device not in others])
     changes: list[ArrayChange] = []
     for member in (m for m in state.members if m.device in others):
         if member.state is not MemberState.FAULTY:
             changes.append(FailMember(state.uuid, member.device, "its half of a fork is discarded"))
         changes.append(RemoveMember(state.uuid, member.device))
-    return changes, [one.seen for one in forked]
+    return changes, [one.scan for one in forked]
 
 
 def _keep_other(
-    state: ArrayState, chosen: ForkedMember, forked: Sequence[ForkedMember], mine: Sequence[Look]
+    state: ArrayState,
+    chosen: ForkedMember,
+    forked: Sequence[ForkedMember],
+    mine: Sequence[DeviceScan],
 ) -> _Steps:
     half = [
         one
         for one in forked
         if not (is_forked(one.commit, chosen.commit) or is_forked(chosen.commit, one.commit))
     ]
-    newest = max((one.commit for one in half), key=lambda commit: commit.stamp)
+    newest = max((one.commit for one in half), key=lambda commit: commit.version)
     theirs = newest.state
     assert isinstance(theirs, ArrayState)
-    _require_whole(theirs, chosen.seen, [one.seen for one in half])
-    paths = {one.device: one.seen.everywhere or one.seen.path for one in half}
+    _require_complete(theirs, chosen.scan, [one.scan for one in half])
+    paths = {one.device: one.scan.stable_path or one.scan.path for one in half}
     kept = {m.device: m for m in theirs.in_sync if m.device in paths}
     where = tuple(paths[device] for device in kept)
-    switch = AdoptArray(state.uuid, half_of(theirs, kept.values()), where, newest.stamp.events)
+    switch = AdoptArray(state.uuid, fork_half(theirs, kept.values()), where, newest.version.events)
     # Members with data come first, so that they take the vacant roles and spares stay spares.
     listed = sorted((*state.writable, *theirs.writable), key=lambda member: member.role < 0)
     rest = dict.fromkeys([*(one.device for one in forked), *(m.device for m in listed)])
@@ -90,7 +92,7 @@ def _keep_other(
     return [switch], [here[device] for device in rest if device in here and device not in kept]
 
 
-def _require_whole(half: ArrayState, keep: Look, present: Sequence[Look]) -> None:
+def _require_complete(half: ArrayState, keep: DeviceScan, present: Sequence[DeviceScan]) -> None:
     if all(member.device != keep.device for member in half.in_sync):
         cause = f"{keep.path} is not in sync in its half of {half.name}"
         raise RequestError(Reason(Code.INVALID, cause, "name a member that is"))
@@ -100,13 +102,13 @@ def _require_whole(half: ArrayState, keep: Look, present: Sequence[Look]) -> Non
         raise RequestError(Reason(Code.NOT_FOUND, cause, "make its disks visible to every node"))
 
 
-def _wishes(
+def _requests(
     args: ResolveForkArgs,
     state: ArrayState,
     arrays: Sequence[ArrayState],
     changes: Sequence[ArrayChange],
-    lost: Sequence[Look],
-) -> tuple[Wish, ...]:
+    lost: Sequence[DeviceScan],
+) -> tuple[ChangeRequest, ...]:
     others = [other for other in arrays if other is not state]
     for change in changes:
         after = apply_change(state, change, others=others)
@@ -121,10 +123,10 @@ def _wishes(
         )
         for seen in lost
     )
-    return (*(Wish(change, force=True) for change in changes), *adds)
+    return (*(ChangeRequest(change, force=True) for change in changes), *adds)
 
 
-def _loss(state: ArrayState, lost: Sequence[Look]) -> str:
+def _describe_loss(state: ArrayState, lost: Sequence[DeviceScan]) -> str:
     if not lost:
         return f"{state.name} loses every write made to its present members since the fork"
     paths = ", ".join(seen.path for seen in lost)

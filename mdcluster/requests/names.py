@@ -4,15 +4,12 @@ import re
 from collections.abc import Container, Iterable, Mapping, Sequence
 from uuid import UUID
 
-from mdcluster.core.cures import (
-    Hint,
-    cures_of,
-    mdcadm,
-)
-from mdcluster.core.model import ArrayState, DeviceId, Member, NodeId, Snapshot
-from mdcluster.core.reasons import Code, Reason
-from mdcluster.devnames import kernel_names, plain_name
-from mdcluster.members.look import Look
+from mdcluster.core.model.array import ArrayState, Member, Snapshot
+from mdcluster.core.model.cures import Hint, cures_of, mdcadm
+from mdcluster.core.model.ids import DeviceId, NodeId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.devnames import array_name_of, kernel_names
+from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.requests.errors import RequestError
 
 _HEX = re.compile(r"[0-9a-fA-F]{32}")
@@ -22,13 +19,13 @@ _SHOWN_MAX = 80
 _LISTED_MAX = 64
 
 
-def shown(text: str) -> str:
+def printable(text: str) -> str:
     """Shorten and escape user input for use in a message."""
     cut = text if len(text) <= _SHOWN_MAX else text[: _SHOWN_MAX - 3] + "..."
     return ascii(cut)[1:-1]
 
 
-def uuid_in(text: str) -> UUID | None:
+def parse_uuid(text: str) -> UUID | None:
     """Parse a UUID in canonical or mdadm's (8:8:8:8) form. Return None if the text is no UUID."""
     digits = text.translate(_SEPARATORS)
     return UUID(digits) if _HEX.fullmatch(digits) else None
@@ -68,7 +65,9 @@ def find_snapshot(arrays: Iterable[ArrayState], text: str) -> tuple[ArrayState, 
     """Return the array and its snapshot that has this name, path or UUID, or None."""
     for state in arrays:
         snapshot = state.snapshot
-        if snapshot and (snapshot.name == plain_name(text) or snapshot.uuid == str(uuid_in(text))):
+        if snapshot and (
+            snapshot.name == array_name_of(text) or snapshot.uuid == str(parse_uuid(text))
+        ):
             return state, snapshot
     return None
 
@@ -76,9 +75,9 @@ def find_snapshot(arrays: Iterable[ArrayState], text: str) -> tuple[ArrayState, 
 def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
     """Return the array with this name, path or UUID, or else with this unique superblock name."""
     known = tuple(arrays)
-    name, uuid = plain_name(text), uuid_in(text)
+    name, uuid = array_name_of(text), parse_uuid(text)
     for state in known:
-        if state.name == name or (uuid is not None and uuid_in(state.uuid) == uuid):
+        if state.name == name or (uuid is not None and parse_uuid(state.uuid) == uuid):
             return state
     for state in known:
         if text in kernel_names(state.name):
@@ -87,13 +86,13 @@ def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
         cause = f"{name} is a read-only snapshot of {found[0].name}"
         hint = "it takes only --assemble, --stop, --detail, --rejoin and --forget"
         raise RequestError(Reason(Code.INVALID, cause, hint))
-    so_called = [state for state in known if name in set_names(state.set_name)]
+    so_called = [state for state in known if name in superblock_aliases(state.set_name)]
     if len(so_called) == 1:
         return so_called[0]
     if so_called:
         names = " or ".join(sorted(state.name for state in so_called))
         raise RequestError(
-            f"several arrays have the name {shown(text)} in their superblocks; use {names}"
+            f"several arrays have the name {printable(text)} in their superblocks; use {names}"
         )
     names = ", ".join(sorted(state.name for state in known)[:_LISTED_MAX]) or "none"
     if len(known) > _LISTED_MAX:
@@ -101,20 +100,20 @@ def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
     raise RequestError(
         Reason(
             Code.NOT_FOUND,
-            f"there is no array {shown(text)} in this cluster; its arrays are: {names}",
+            f"there is no array {printable(text)} in this cluster; its arrays are: {names}",
         )
     )
 
 
-def set_names(set_name: str) -> tuple[str, ...]:
+def superblock_aliases(set_name: str) -> tuple[str, ...]:
     """Return the names that match a superblock's name: `HOST:NAME` also matches `NAME`."""
     return tuple(dict.fromkeys((set_name, set_name.rpartition(":")[2]))) if set_name else ()
 
 
-def find_node(names: Mapping[NodeId, str], there: Container[NodeId], text: str) -> NodeId:
+def find_node(names: Mapping[NodeId, str], connected: Container[NodeId], text: str) -> NodeId:
     """Return the node with this name or UUID. If several match, prefer a connected node."""
     found = find_nodes(names, text)
-    return next((node for node in found if node in there), found[0])
+    return next((node for node in found if node in connected), found[0])
 
 
 def find_nodes(names: Mapping[NodeId, str], text: str) -> tuple[NodeId, ...]:
@@ -122,30 +121,30 @@ def find_nodes(names: Mapping[NodeId, str], text: str) -> tuple[NodeId, ...]:
 
     A host that was replaced, or has lost its state directory, keeps its name but gets a new UUID.
     """
-    uuid = uuid_in(text)
+    uuid = parse_uuid(text)
     found = tuple(
         node
         for node, name in sorted(names.items())
-        if text in (name, node) or (uuid is not None and uuid_in(node) == uuid)
+        if text in (name, node) or (uuid is not None and parse_uuid(node) == uuid)
     )
     if found:
         return found
     known = ", ".join(sorted(names.values())) or "none"
     raise RequestError(
-        Reason(Code.NOT_FOUND, f"there is no node {shown(text)}; the known nodes are: {known}")
+        Reason(Code.NOT_FOUND, f"there is no node {printable(text)}; the known nodes are: {known}")
     )
 
 
 def find_member(
-    state: ArrayState, text: str, paths: Mapping[DeviceId, str], seen: Look | None
+    state: ArrayState, text: str, paths: Mapping[DeviceId, str], seen: DeviceScan | None
 ) -> Member:
     """Return the member with this path, device UUID or number.
 
     `paths` has the members' paths on this node. `seen` is the scan of `text`, if that is a path.
     """
-    uuid = uuid_in(text)
+    uuid = parse_uuid(text)
     for member in state.members:
-        if uuid is not None and uuid_in(member.device) == uuid:
+        if uuid is not None and parse_uuid(member.device) == uuid:
             return member
         if text.isdecimal() and len(text) <= 4 and member.number == int(text):
             return member
@@ -155,23 +154,33 @@ def find_member(
             return member_seen
     elif (gone := _by_path(state.members, text, paths)) is not None:
         return gone  # The device is unreadable, so its last known path identifies it.
-    why = f": {belongs_to(seen)}" if seen is not None else ""
-    if seen is not None and seen.array is not None and uuid_in(seen.array) == uuid_in(state.uuid):
+    why = f": {describe_membership(seen)}" if seen is not None else ""
+    if (
+        seen is not None
+        and seen.array is not None
+        and parse_uuid(seen.array) == parse_uuid(state.uuid)
+    ):
         why = Hint(": it was removed; to add it, run ", mdcadm(state.name, "--add", text))
     raise RequestError(
-        Reason(Code.NOT_FOUND, Hint(f"{shown(text)} is not a member of array {state.name}", why))
+        Reason(
+            Code.NOT_FOUND, Hint(f"{printable(text)} is not a member of array {state.name}", why)
+        )
     )
 
 
-def belongs_to(seen: Look) -> str:
+def describe_membership(seen: DeviceScan) -> str:
     """Describe the array that the device belongs to, according to its metadata."""
     superblock, header = seen.superblock, seen.header
     if superblock is None:
-        return seen.problem or (f"it has {seen.in_md}" if seen.in_md else "it has no superblock")
-    array = f"array {shown(superblock.set_name)} ({superblock.set_uuid})"
-    if not superblock.guarded:
+        return seen.problem or (
+            f"it has {seen.md_problem}" if seen.md_problem else "it has no superblock"
+        )
+    array = f"array {printable(superblock.set_name)} ({superblock.set_uuid})"
+    if not superblock.has_guard_bit:
         return f"it is a member of the plain {array}"
-    cluster = f" of cluster {shown(header.cluster_name)}" if header is not None else " of a cluster"
+    cluster = (
+        f" of cluster {printable(header.cluster_name)}" if header is not None else " of a cluster"
+    )
     return f"it is a member of {array}{cluster}"
 
 

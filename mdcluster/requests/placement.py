@@ -3,11 +3,12 @@
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from mdcluster.core.model import AddMember, ArrayState, CreateArray, NewMember, ReAddMember
-from mdcluster.core.reasons import prefixed
-from mdcluster.core.rules.sites import placement_problem
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import AddMember, CreateArray, NewMember, ReAddMember
+from mdcluster.core.model.reasons import prefixed
+from mdcluster.core.rules.site_placement import placement_problem
+from mdcluster.requests.change_request import ChangeRequest
 from mdcluster.requests.errors import RequestError
-from mdcluster.requests.wish import Wish
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,39 +19,41 @@ class Placement:
     write_mostly: Container[str] = ()
     readwrite: Container[str] = ()
 
-    def of(self, member: NewMember) -> NewMember:
+    def apply_to(self, member: NewMember) -> NewMember:
         site = self.sites.get(member.path, "")
         return replace(member, site=site, write_mostly=member.path in self.write_mostly)
 
 
-def new_paths(wishes: Sequence[Wish]) -> Iterator[str]:
-    for change in (wish.change for wish in wishes):
+def new_paths(requests: Sequence[ChangeRequest]) -> Iterator[str]:
+    for change in (request.change for request in requests):
         if isinstance(change, CreateArray):
             yield from (member.path for member in change.members)
         elif isinstance(change, AddMember):
             yield change.member.path
 
 
-def placed(wish: Wish, placement: Placement, arrays: Sequence[ArrayState], *, force: bool) -> Wish:
+def with_placement(
+    request: ChangeRequest, placement: Placement, arrays: Sequence[ArrayState], *, force: bool
+) -> ChangeRequest:
     """Add sites and flags to the change. `force` is true only for `--force`, which overrides the
-    site rules. `wish.force` cannot be used for that, because `--run` also sets it."""
-    change = wish.change
+    site rules. `request.force` cannot be used for that, because `--run` also sets it."""
+    change = request.change
     if isinstance(change, CreateArray):
-        change = replace(change, members=tuple(map(placement.of, change.members)))
+        change = replace(change, members=tuple(map(placement.apply_to, change.members)))
         if not force and (problem := placement_problem(change)):
             raise RequestError(prefixed(f"cannot create {change.name}", problem))
         level, flagged = change.level, any(member.write_mostly for member in change.members)
     elif isinstance(change, AddMember | ReAddMember):
         level = next(state.level for state in arrays if state.uuid == change.array)
         if isinstance(change, AddMember):
-            change = replace(change, member=placement.of(change.member))
+            change = replace(change, member=placement.apply_to(change.member))
             flagged = change.member.write_mostly
         elif (
             flagged := change.path in placement.write_mostly
         ) or change.path in placement.readwrite:
             change = replace(change, write_mostly=flagged)
     else:
-        return wish
+        return request
     if flagged and level != 1:
         raise RequestError(f"--write-mostly needs a raid1; md ignores it in a raid{level}")
-    return replace(wish, change=change)
+    return replace(request, change=change)

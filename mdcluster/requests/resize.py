@@ -4,16 +4,17 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from mdcluster.control.verbs import GrowArgs
-from mdcluster.core.model import ArrayState, SetBitmap, SetSize
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import SetBitmap, SetSize
 from mdcluster.core.rules.bitmaps import CHUNK_MAX_SECTORS
 from mdcluster.core.rules.geometry import pages_needed
-from mdcluster.members.look import Look
+from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata.layout import component_sectors
 from mdcluster.metadata.superblock import SECTOR
 
 
 def resize(
-    args: GrowArgs, state: ArrayState, looks: Iterable[Look]
+    args: GrowArgs, state: ArrayState, looks: Iterable[DeviceScan]
 ) -> tuple[SetBitmap | SetSize, ...]:
     """Build the changes. Bitmap slots cannot grow, so larger bitmap chunks may be set first."""
     disks = {seen.device: seen.size_bytes // SECTOR for seen in looks}

@@ -4,63 +4,60 @@ from collections.abc import Mapping
 from uuid import uuid4
 
 from mdcluster.control.verbs import Args, AssembleArgs, RejoinArgs, Scope, SplitArgs, StopArgs, Verb
-from mdcluster.core.cures import Hint, mdcadm, run_first
-from mdcluster.core.model import (
-    ArrayId,
-    ArrayState,
-    DeviceId,
-    ForgetSnapshot,
-    ReAddMember,
-    SetSnapshotReader,
-    Snapshot,
-    SplitMember,
-)
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.array import ArrayState, Snapshot
+from mdcluster.core.model.changes import ForgetSnapshot, ReAddMember, SetSnapshotReader, SplitMember
+from mdcluster.core.model.cures import Hint, mdcadm, run_first
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
-from mdcluster.devnames import plain_name
+from mdcluster.devnames import array_name_of
+from mdcluster.requests.change_request import ChangeRequest, DeviceScans
 from mdcluster.requests.errors import RequestError
-from mdcluster.requests.names import find_array, find_member, find_snapshot, shown
-from mdcluster.requests.views import alive, names_of, states_of
-from mdcluster.requests.wish import Looks, Wish
+from mdcluster.requests.names import find_array, find_member, find_snapshot, printable
+from mdcluster.status.views import alive, names_of, states_of
 
 Paths = Mapping[DeviceId, str]
 
 
-def split(args: SplitArgs, view: NodeView, looks: Looks, paths: Paths, now_s: int) -> Wish:
+def split(
+    args: SplitArgs, view: NodeView, looks: DeviceScans, paths: Paths, now_s: int
+) -> ChangeRequest:
     """Build a split. It takes the last role by default, because pinned reads use the first."""
     state = find_array(states_of(view), args.array)
     member = max(state.in_sync, key=lambda m: m.role)
     if args.device:
         member = find_member(state, args.device, paths, looks.get(args.device))
-    uuid, name = ArrayId(str(uuid4())), plain_name(args.name)
-    return Wish(SplitMember(state.uuid, member.device, uuid, name, now_s), args.force)
+    uuid, name = ArrayId(str(uuid4())), array_name_of(args.name)
+    return ChangeRequest(SplitMember(state.uuid, member.device, uuid, name, now_s), args.force)
 
 
-def named(args: Args, view: NodeView) -> tuple[ArrayState, Snapshot] | None:
+def named_snapshot(args: Args, view: NodeView) -> tuple[ArrayState, Snapshot] | None:
     """Return the array and the snapshot that this request names, or None."""
     if isinstance(args, AssembleArgs | StopArgs | RejoinArgs):
         return find_snapshot(states_of(view), args.array)
     return None
 
 
-def wish_for(verb: Verb, args: Args, view: NodeView, paths: Paths) -> Wish | None:
+def snapshot_change(verb: Verb, args: Args, view: NodeView, paths: Paths) -> ChangeRequest | None:
     """Build the change for a request that names a snapshot. Return None for other requests."""
-    found = named(args, view)
+    found = named_snapshot(args, view)
     if found is None:
         if isinstance(args, RejoinArgs):
             known = ", ".join(s.snapshot.name for s in states_of(view) if s.snapshot) or "none"
-            cause = f"there is no snapshot {shown(args.array)} in this cluster"
+            cause = f"there is no snapshot {printable(args.array)} in this cluster"
             raise RequestError(Reason(Code.NOT_FOUND, cause, f"its snapshots are: {known}"))
         return None
     state, snapshot = found
     if isinstance(args, RejoinArgs):
         force = _overrides_readers(snapshot, view, force=args.force)
         path = paths.get(snapshot.device, snapshot.device)
-        return Wish(ReAddMember(state.uuid, snapshot.device, path, snapshot=snapshot.uuid), force)
+        return ChangeRequest(
+            ReAddMember(state.uuid, snapshot.device, path, snapshot=snapshot.uuid), force
+        )
     assert isinstance(args, AssembleArgs | StopArgs)
     if isinstance(args, StopArgs) and verb is Verb.FORGET:
         force = _overrides_readers(snapshot, view, force=args.force)
-        return Wish(ForgetSnapshot(state.uuid, snapshot.uuid), force)
+        return ChangeRequest(ForgetSnapshot(state.uuid, snapshot.uuid), force)
     on = isinstance(args, AssembleArgs)
     selects = isinstance(args, AssembleArgs) and (args.devices or args.uuid)
     if selects or args.scope is Scope.CLUSTER or verb not in (Verb.ASSEMBLE, Verb.STOP):
@@ -68,7 +65,7 @@ def wish_for(verb: Verb, args: Args, view: NodeView, paths: Paths) -> Wish | Non
         cure = mdcadm("--assemble" if on else "--stop", snapshot.name)
         hint = Hint("run ", cure, ", without other arguments, on each node")
         raise RequestError(Reason(Code.INVALID, cause, hint))
-    return Wish(SetSnapshotReader(state.uuid, snapshot.uuid, view.me.node, on))
+    return ChangeRequest(SetSnapshotReader(state.uuid, snapshot.uuid, view.me.node, on))
 
 
 def _overrides_readers(snapshot: Snapshot, view: NodeView, *, force: bool) -> bool:

@@ -7,10 +7,10 @@ recovered from a current member. This module does no I/O.
 
 from collections.abc import Sequence
 
-from mdcluster.core.cures import Hint, mdcadm
-from mdcluster.core.model import ArrayState
-from mdcluster.core.rules.hints import destroy
-from mdcluster.members.look import Look
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.rules.hints import destroy_hint
+from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata.scan import EVENT_MARGIN
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, ROLE_MAX
 from mdcluster.requests.errors import RequestError
@@ -18,7 +18,7 @@ from mdcluster.requests.errors import RequestError
 
 def roles_to_recover(
     name: str,
-    devices: Sequence[Look | None],
+    devices: Sequence[DeviceScan | None],
     orders: Sequence[Sequence[int]],
     old: ArrayState | None,
     *,
@@ -33,7 +33,11 @@ def roles_to_recover(
     own = {role: seen for role, seen in present.items() if _was_member(seen, name, old)}
     current = {role for role, seen in own.items() if _is_current(seen, [*present.values()], old)}
     sets = [[role for role in order if role in present] for order in orders]
-    damaged = {role for role in current if present[role].overwritten and not present[role].torn}
+    damaged = {
+        role
+        for role in current
+        if present[role].overwritten_member and not present[role].torn_device
+    }
     current -= {
         role
         for role in damaged
@@ -56,25 +60,25 @@ def roles_to_recover(
                 f"array, which would be copied over {present[targets[0]].path}; ",
                 keep if old else "name the newer disk first",
                 "; ",
-                destroy(name),
+                destroy_hint(name),
             )
             raise RequestError(text)
     return recover
 
 
-def _was_member(seen: Look, name: str, old: ArrayState | None) -> bool:
+def _was_member(seen: DeviceScan, name: str, old: ArrayState | None) -> bool:
     """Return whether the device belonged to `old` or, without `old`, to an array of this name."""
-    if seen.left_by is None:
+    if seen.member_ids is None:
         return False
     if old is not None:
-        return seen.left_by[0] == old.uuid
+        return seen.member_ids[0] == old.uuid
     return seen.superblock is not None and seen.superblock.set_name.rpartition(":")[2] == name
 
 
-def _is_current(seen: Look, members: Sequence[Look], old: ArrayState | None) -> bool:
+def _is_current(seen: DeviceScan, members: Sequence[DeviceScan], old: ArrayState | None) -> bool:
     """Return whether the device has the current data according to both `old` and the superblocks.
     Neither is enough alone: this node's state may be outdated, and the disk may be an old copy."""
-    if old is not None and seen.left_by not in {(old.uuid, m.device) for m in old.in_sync}:
+    if old is not None and seen.member_ids not in {(old.uuid, m.device) for m in old.in_sync}:
         return False
     superblock = seen.superblock
     if superblock is None:
@@ -82,7 +86,7 @@ def _is_current(seen: Look, members: Sequence[Look], old: ArrayState | None) -> 
     peers = (one.superblock for one in members if one.array == seen.array)
     # A member whose superblock was zeroed still has commit records in its cluster area.
     zeroed = (one.last_commit for one in members if one.superblock is None and old is None)
-    commits = (one.stamp for one in zeroed if one is not None and one.key == seen.array)
+    commits = (one.version for one in zeroed if one is not None and one.key == seen.array)
     newest = max(one.events for one in (*peers, *commits) if one is not None)
     complete = superblock.role <= ROLE_MAX and not superblock.feature_map & FEATURE_RECOVERY
     return complete and superblock.events + EVENT_MARGIN >= newest

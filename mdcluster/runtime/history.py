@@ -18,24 +18,24 @@ from pathlib import Path
 from typing import Any, Final
 
 from mdcluster.control.errors import ProtocolError
+from mdcluster.control.event_kinds import format_fields
 from mdcluster.control.history import NAME_MAX, PAGE_MAX, TEXT_MAX, HistoryData, HistoryEntry
-from mdcluster.control.kinds import details
-from mdcluster.control.shape import build, plain
+from mdcluster.control.json_records import from_json, to_json
 from mdcluster.files import read_bounded
 
 FILE = "history"
-KEPT_MAX: Final = 4096
+ENTRIES_MAX: Final = 4096
 FILE_MAX_BYTES: Final = 512 * 1024
-WAITING_MAX: Final = 1024
-CLOSE_S: Final = 1.0
+QUEUED_LINES_MAX: Final = 1024
+CLOSE_TIMEOUT_S: Final = 1.0
 NUMBER_MAX: Final = 1 << 53
-_QUIET: Final = frozenset({"sync_moved", "committed", "health_changed"})
+_UNRECORDED_KINDS: Final = frozenset({"sync_moved", "committed", "health_changed"})
 """Frequent events, which are not recorded. The `changed` event describes each commit instead."""
-_REPEATED: Final = frozenset({"apply_failed", "fence_started", "refused", "waiting"})
+_REPEATING_KINDS: Final = frozenset({"apply_failed", "fence_started", "refused", "waiting"})
 """Events that repeat while a condition lasts. Uninterrupted repetitions are recorded once."""
-REMEMBERED: Final = 32
-_NAMES: Final = ("time", "on", "array", "array_uuid", "node", "by")
-_LEFT_OUT: Final = (*_NAMES, "term", "name", "node_uuid", "seq", "serial")
+RECENT_EVENTS_MAX: Final = 32
+_NAMED_FIELDS: Final = ("time", "on", "array", "array_uuid", "node", "by")
+_FIELDS_NOT_IN_TEXT: Final = (*_NAMED_FIELDS, "term", "name", "node_uuid", "seq", "serial")
 
 log = logging.getLogger("mdcluster.history")
 
@@ -45,35 +45,35 @@ class History:
 
     def __init__(self, state_dir: Path, term: Callable[[], int]) -> None:
         self._path = state_dir / FILE
-        self._old = state_dir / f"{FILE}.old"
+        self._old_path = state_dir / f"{FILE}.old"
         self._term = term
-        self._kept: deque[HistoryEntry] = deque(maxlen=KEPT_MAX)
-        self._kept.extend(stored_entries(state_dir))
-        self._number = self._kept[-1].number if self._kept else 0
-        self._told: deque[tuple[str, ...]] = deque(maxlen=REMEMBERED)
+        self._entries: deque[HistoryEntry] = deque(maxlen=ENTRIES_MAX)
+        self._entries.extend(stored_entries(state_dir))
+        self._number = self._entries[-1].number if self._entries else 0
+        self._recent: deque[tuple[str, ...]] = deque(maxlen=RECENT_EVENTS_MAX)
         self._lines: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._failed = False
         self._thread = threading.Thread(target=self._write_all, name="history", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
-        """Wait up to `CLOSE_S` for the queued lines to be written."""
+        """Wait up to `CLOSE_TIMEOUT_S` for the queued lines to be written."""
         self._lines.put(None)
-        self._thread.join(CLOSE_S)
+        self._thread.join(CLOSE_TIMEOUT_S)
 
     def wanted(self, kind: str) -> bool:
-        return kind not in _QUIET
+        return kind not in _UNRECORDED_KINDS
 
     def publish(self, kind: str, **fields: Any) -> None:
         """Record an event. `fields` are the same as in a line of the event stream."""
         text = _text(fields)[:TEXT_MAX]
-        if kind not in _REPEATED:
-            self._told.clear()
-        elif self._is_known(kind, str(fields.get("array", "")), text):
+        if kind not in _REPEATING_KINDS:
+            self._recent.clear()
+        elif self._is_repetition(kind, str(fields.get("array", "")), text):
             return
         self._number += 1
         term = fields.get("term")
-        names = {key: str(fields.get(key, ""))[:NAME_MAX] for key in _NAMES}
+        names = {key: str(fields.get(key, ""))[:NAME_MAX] for key in _NAMED_FIELDS}
         entry = HistoryEntry(
             self._number,
             event=kind,
@@ -81,22 +81,22 @@ class History:
             text=text,
             **names,
         )
-        self._kept.append(entry)
-        if self._lines.qsize() < WAITING_MAX:
-            self._lines.put(json.dumps(plain(entry), separators=(",", ":")).encode() + b"\n")
+        self._entries.append(entry)
+        if self._lines.qsize() < QUEUED_LINES_MAX:
+            self._lines.put(json.dumps(to_json(entry), separators=(",", ":")).encode() + b"\n")
 
-    def _is_known(self, *what: str) -> bool:
+    def _is_repetition(self, *what: str) -> bool:
         """Return whether this event was recorded recently, ignoring any numbers in its text."""
         known = tuple(re.sub(r"\d+", "#", part) for part in what)
-        if known in self._told:
+        if known in self._recent:
             return True
-        self._told.append(known)
+        self._recent.append(known)
         return False
 
-    def after(self, number: int) -> HistoryData:
+    def entries_after(self, number: int) -> HistoryData:
         """Return one page of the entries after `number`, and the range of available numbers."""
-        found = [entry for entry in self._kept if entry.number > number][:PAGE_MAX]
-        first = self._kept[0].number if self._kept else 0
+        found = [entry for entry in self._entries if entry.number > number][:PAGE_MAX]
+        first = self._entries[0].number if self._entries else 0
         return HistoryData(tuple(found), first, self._number)
 
     def _write_all(self) -> None:
@@ -115,7 +115,7 @@ class History:
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
         with open(os.open(self._path, flags, 0o600), "ab") as file:
             if file.tell() + len(line) > FILE_MAX_BYTES and file.tell():
-                os.replace(self._path, self._old)
+                os.replace(self._path, self._old_path)
                 self._write(line)
                 return
             file.write(line)
@@ -123,7 +123,9 @@ class History:
 
 def _text(fields: dict[str, Any]) -> str:
     """Format the event fields that have no field of their own in `HistoryEntry`."""
-    return details({key: value for key, value in fields.items() if key not in _LEFT_OUT})
+    return format_fields(
+        {key: value for key, value in fields.items() if key not in _FIELDS_NOT_IN_TEXT}
+    )
 
 
 def stored_entries(state_dir: Path) -> list[HistoryEntry]:
@@ -141,6 +143,6 @@ def _read(path: Path) -> Iterator[HistoryEntry]:
         data = read_bounded(path, 2 * FILE_MAX_BYTES, follow=False)
     for line in data.splitlines():
         with suppress(ValueError, ProtocolError, RecursionError):
-            entry = build(HistoryEntry, json.loads(line), FILE, strict=False)
+            entry = from_json(HistoryEntry, json.loads(line), FILE, strict=False)
             if 0 < entry.number < NUMBER_MAX:
                 yield entry

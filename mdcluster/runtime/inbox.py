@@ -13,21 +13,22 @@ from collections.abc import Callable
 import msgpack  # type: ignore[import-untyped]
 
 from mdcluster.core import messages
+from mdcluster.core.model.features import tag_of
 
 SLICE_S = 0.005
 QUEUE_MAX = 16_384
 QUEUE_MAX_BYTES = 64 << 20
 
 URGENT = (
-    messages.Beat,
-    messages.BeatAck,
+    messages.Heartbeat,
+    messages.HeartbeatAck,
     messages.PreVote,
     messages.RequestVote,
 )
 """Messages that bypass the queue. Votes do not: each vote carries all entries, so surplus votes
 would delay the writer's first lease."""
-# An encoded message begins with a one-byte array header and its class name.
-_URGENT_TAGS = tuple(msgpack.packb(kind.__name__) for kind in URGENT)
+# An encoded message begins with a one-byte array header and its tag.
+_URGENT_TAGS = tuple(msgpack.packb(tag_of(kind)) for kind in URGENT)
 
 
 class Inbox:
@@ -51,7 +52,7 @@ class Inbox:
     def flush(self, node: str) -> None:
         """Deliver a departing peer's messages now, so that none counts for its next daemon."""
         for item in [item for item in self._queue if item[0] == node]:
-            self._take(item)
+            self._deliver_queued(item)
 
     def clear(self) -> None:
         self._queue.clear()
@@ -67,9 +68,9 @@ class Inbox:
     def _next_slice(self) -> None:
         self._slice_end_s = None
         while self._queue and self._has_time():
-            self._take(next(iter(self._queue)))
+            self._deliver_queued(next(iter(self._queue)))
 
-    def _take(self, item: tuple[str, bytes]) -> None:
+    def _deliver_queued(self, item: tuple[str, bytes]) -> None:
         del self._queue[item]
         self._size_bytes -= len(item[1])
         self._deliver(*item)

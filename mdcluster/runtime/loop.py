@@ -2,7 +2,7 @@
 
 * The core's clock is CLOCK_BOOTTIME. Events wait in a queue until the core has started, because
   it might otherwise vote too early, and while a step is running.
-* Effects go through `Lane`, which orders them behind journal writes.
+* Effects go through `EffectQueue`, which orders them behind journal writes.
 * A peer's message reaches the core only if the codec accepts all of it.
 * An exception in the core closes the write gate and stops the node.
 
@@ -20,21 +20,22 @@ from typing import Protocol
 from mdcluster.core.effects import (
     AccessWitness,
     AllowFeeding,
-    Answer,
     Apply,
+    ClientReply,
+    CloseWriteGate,
     Effect,
     ExtendWatchdog,
     Notify,
-    OpenGate,
+    OpenWriteGate,
     PersistEntry,
-    PersistPromise,
+    PersistHardState,
     Send,
     SetTimer,
-    ShutGate,
-    Stopped,
+    ShutdownComplete,
 )
 from mdcluster.core.events import (
-    Asked,
+    ChangeRequested,
+    DryRunRequested,
     Event,
     PeerDown,
     PeerUp,
@@ -42,38 +43,45 @@ from mdcluster.core.events import (
     PersistRecovered,
     Received,
     Tick,
-    Wondered,
 )
-from mdcluster.core.features import LEVEL
-from mdcluster.core.messages import MESSAGES, Advice, Consult, Message, Propose
-from mdcluster.core.model import ArrayId, ClusterState, Entry, LeaveRecord, Life, NodeId
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.messages import MESSAGES, DryRun, DryRunReply, Message, Propose
+from mdcluster.core.model.array import LeaveRecord
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog import NoWatchdog
-from mdcluster.gate import Gate, boottime_ms
 from mdcluster.runtime import observe
+from mdcluster.runtime.effect_queue import EffectQueue, Journal
 from mdcluster.runtime.inbox import Inbox
-from mdcluster.runtime.inquiry import Inquiry, Request, ShutdownRequest, WhyReply, WhyRequest
-from mdcluster.runtime.lane import Journal, Lane
-from mdcluster.runtime.ports import Core, Feeder, PeerMesh
+from mdcluster.runtime.interfaces import Core, PeerMesh, WatchdogFeeder
 from mdcluster.runtime.remote import CallReply, CallRequest, RemoteCalls
 from mdcluster.runtime.store import StartRecord
+from mdcluster.runtime.wait_exchange import (
+    Request,
+    ShutdownRequest,
+    WaitExchange,
+    WhyReply,
+    WhyRequest,
+)
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import LevelError, WireError
+from mdcluster.write_gate import WriteGate, boottime_ms
 
 log = logging.getLogger(__name__)
 
-PENDING_MAX = 8192
+PENDING_EVENTS_MAX = 8192
 """The most events that may be queued while one step is running."""
-ASKERS_MAX = 1024
+PENDING_PROPOSALS_MAX = 1024
 NEVER_MS = 1 << 62
 
 WIRE_CLASSES = (*MESSAGES, WhyRequest, WhyReply, ShutdownRequest, CallRequest, CallReply)
 CODEC = Codec(WIRE_CLASSES)
 
-TOO_MUCH = "too many changes in one request; split it into several; nothing was changed"
+TOO_MANY_CHANGES = "too many changes in one request; split it into several; nothing was changed"
 
-AnswerSink = Callable[[Answer], None]
+AnswerSink = Callable[[ClientReply], None]
 
 
 class CoreFaultError(MdclusterError):
@@ -96,16 +104,16 @@ class Runtime:
 
     def __init__(
         self,
-        me: Life,
+        me: Incarnation,
         core: Core,
-        gate: Gate,
+        gate: WriteGate,
         journal: Journal,
         *,
         retry_min_ms: int = 50,
         retry_max_ms: int = 2000,
         write_deadline_ms: int = 10_000,
         stalled_ms: int = 400,
-        watchdog: Feeder | None = None,
+        watchdog: WatchdogFeeder | None = None,
         clock_ms: Callable[[], int] = boottime_ms,
     ) -> None:
         """A journal write counts as failed after `write_deadline_ms`. A timer that fires more than
@@ -117,21 +125,25 @@ class Runtime:
         self.ended = asyncio.Event()
         self.fault: BaseException | None = None
         self.steps = 0
-        self.stopped_in_order = False
+        self.stopped_cleanly = False
         self.left_running: tuple[ArrayId, ...] = ()
-        self.left: tuple[LeaveRecord, ...] = ()
+        self.leave_records: tuple[LeaveRecord, ...] = ()
         self.persist_problem = ""
-        self.formed = ""  # the cluster's UUID, or '' until this node has stored the cluster entry
-        self.on_formed: Callable[[], None] = lambda: None
-        self.on_cluster: Callable[[], None] = lambda: None  # runs when the cluster entry is stored
+        self.cluster_uuid = (
+            ""  # the cluster's UUID, or '' until this node has stored the cluster entry
+        )
+        self.on_bootstrapped: Callable[[], None] = lambda: None
+        self.on_cluster_stored: Callable[[], None] = lambda: (
+            None
+        )  # runs when the cluster entry is stored
         self.on_commit: Callable[[Entry], None] = lambda _: None
         self.on_effects: Callable[[list[Effect]], None] = lambda _: None
         self.access_witness: Callable[[AccessWitness], None] = lambda _: None
-        self.lives: dict[str, Life] = {}
+        self.incarnations: dict[str, Incarnation] = {}
         self._clock_ms = clock_ms
         self._stalled_ms = stalled_ms
-        self._told_late_ms = 0
-        self._lane = Lane(
+        self._reported_deadline_ms = 0
+        self._effect_queue = EffectQueue(
             me.node,
             self,
             journal,
@@ -142,44 +154,44 @@ class Runtime:
         self._mesh: PeerMesh | None = None
         self._executor: EffectStarter | None = None
         self._inbox = Inbox(self._deliver)
-        self.inquiry = Inquiry(self._send_inquiry)
-        self.remote = RemoteCalls(me.node, self._send_inquiry)
+        self.wait_exchange = WaitExchange(self._send_direct)
+        self.remote = RemoteCalls(me.node, self._send_direct)
         self._silent_until_ms = 0
         self._pending: deque[Event] = deque()
         self._stepping = True  # Events are only queued until `start` is called.
         self._timer = CoreTimer(clock_ms, self._on_timer)
         self._levels: dict[str, int] = {}  # the protocol version agreed with each peer
         self._encoded: tuple[tuple[Message, int] | None, bytes] = (None, b"")
-        self._askers: dict[str, list[AnswerSink]] = {}
+        self._answer_sinks: dict[str, list[AnswerSink]] = {}
         self._starters: dict[type[Effect], Callable[..., None]] = {
             Send: self._send,
             SetTimer: lambda effect: self._timer.set(effect.at_ms),
-            OpenGate: lambda effect: self.gate.open(effect.term, effect.until_ms),
-            ShutGate: lambda _: self.gate.shut(),
+            OpenWriteGate: lambda effect: self.gate.open(effect.term, effect.until_ms),
+            CloseWriteGate: lambda _: self.gate.close(),
             AllowFeeding: lambda effect: self._watchdog.allow(effect.until_ms),
             ExtendWatchdog: lambda effect: self._watchdog.extend(effect.timeout_ms),
-            Notify: lambda effect: observe.tell(effect.kind, dict(effect.facts)),
+            Notify: lambda effect: observe.notify(effect.kind, dict(effect.facts)),
             AccessWitness: lambda effect: self.access_witness(effect),  # noqa: PLW0108 - set later
-            Answer: self._answer,
+            ClientReply: self._answer,
             Apply: self._apply,
-            Stopped: self._on_stopped,
+            ShutdownComplete: self._on_stopped,
         }
 
     def attach(self, mesh: PeerMesh, executor: EffectStarter) -> None:
         self._mesh, self._executor = mesh, executor
 
     def start(self) -> None:
-        self._lane.start()
+        self._effect_queue.start()
         self._timer.start(asyncio.get_running_loop())
-        self._take(self.core.start)
+        self._run_step(self.core.start)
         self._step_all()
 
     async def close(self) -> None:
         """Close the write gate, then stop the timer, the journal's thread and the executor."""
-        self.gate.shut()
+        self.gate.close()
         self._timer.stop()
         self._inbox.clear()
-        await self._lane.close()
+        await self._effect_queue.close()
         if self.persisting:
             log.error(
                 "a write to the state directory is hung; the directory stays locked until this "
@@ -192,11 +204,11 @@ class Runtime:
     @property
     def persisting(self) -> bool:
         """Whether the journal may still be written. After `close`, True means a write is hung."""
-        return self._lane.persisting
+        return self._effect_queue.persisting
 
-    def remember(self, record: StartRecord) -> None:
+    def persist(self, record: StartRecord) -> None:
         """Persist a record that does not come from the core."""
-        self._lane.remember(record)
+        self._effect_queue.persist(record)
 
     def fall_silent(self, seconds: float) -> None:
         """Drop the core's messages from and to other nodes, for a fence drill."""
@@ -207,10 +219,10 @@ class Runtime:
 
     def broken(self, error: BaseException) -> None:
         """Handle a fatal error: close the write gate and stop the node."""
-        self.gate.shut()
+        self.gate.close()
         if self.fault is None:
             self.fault = error
-            log.critical("this node is stopping: %s", error, exc_info=_unforeseen(error))
+            log.critical("this node is stopping: %s", error, exc_info=_if_unexpected(error))
         self._timer.stop()
         self.ended.set()
 
@@ -218,8 +230,8 @@ class Runtime:
         """Step the core with an event, now or right after the current step."""
         self._pending.append(event)
         if self._stepping:
-            if len(self._pending) > PENDING_MAX:
-                self.broken(CoreFaultError(f"more than {PENDING_MAX} events are queued"))
+            if len(self._pending) > PENDING_EVENTS_MAX:
+                self.broken(CoreFaultError(f"more than {PENDING_EVENTS_MAX} events are queued"))
             return
         self._step_all()
 
@@ -227,29 +239,29 @@ class Runtime:
         self._stepping = True
         try:
             while self._pending and self.fault is None:
-                self._take(partial(self._step, self._pending.popleft()))
+                self._run_step(partial(self._step, self._pending.popleft()))
         finally:
             self._stepping = False
 
     def _step(self, event: Event) -> list[Effect]:
         now_ms = self._clock_ms()
         if now_ms - self._timer.at_ms > self._stalled_ms:
-            self._tell_stalled(now_ms - self._timer.at_ms)
+            self._report_stall(now_ms - self._timer.at_ms)
         return self.core.step(event, now_ms)
 
-    def _tell_stalled(self, late_ms: int) -> None:
+    def _report_stall(self, late_ms: int) -> None:
         """Report that the core's timer is overdue, once for each missed deadline."""
-        if self._told_late_ms != self._timer.at_ms:
-            self._told_late_ms = self._timer.at_ms
+        if self._reported_deadline_ms != self._timer.at_ms:
+            self._reported_deadline_ms = self._timer.at_ms
             why = "this process was frozen, the machine suspended or overloaded"
-            observe.tell("stalled", {"late_ms": late_ms, "why": why})
+            observe.notify("stalled", {"late_ms": late_ms, "why": why})
 
-    def _take(self, step: Callable[[], list[Effect]]) -> None:
+    def _run_step(self, step: Callable[[], list[Effect]]) -> None:
         self.steps += 1
         try:
             effects = step()
             self.on_effects(effects)
-            self._lane.take(effects)
+            self._effect_queue.submit(effects)
         except Exception as error:  # noqa: BLE001 - the node must stop after any error here
             self.broken(error)
 
@@ -259,24 +271,24 @@ class Runtime:
     # --- callbacks of the mesh -----------------------------------------------------------
 
     def peer_up(self, node: str, boot_id: str, name: str, start: int, level: int = LEVEL) -> None:
-        life = Life(NodeId(node), boot_id)
-        self.lives[node] = life
+        incarnation = Incarnation(NodeId(node), boot_id)
+        self.incarnations[node] = incarnation
         self._levels[node] = min(level, LEVEL)
-        self.feed(PeerUp(life, name, start, level))
+        self.feed(PeerUp(incarnation, name, start, level))
 
     def peer_down(self, node: str) -> None:
         self._inbox.flush(node)
-        self.lives.pop(node, None)
+        self.incarnations.pop(node, None)
         self.remote.disconnected(NodeId(node))
         self.feed(PeerDown(NodeId(node)))
 
     def message(self, node: str, payload: bytes) -> None:
         """Accept a connected peer's payload. An undecodable payload is counted and dropped."""
-        if node in self.lives:
+        if node in self.incarnations:
             self._inbox.put(node, payload)
 
     def _deliver(self, node: str, payload: bytes) -> None:
-        life = self.lives[node]
+        incarnation = self.incarnations[node]
         try:
             message = CODEC.decode(payload)
         except WireError as bad:
@@ -284,13 +296,13 @@ class Runtime:
                 self._mesh.refuse_payload(node, str(bad))
             return
         if isinstance(message, Request | WhyReply):
-            self.inquiry.receive(life.node, message)
+            self.wait_exchange.receive(incarnation.node, message)
         elif isinstance(message, CallRequest | CallReply):
-            self.remote.receive(life.node, message)
+            self.remote.receive(incarnation.node, message)
         elif not self._is_silent():
-            self.feed(Received(life, message))  # type: ignore[arg-type]
+            self.feed(Received(incarnation, message))  # type: ignore[arg-type]
 
-    def _send_inquiry(
+    def _send_direct(
         self, node: NodeId, message: Request | WhyReply | CallRequest | CallReply
     ) -> bool:
         level = self._levels.get(node, 0)
@@ -298,30 +310,32 @@ class Runtime:
             return False
         return self._mesh.send(node, _codec(level).encode(message))
 
-    def ask(self, event: Asked | Wondered, sink: AnswerSink) -> Callable[[], None]:
+    def submit(
+        self, event: ChangeRequested | DryRunRequested, sink: AnswerSink
+    ) -> Callable[[], None]:
         """Submit a proposal or a dry run, and return a function that unsubscribes `sink`.
 
         `sink` receives every answer. Raise MdclusterError if the request cannot be encoded for
         other nodes, or if too many proposals are pending.
         """
-        _check_told(event)
+        _check_encodable(event)
         proposal = event.proposal
-        if len(self._askers) >= ASKERS_MAX and proposal not in self._askers:
+        if len(self._answer_sinks) >= PENDING_PROPOSALS_MAX and proposal not in self._answer_sinks:
             raise MdclusterError(
                 Reason(
                     Code.BUSY,
-                    f"{ASKERS_MAX} requests are already queued on this node; try again later",
+                    f"{PENDING_PROPOSALS_MAX} requests are already queued on this node; try again later",
                 )
             )
-        self._askers.setdefault(proposal, []).append(sink)
+        self._answer_sinks.setdefault(proposal, []).append(sink)
         self.feed(event)
 
         def forget() -> None:
-            sinks = self._askers.get(proposal, [])
+            sinks = self._answer_sinks.get(proposal, [])
             if sink in sinks:
                 sinks.remove(sink)
             if not sinks:
-                self._askers.pop(proposal, None)
+                self._answer_sinks.pop(proposal, None)
 
         return forget
 
@@ -357,43 +371,43 @@ class Runtime:
     def _apply(self, effect: Apply) -> None:
         if self._executor is not None:
             self._executor.start(effect)
-        self._tell_commit(effect.entry)
+        self._notify_commit(effect.entry)
 
-    def _tell_commit(self, entry: Entry) -> None:
+    def _notify_commit(self, entry: Entry) -> None:
         """Schedule `on_commit` separately, so that an observer cannot delay or break the commit."""
         asyncio.get_running_loop().call_soon(self.on_commit, entry)
 
-    def _answer(self, effect: Answer) -> None:
-        for sink in list(self._askers.get(effect.proposal, ())):
+    def _answer(self, effect: ClientReply) -> None:
+        for sink in list(self._answer_sinks.get(effect.proposal, ())):
             sink(effect)
 
-    def _on_stopped(self, effect: Stopped) -> None:
-        self.stopped_in_order = True
-        self.left_running, self.left = effect.running, effect.left
+    def _on_stopped(self, effect: ShutdownComplete) -> None:
+        self.stopped_cleanly = True
+        self.left_running, self.leave_records = effect.running, effect.leave_records
         self.ended.set()
 
-    def persisted(self, effect: PersistPromise | PersistEntry) -> None:
+    def persisted(self, effect: PersistHardState | PersistEntry) -> None:
         """Notify the observers when a cluster entry is durable, since it is never applied to md.
 
-        `on_formed` is called after bootstrap, because HELLO carries the cluster's UUID.
+        `on_bootstrapped` is called after bootstrap, because HELLO carries the cluster's UUID.
         """
         if not isinstance(effect, PersistEntry) or not isinstance(effect.entry.state, ClusterState):
             return
-        self._tell_commit(effect.entry)
-        self.on_cluster()
-        if self.formed != effect.entry.state.uuid:
-            self.formed = effect.entry.state.uuid
-            self.on_formed()
+        self._notify_commit(effect.entry)
+        self.on_cluster_stored()
+        if self.cluster_uuid != effect.entry.state.uuid:
+            self.cluster_uuid = effect.entry.state.uuid
+            self.on_bootstrapped()
 
     def persist_failed(self, why: str) -> None:
         self.persist_problem = why
         # The writer's replies are stuck in the effect queue, so tell the clients why they wait.
-        for proposal in list(self._askers):
-            self._answer(Answer(proposal, "waiting", why))
+        for proposal in list(self._answer_sinks):
+            self._answer(ClientReply(proposal, "waiting", why))
         self.feed(PersistFailed(why))
 
     def persist_recovered(self) -> None:
-        observe.tell("state_directory_recovered", {"was": self.persist_problem})
+        observe.notify("state_directory_recovered", {"was": self.persist_problem})
         self.persist_problem = ""
         self.feed(PersistRecovered())
 
@@ -408,27 +422,27 @@ def _encode(message: Message, level: int = LEVEL) -> bytes:
     try:
         return _codec(level).encode(message)
     except WireError:
-        if not isinstance(message, Advice) or message.plan is None:
+        if not isinstance(message, DryRunReply) or message.plan is None:
             raise
         return _codec(level).encode(
-            replace(message, refusal=TOO_MUCH, plan=None, code=Code.LIMIT.value)
+            replace(message, refusal=TOO_MANY_CHANGES, plan=None, code=Code.LIMIT.value)
         )
 
 
-def _check_told(event: Asked | Wondered) -> None:
+def _check_encodable(event: ChangeRequested | DryRunRequested) -> None:
     """Raise MdclusterError unless the codec can carry this client request to other nodes."""
     try:
-        if isinstance(event, Asked):
+        if isinstance(event, ChangeRequested):
             CODEC.encode(Propose(0, event.proposal, event.change, event.force))
         else:
-            CODEC.encode(Consult(0, event.proposal, event.changes, event.force))
+            CODEC.encode(DryRun(0, event.proposal, event.changes, event.force))
     except WireError as bad:
         raise MdclusterError(
             Reason(Code.INVALID, f"cannot send the request to other nodes: {bad}")
         ) from None
 
 
-def _unforeseen(error: BaseException) -> BaseException | None:
+def _if_unexpected(error: BaseException) -> BaseException | None:
     """Return the error if it is a bug, whose traceback belongs in the log, or else None."""
     return None if isinstance(error, MdclusterError) else error
 
@@ -466,9 +480,9 @@ class CoreTimer:
             self._handle.cancel()
         self._armed_ms = self.at_ms
         delay_s = max(self.at_ms - self._clock_ms(), 0) / 1000
-        self._handle = self._loop.call_later(delay_s, self._due)
+        self._handle = self._loop.call_later(delay_s, self._on_expiry)
 
-    def _due(self) -> None:
+    def _on_expiry(self) -> None:
         """Fire if the core's clock has reached the deadline, and otherwise rearm the timer."""
         self._handle = None
         if self._clock_ms() < self.at_ms:

@@ -1,30 +1,33 @@
 """Name lookups for logs and events, whose cost does not grow with the number of arrays."""
 
-from mdcluster.core.model import NodeId
+from mdcluster.core.model.ids import NodeId
 from mdcluster.core.node import Node
-from mdcluster.members.registry import Registry
-from mdcluster.requests.differences import Names
+from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.runtime.loop import Runtime
+from mdcluster.status.differences import DisplayNames
 
 
 def name_of(node: Node, uuid: str) -> str | None:
     """Return the name of the node or array with this UUID, or None if it is unknown."""
-    state = node.replica.states.get(uuid) or node.ledger.array(uuid)
+    state = node.replica.states.get(uuid) or node.stable_state.array(uuid)
     return state.name if state else _node_names(node).get(NodeId(uuid))
 
 
-def boots(node: Node, runtime: Runtime) -> dict[str, str]:
+def names_by_boot_id(node: Node, runtime: Runtime) -> dict[str, str]:
     """Return the names of this node and the connected nodes, by boot ID."""
     names = _node_names(node)
-    lives = (runtime.me, *runtime.lives.values())
-    return {life.boot_id: names.get(life.node, life.node) for life in lives}
+    incarnations = (runtime.me, *runtime.incarnations.values())
+    return {
+        incarnation.boot_id: names.get(incarnation.node, incarnation.node)
+        for incarnation in incarnations
+    }
 
 
-def commit_names(node: Node, registry: Registry) -> Names:
+def commit_names(node: Node, registry: DeviceRegistry) -> DisplayNames:
     """Return the names needed to describe a commit. They are not enough for a dry run."""
-    return Names("the writer", _node_names(node), registry.paths, ())
+    return DisplayNames("the writer", _node_names(node), registry.paths, ())
 
 
 def _node_names(node: Node) -> dict[NodeId, str]:
-    voters = node.ledger.cluster.voters
+    voters = node.stable_state.cluster.voters
     return {v.node: v.name for v in voters if v.node is not None} | node.env.names

@@ -1,6 +1,6 @@
 """Distribution of notifications to the log, the event stream and the metrics.
 
-Notifications use one blinker signal, `observed`. The sender is the event's kind, such as
+Notifications use one blinker signal, `notifications`. The sender is the event's kind, such as
 "writer_changed", and `facts` has its fields. The signal references receivers weakly, so their
 owners must keep them alive. No commit depends on a receiver, whose exceptions are only logged.
 """
@@ -19,22 +19,22 @@ from typing import Any, Protocol
 
 from blinker import Signal
 
-from mdcluster.core.model import CLUSTER_KEY, NodeId
-from mdcluster.texts import utc
+from mdcluster.core.model.ids import CLUSTER_KEY, NodeId
+from mdcluster.formatting import format_utc
 
-Facts = dict[str, str | int]
+EventFields = dict[str, str | int]
 REPEAT_S = 10.0
-SAID_MAX = 256
+RECENT_EVENTS_MAX = 256
 LINES_MAX = 4096
 """The most log lines that may wait to be written. Further lines are dropped."""
-CLOSE_S = 1.0
+CLOSE_TIMEOUT_S = 1.0
 
-observed = Signal("something happened on this node")
+notifications = Signal("something happened on this node")
 
 _LOG = logging.getLogger("mdcluster")
-_QUIET = frozenset({"sync_moved", "committed", "health_changed"})
+_DEBUG_KINDS = frozenset({"sync_moved", "committed", "health_changed"})
 """Frequent events, which are logged at debug level."""
-_LOUD = frozenset(
+_WARNING_KINDS = frozenset(
     {
         "apply_failed",
         "array_kept",
@@ -58,16 +58,16 @@ _LOUD = frozenset(
 )
 
 
-def tell(kind: str, facts: Facts) -> None:
+def notify(kind: str, facts: EventFields) -> None:
     """Pass a notification to all receivers."""
-    for receiver in observed.receivers_for(kind):
+    for receiver in notifications.receivers_for(kind):
         try:
             receiver(kind, facts=facts)
         except Exception:  # noqa: BLE001 - one receiver's bug must not affect the others
             _LOG.exception("an observer of %s failed", kind)
 
 
-class Log:
+class EventLogger:
     """Writes notifications to the log, with node names in place of UUIDs.
 
     A repeated notification is logged once per `REPEAT_S`, with the number of omitted repetitions.
@@ -75,20 +75,20 @@ class Log:
 
     def __init__(self) -> None:
         self._names: dict[str, str] = {}
-        self._said: OrderedDict[tuple[object, ...], tuple[float, int]] = OrderedDict()
-        observed.connect(self.receive)
+        self._recent: OrderedDict[tuple[object, ...], tuple[float, int]] = OrderedDict()
+        notifications.connect(self.receive)
 
-    def name(self, node: NodeId, name: str) -> None:
+    def set_node_name(self, node: NodeId, name: str) -> None:
         """Show `name` in place of the node's UUID from now on."""
         self._names[node] = name
 
-    def receive(self, kind: str, facts: Facts) -> None:
-        level = logging.DEBUG if kind in _QUIET else logging.INFO
-        if kind in _LOUD:
+    def receive(self, kind: str, facts: EventFields) -> None:
+        level = logging.DEBUG if kind in _DEBUG_KINDS else logging.INFO
+        if kind in _WARNING_KINDS:
             level = logging.WARNING
         if not _LOG.isEnabledFor(level):
             return
-        repeated = self._repeated((kind, *facts.items()))
+        repeated = self._rate_limit((kind, *facts.items()))
         if repeated is None:
             return
         named = {k: self._names.get(v, v) if isinstance(v, str) else v for k, v in facts.items()}
@@ -96,14 +96,14 @@ class Log:
             named["repeated"] = repeated
         _LOG.log(level, kind, extra={"facts": named})
 
-    def _repeated(self, what: tuple[object, ...]) -> int | None:
+    def _rate_limit(self, what: tuple[object, ...]) -> int | None:
         """Return None if the event is to be omitted, or else the number of repetitions omitted."""
         now_s = time.monotonic()
-        said_s, count = self._said.pop(what, (-REPEAT_S, 0))
+        said_s, count = self._recent.pop(what, (-REPEAT_S, 0))
         quiet = now_s - said_s < REPEAT_S
-        self._said[what] = (said_s, count + 1) if quiet else (now_s, 0)
-        while len(self._said) > SAID_MAX:
-            self._said.popitem(last=False)
+        self._recent[what] = (said_s, count + 1) if quiet else (now_s, 0)
+        while len(self._recent) > RECENT_EVENTS_MAX:
+            self._recent.popitem(last=False)
         return None if quiet else count
 
 
@@ -123,16 +123,18 @@ class EventStream:
     or None if the UUID is unknown.
     """
 
-    def __init__(self, sink: EventSink, on: str, name_of: Callable[[str], str | None]) -> None:
+    def __init__(
+        self, sink: EventSink, node_name: str, name_of: Callable[[str], str | None]
+    ) -> None:
         self._sink = sink
-        self._on = on
+        self._node_name = node_name
         self._name_of = name_of
-        observed.connect(self.receive)
+        notifications.connect(self.receive)
 
-    def receive(self, kind: str, facts: Facts) -> None:
+    def receive(self, kind: str, facts: EventFields) -> None:
         if not self._sink.wanted(kind):
             return
-        told = {"time": utc(time.time()), "on": self._on, **facts}
+        told = {"time": format_utc(time.time()), "on": self._node_name, **facts}
         if "key" in told:  # An entry's key is an array's UUID or `CLUSTER_KEY`.
             told["array"] = told.pop("key")
         if told.get("array") == CLUSTER_KEY:
@@ -167,8 +169,8 @@ class TextFormatter(_Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         event, facts = self.parts(record)
-        head = f"{utc(record.created)} {record.levelname.lower()} {self.node} {event}"
-        return " ".join([head, *(f"{key}={_shown(value)}" for key, value in facts.items())])
+        head = f"{format_utc(record.created)} {record.levelname.lower()} {self.node} {event}"
+        return " ".join([head, *(f"{key}={_format_value(value)}" for key, value in facts.items())])
 
 
 class JsonFormatter(_Formatter):
@@ -176,18 +178,22 @@ class JsonFormatter(_Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         event, facts = self.parts(record)
-        head = {"time": utc(record.created), "level": record.levelname.lower(), "on": self.node}
+        head = {
+            "time": format_utc(record.created),
+            "level": record.levelname.lower(),
+            "on": self.node,
+        }
         return json.dumps({**facts, **head, "event": event}, default=str)
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     """Format a field's value, with quotes unless it is a single printable word."""
     text = str(value)
     plain = text and not any(c.isspace() or c in '"=' or not c.isprintable() for c in text)
     return text if plain else json.dumps(text, ensure_ascii=False)
 
 
-class _Apart(logging.Handler):
+class _ThreadedHandler(logging.Handler):
     """A log handler that writes from its own thread. If the output blocks (a full pipe, a stopped
     terminal, a hanging disk), lines are dropped and the node keeps running."""
 
@@ -209,15 +215,17 @@ class _Apart(logging.Handler):
                     line = line[os.write(self._fd, line) :]
 
     def close(self) -> None:
-        """Wait up to `CLOSE_S` for the queued lines to be written."""
+        """Wait up to `CLOSE_TIMEOUT_S` for the queued lines to be written."""
         self._lines.put(None)
-        self._thread.join(CLOSE_S)
+        self._thread.join(CLOSE_TIMEOUT_S)
         super().close()
 
 
 def log_to_stderr(node: str, format_: str, level: str) -> None:
     """Send this process's log to standard error. `format_` is "text" or "json"."""
-    handler = _Apart(sys.stderr.fileno()) if sys.stderr is not None else logging.NullHandler()
+    handler = (
+        _ThreadedHandler(sys.stderr.fileno()) if sys.stderr is not None else logging.NullHandler()
+    )
     handler.setFormatter(JsonFormatter(node) if format_ == "json" else TextFormatter(node))
     root = logging.getLogger()
     root.handlers[:] = [handler]

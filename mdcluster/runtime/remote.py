@@ -11,10 +11,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
+from mdcluster.control.json_records import to_json
 from mdcluster.control.protocol import LINE_MAX_BYTES
-from mdcluster.control.shape import plain
-from mdcluster.core.model import NodeId, Words
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.ids import NodeId, Text
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.errors import MdclusterError
 from mdcluster.wire.schema import BYTES_MAX_BYTES
 
@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 RESULT_MAX_BYTES = LINE_MAX_BYTES * 3 // 4
 """The size limit of a result, which must fit in a control reply."""
-SERVED_MAX = 64
+CONCURRENT_CALLS_MAX = 64
 
 Method = Callable[[NodeId, str], Awaitable[Any]]
 """A remote method. It takes the calling node and an argument, and refuses by MdclusterError."""
@@ -42,7 +42,7 @@ class CallReply:
     SINCE: ClassVar[int] = 5
 
     token: int
-    refusal: Words
+    refusal: Text
     chunks: tuple[bytes, ...]
 
 
@@ -87,7 +87,7 @@ class RemoteCalls:
             reply = self._pending.pop((node, message.token), None)
             if reply is not None and not reply.done():
                 reply.set_result(message)
-        elif len(self._serving) < SERVED_MAX:
+        elif len(self._serving) < CONCURRENT_CALLS_MAX:
             task = asyncio.create_task(self._serve(node, message))
             self._serving.add(task)
             task.add_done_callback(self._serving.discard)
@@ -110,7 +110,7 @@ class RemoteCalls:
         except Exception:
             log.exception("%s failed", request.method)
             return CallReply(request.token, "internal error; see its log", ())
-        data = json.dumps(plain(result)).encode()
+        data = json.dumps(to_json(result)).encode()
         if len(data) > RESULT_MAX_BYTES:
             return CallReply(request.token, f"its answer exceeds {RESULT_MAX_BYTES} bytes", ())
         starts = range(0, len(data), BYTES_MAX_BYTES)

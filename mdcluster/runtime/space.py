@@ -9,9 +9,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from mdcluster.control.arrays import Waiting
-from mdcluster.core.waits import Cause
-from mdcluster.workers import AccessLateError, Workers
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.workers import IoTimeoutError, Workers
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +34,7 @@ class SpaceWatch:
 
     async def run(self) -> None:
         while True:
-            with suppress(OSError, AccessLateError):  # The journal reports a failing disk itself.
+            with suppress(OSError, IoTimeoutError):  # The journal reports a failing disk itself.
                 call = partial(os.statvfs, self._path)
                 found = await self._workers.run(str(self._path), int(CHECK_S * 1000), call)
                 full = found.f_bavail * found.f_frsize < RESERVE_BYTES and found.f_blocks > 0
@@ -47,8 +47,8 @@ class SpaceWatch:
     def _text(self) -> str:
         return f"the file system of {self._path} is full; the journal is using its reserve"
 
-    def waiting(self, node: str) -> tuple[Waiting, ...]:
+    def waiting(self, node: str) -> tuple[WaitInfo, ...]:
         if not self._full:
             return ()
-        cause = Cause.STATE_DIRECTORY.value
-        return (Waiting(node, self._text, 0, cause, (node,), "you free space there"),)
+        cause = WaitCause.STATE_DIRECTORY.value
+        return (WaitInfo(node, self._text, 0, cause, (node,), "you free space there"),)

@@ -29,10 +29,13 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from itertools import pairwise
 from pathlib import Path
+from typing import ClassVar
 
-from mdcluster.core.features import FIRST_LEVEL, LEVEL, added
-from mdcluster.core.ledger import without_gone
-from mdcluster.core.model import ZERO, ClusterState, Entry, LeaveRecord, Promise, Stamp
+from mdcluster.core.model.array import LeaveRecord
+from mdcluster.core.model.cluster import ClusterState, Entry, HardState
+from mdcluster.core.model.features import FIRST_LEVEL, LEVEL, added
+from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion
+from mdcluster.core.quorum.stable_state import without_released
 from mdcluster.errors import MdclusterError
 from mdcluster.files import read_bounded, sync_dir
 from mdcluster.runtime.space import RESERVE_BYTES, reserve
@@ -53,14 +56,14 @@ def _head(format_: int) -> bytes:
 HEAD = _head(FIRST_LEVEL)
 MAGIC = b"MDCF"
 COMPACT_BYTES = 1024 * 1024
-COMPACT_DEAD = 4096
+COMPACT_RECORDS = 4096
 PAYLOAD_MAX_BYTES = 4 * 1024 * 1024
 FILE_MAX_BYTES = 64 * 1024 * 1024
 BATCH_MAX = 32
 """The most records in one frame. An entry takes a few KiB, or 64 KiB with long refusal texts."""
 SECTOR = 512
 """The smallest unit that a disk writes atomically, in bytes."""
-BEGINNING = 2
+FRAMES_MIN = 2
 """The fewest frames in a valid journal. Every new file has a start record and a vote record."""
 _HEAD = re.compile(rb"mdcjrnl([0-9]{1,9})(?: ([!-~]{1,64})\n)?")  # Format 1 had no version.
 _FRAME = struct.Struct("<4sIQI")
@@ -71,34 +74,35 @@ class StoreError(MdclusterError):
 
 
 @dataclass(frozen=True, slots=True)
-class PromiseRecord:
-    promise: Promise
+class HardStateRecord:
+    TAG: ClassVar[str] = "PromiseRecord"
+    hard_state: HardState
 
 
 @dataclass(frozen=True, slots=True)
 class EntryRecord:
-    """A stored entry. Every writable member's superblock has at least the version `projected`."""
+    """A stored entry. Every writable member's superblock has at least the version `on_members`."""
 
     entry: Entry
-    projected: Stamp
+    on_members: CommitVersion
 
 
 @dataclass(frozen=True, slots=True)
 class StartRecord:
     """The number of daemon starts on this node, and the longest lease it may have acknowledged."""
 
-    starts: int
+    start_count: int
     lease_ms: int
     # The leave records of the latest incarnation that had any.
-    left: tuple[LeaveRecord, ...] = added((), since=5)
+    leave_records: tuple[LeaveRecord, ...] = added((), since=5)
 
 
-Record = PromiseRecord | EntryRecord | StartRecord
+Record = HardStateRecord | EntryRecord | StartRecord
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    records: tuple[PromiseRecord | EntryRecord | StartRecord, ...]
+    records: tuple[HardStateRecord | EntryRecord | StartRecord, ...]
 
 
 @cache
@@ -107,79 +111,83 @@ def _codec(format_: int) -> Codec:
 
 
 @dataclass(slots=True)
-class Memory:
+class JournalState:
     """The journal's contents in memory: the latest vote, start record and version of each entry."""
 
-    promise: Promise = field(default_factory=lambda: Promise(0, None))
+    hard_state: HardState = field(default_factory=lambda: HardState(0, None))
     entries: dict[str, EntryRecord] = field(default_factory=dict)
     start: StartRecord = field(default_factory=lambda: StartRecord(0, 0))
 
     @property
-    def projected(self) -> dict[str, Stamp]:
-        return {key: r.projected for key, r in self.entries.items() if r.projected != ZERO}
+    def on_members(self) -> dict[str, CommitVersion]:
+        return {
+            key: r.on_members for key, r in self.entries.items() if r.on_members != ZERO_VERSION
+        }
 
     def records(self) -> list[Record]:
-        return [self.start, PromiseRecord(self.promise), *self.entries.values()]
+        return [self.start, HardStateRecord(self.hard_state), *self.entries.values()]
 
-    def copy(self) -> "Memory":
-        return Memory(self.promise, dict(self.entries), self.start)
+    def copy(self) -> "JournalState":
+        return JournalState(self.hard_state, dict(self.entries), self.start)
 
-    def take(self, record: Record) -> None:
+    def apply(self, record: Record) -> None:
         """Apply a record. Raise `StoreError` if it would roll back the stored state."""
         match record:
-            case PromiseRecord(promise):
-                self._take_promise(promise)
+            case HardStateRecord(hard_state):
+                self._apply_vote(hard_state)
             case EntryRecord():
-                self._take_entry(record)
+                self._apply_entry(record)
             case StartRecord(starts):
-                if starts < self.start.starts:
-                    raise StoreError(f"start {starts} comes after start {self.start.starts}")
+                if starts < self.start.start_count:
+                    raise StoreError(f"start {starts} comes after start {self.start.start_count}")
                 self.start = record
 
-    def _take_promise(self, new: Promise) -> None:
-        old = self.promise
+    def _apply_vote(self, new: HardState) -> None:
+        old = self.hard_state
         changed = old.voted_for is not None and new.voted_for != old.voted_for
         if new.term < old.term or (new.term == old.term and changed):
             raise StoreError(
                 f"the vote in term {new.term} for {new.voted_for} comes after the vote in term "
                 f"{old.term} for {old.voted_for}"
             )
-        self.promise = new
+        self.hard_state = new
 
-    def _take_entry(self, new: EntryRecord) -> None:
-        key, stamp = new.entry.key, new.entry.stamp
+    def _apply_entry(self, new: EntryRecord) -> None:
+        key, version = new.entry.key, new.entry.version
         old = self.entries.get(key)
         if old is not None:
-            if stamp < old.entry.stamp:
+            if version < old.entry.version:
                 raise StoreError(
-                    f"entry {key} at term {stamp.term} seq {stamp.seq} comes after "
-                    f"term {old.entry.stamp.term} seq {old.entry.stamp.seq}"
+                    f"entry {key} at term {version.term} seq {version.seq} comes after "
+                    f"term {old.entry.version.term} seq {old.entry.version.seq}"
                 )
-            if stamp == old.entry.stamp and new.entry != old.entry:
-                raise StoreError(f"entry {key} has two states at term {stamp.term} seq {stamp.seq}")
-            new = replace(new, projected=max(new.projected, old.projected))
+            if version == old.entry.version and new.entry != old.entry:
+                raise StoreError(
+                    f"entry {key} has two states at term {version.term} seq {version.seq}"
+                )
+            new = replace(new, on_members=max(new.on_members, old.on_members))
         self.entries[key] = new
         if isinstance(new.entry.state, ClusterState):
-            kept = without_gone({k: r.entry for k, r in self.entries.items()}, new.entry.state)
+            kept = without_released({k: r.entry for k, r in self.entries.items()}, new.entry.state)
             self.entries = {k: r for k, r in self.entries.items() if k in kept}
 
 
 class Store:
     """The journal of a state directory that the caller has locked. It is not thread-safe.
 
-    `memory` has the durable contents. `torn` describes a torn frame discarded by `open`, or is ''.
+    `contents` has the durable contents. `torn_warning` describes a torn frame discarded by `open`, or is ''.
     """
 
-    def __init__(self, state_dir: Path, memory: Memory, torn: str) -> None:
+    def __init__(self, state_dir: Path, contents: JournalState, torn_warning: str) -> None:
         self.path = state_dir / JOURNAL
-        self.memory = memory
-        self.torn = torn
+        self.contents = contents
+        self.torn_warning = torn_warning
         self.compactions = 0
         self._format = FIRST_LEVEL
         self._fd = -1
         self._end = 0
-        self._number = 0
-        self._dead = 0
+        self._frame_number = 0
+        self._appended_records = 0
         self._compact_at = COMPACT_BYTES
         self._rewrite_due = True
 
@@ -196,14 +204,14 @@ class Store:
             if not fresh:
                 raise StoreError(
                     f"{path} is missing, though this node has run before: its votes and commits "
-                    f"are lost. {_mend(state_dir)}"
+                    f"are lost. {_recovery_advice(state_dir)}"
                 ) from None
-            store = cls(state_dir, Memory(), "")
+            store = cls(state_dir, JournalState(), "")
         else:
-            memory, number, end, torn = _load(path, data)
-            store = cls(state_dir, memory, torn)
-            store._number = number
-            store._format = _begin(path, data)[0]
+            state, number, end, torn = _load(path, data)
+            store = cls(state_dir, state, torn)
+            store._frame_number = number
+            store._format = _parse_head(path, data)[0]
             try:
                 (state_dir / f".{JOURNAL}.new").unlink(missing_ok=True)
                 if not torn:
@@ -219,9 +227,9 @@ class Store:
         return store
 
     @property
-    def lease_before_ms(self) -> int:
+    def previous_lease_ms(self) -> int:
         """The longest lease that an earlier daemon may have acknowledged, or 0 if none has run."""
-        return self.memory.start.lease_ms
+        return self.contents.start.lease_ms
 
     def append(self, records: Sequence[Record]) -> None:
         """Make all of the records durable, or none, with one fdatasync.
@@ -230,30 +238,30 @@ class Store:
         `WireError` mean a bug in the core, and must not be retried.
         """
         assert 0 < len(records) <= BATCH_MAX
-        memory, number = self.memory.copy(), self._number
+        state, number = self.contents.copy(), self._frame_number
         try:
             for record in records:
-                memory.take(record)
+                state.apply(record)
         except StoreError as bad:  # The core has violated an invariant, so the node must stop.
             raise AssertionError(f"refusing to roll back stored state: {bad}") from None
         try:
-            self._append(records, memory)
+            self._append(records, state)
         except OSError as error:
-            self._number = number
+            self._frame_number = number
             raise StoreError(
                 f"{self.path} cannot be written: {error.strerror}; this node neither votes nor "
                 "acknowledges until it can: check the free space and the disk"
             ) from error
 
-    def _append(self, records: Sequence[Record], memory: Memory) -> None:
+    def _append(self, records: Sequence[Record], state: JournalState) -> None:
         self._raise_format(records)
         if self._rewrite_due:
-            self._rewrite(memory)
+            self._rewrite(state)
         else:
             self._write(self._frame(records))
-            self._dead += len(records)
-        self.memory = memory
-        if self._end > self._compact_at or self._dead > COMPACT_DEAD:
+            self._appended_records += len(records)
+        self.contents = state
+        if self._end > self._compact_at or self._appended_records > COMPACT_RECORDS:
             self._compact()
 
     def _raise_format(self, records: Sequence[Record]) -> None:
@@ -280,15 +288,15 @@ class Store:
 
     def _frame(self, records: Sequence[Record]) -> bytes:
         payload = _codec(self._format).encode(Batch(tuple(records)))
-        self._number += 1
-        return _frame(self._number, payload)
+        self._frame_number += 1
+        return _frame(self._frame_number, payload)
 
     def _write(self, data: bytes) -> None:
         """Append the data and sync it. After a failed write, truncate the partial frame."""
         try:
             _write_all(self._fd, data, self._end)
         except OSError:
-            self._cut()
+            self._truncate()
             raise
         try:
             os.fdatasync(self._fd)
@@ -297,7 +305,7 @@ class Store:
             raise
         self._end += len(data)
 
-    def _cut(self) -> None:
+    def _truncate(self) -> None:
         try:
             os.ftruncate(self._fd, self._end)
         except OSError:
@@ -309,20 +317,20 @@ class Store:
 
     def _compact(self) -> None:
         """Rewrite the journal without superseded records. A failure loses no data."""
-        number = self._number
+        number = self._frame_number
         try:
-            self._rewrite(self.memory)
+            self._rewrite(self.contents)
         except OSError:
-            self._number = number
+            self._frame_number = number
             # The old file has every record, and stays in use unless the rename succeeded.
             self._compact_at = max(self._compact_at, 2 * self._end)
-            self._dead = 0
+            self._appended_records = 0
             # The file must not outgrow the size that the next daemon start accepts.
             self._rewrite_due |= self._end > FILE_MAX_BYTES // 4
 
-    def _rewrite(self, memory: Memory) -> None:
-        """Durably replace the journal with a new file that contains all of `memory`."""
-        data = _head(self._format) + b"".join(self._frame([record]) for record in memory.records())
+    def _rewrite(self, state: JournalState) -> None:
+        """Durably replace the journal with a new file that contains all of `state`."""
+        data = _head(self._format) + b"".join(self._frame([record]) for record in state.records())
         try:
             self._replace_file(data)
         except OSError as error:
@@ -347,7 +355,7 @@ class Store:
                 temp.unlink()
             raise
         self.close()
-        self._fd, self._end, self._dead = fd, len(data), 0
+        self._fd, self._end, self._appended_records = fd, len(data), 0
         self._compact_at = max(COMPACT_BYTES, 2 * len(data))
         self._rewrite_due = True  # The flag stays set if the directory cannot be synced.
         sync_dir(self.path.parent)
@@ -374,42 +382,48 @@ def _read(path: Path) -> bytes:
     except FileNotFoundError:
         raise
     except OSError as error:
-        raise StoreError(f"{path} cannot be read: {error.strerror}. {_mend(path.parent)}") from None
+        raise StoreError(
+            f"{path} cannot be read: {error.strerror}. {_recovery_advice(path.parent)}"
+        ) from None
     if len(data) > FILE_MAX_BYTES:
-        raise StoreError(f"{path} is longer than {FILE_MAX_BYTES} bytes. {_mend(path.parent)}")
+        raise StoreError(
+            f"{path} is longer than {FILE_MAX_BYTES} bytes. {_recovery_advice(path.parent)}"
+        )
     return data
 
 
-def _load(path: Path, data: bytes) -> tuple[Memory, int, int, str]:
+def _load(path: Path, data: bytes) -> tuple[JournalState, int, int, str]:
     """Return the contents, the last frame's number and end offset, and a note on any torn tail."""
-    memory, number, offset, frames, torn = Memory(), 0, _begin(path, data)[1], 0, ""
+    state, number, offset, frames, torn = JournalState(), 0, _parse_head(path, data)[1], 0, ""
     while offset < len(data):
         found = _frame_at(data, offset)
         if found is None or (number and found[0] != number + 1):
-            _refuse_damage(path, data, offset, number)
-            _refuse_rotten(path, data, offset)
+            _refuse_corrupt_middle(path, data, offset, number)
+            _refuse_corrupt_tail(path, data, offset)
             torn = (
                 f"{path}: discarding an incomplete last write of {len(data) - offset} bytes at "
                 f"byte {offset}; it was never acknowledged"
             )
             break
         number, payload = found
-        _take_batch(path, memory, payload, offset)
+        _apply_batch(path, state, payload, offset)
         offset += _FRAME.size + len(payload)
         frames += 1
-    if frames < BEGINNING:
+    if frames < FRAMES_MIN:
         raise StoreError(
             f"{path} is damaged: it is truncated at byte {offset}, before this node's term and "
-            f"vote. {_mend(path.parent)}"
+            f"vote. {_recovery_advice(path.parent)}"
         )
-    return memory, number, offset, torn
+    return state, number, offset, torn
 
 
-def _begin(path: Path, data: bytes) -> tuple[int, int]:
+def _parse_head(path: Path, data: bytes) -> tuple[int, int]:
     """Return the journal's format and the offset of its first frame."""
     head = _HEAD.match(data)
     if head is None:
-        raise StoreError(f"{path} is damaged: it is not an mdcluster journal. {_mend(path.parent)}")
+        raise StoreError(
+            f"{path} is damaged: it is not an mdcluster journal. {_recovery_advice(path.parent)}"
+        )
     if not FIRST_LEVEL <= int(head[1]) <= FORMAT:
         maker = head[2].decode() if head[2] else "0.1.0"
         raise StoreError(
@@ -420,13 +434,13 @@ def _begin(path: Path, data: bytes) -> tuple[int, int]:
     return int(head[1]), head.end()
 
 
-def _take_batch(path: Path, memory: Memory, payload: bytes, offset: int) -> None:
+def _apply_batch(path: Path, state: JournalState, payload: bytes, offset: int) -> None:
     try:
         for record in _codec(FORMAT).decode_as(Batch, payload).records:
-            memory.take(record)
+            state.apply(record)
     except (WireError, StoreError) as bad:
         raise StoreError(
-            f"{path}: the record at byte {offset} cannot be used: {bad}. {_mend(path.parent)}"
+            f"{path}: the record at byte {offset} cannot be used: {bad}. {_recovery_advice(path.parent)}"
         ) from None
 
 
@@ -443,7 +457,7 @@ def _frame_at(data: bytes, offset: int) -> tuple[int, bytes] | None:
     return (number, payload) if zlib.crc32(payload, zlib.crc32(head)) == crc else None
 
 
-def _refuse_damage(path: Path, data: bytes, offset: int, number: int) -> None:
+def _refuse_corrupt_middle(path: Path, data: bytes, offset: int, number: int) -> None:
     """Raise StoreError if an intact frame follows the bad one, which was then durable once."""
     place = data.find(MAGIC, offset)
     while place >= 0:
@@ -451,12 +465,12 @@ def _refuse_damage(path: Path, data: bytes, offset: int, number: int) -> None:
         if found is not None and found[0] > number:
             raise StoreError(
                 f"{path} is damaged at byte {offset}, before the intact record {found[0]} at byte "
-                f"{place}. {_mend(path.parent)}"
+                f"{place}. {_recovery_advice(path.parent)}"
             )
         place = data.find(MAGIC, place + 1)
 
 
-def _refuse_rotten(path: Path, data: bytes, offset: int) -> None:
+def _refuse_corrupt_tail(path: Path, data: bytes, offset: int) -> None:
     """Raise StoreError if the bad last frame was written completely, and so was corrupted later.
 
     A write that a crash interrupted leaves either a short file or sectors of zeros.
@@ -470,11 +484,11 @@ def _refuse_rotten(path: Path, data: bytes, offset: int) -> None:
     if all(any(data[start:end]) for start, end in pairwise([offset, *ends])):
         raise StoreError(
             f"{path} is damaged: its last record, at byte {offset}, is corrupt. "
-            f"{_mend(path.parent)}"
+            f"{_recovery_advice(path.parent)}"
         )
 
 
-def _mend(state_dir: Path) -> str:
+def _recovery_advice(state_dir: Path) -> str:
     return (
         "It records this node's votes and cannot be regenerated safely. Restore it from a backup "
         f"of {state_dir} taken after this node last ran, or move all of {state_dir} away and "

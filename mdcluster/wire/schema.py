@@ -1,6 +1,6 @@
 """The compiler that turns type hints into encoding and decoding functions.
 
-A `Shape` converts between a Python value and the plain value that msgpack carries:
+A `TypeCodec` converts between a Python value and the plain value that msgpack carries:
 
     int                      integer, -2**63 .. 2**64 - 1 (a bool is rejected)
     Annotated[int, "u32"]    integer, 0 .. 2**32 - 1
@@ -14,7 +14,7 @@ A `Shape` converts between a Python value and the plain value that msgpack carri
     frozen dataclass         array of the fields in order
     A | B of dataclasses     array of the class name and the fields
 
-A field with `since` in its metadata was added at a later feature level (`mdcluster.core.features`).
+A field with `since` in its metadata was added at a later feature level (`mdcluster.core.model.features`).
 Such trailing fields are omitted while they have their defaults, which gives the older encoding.
 
 Encoders and decoders enforce the same rules, so a node never sends a value that its peer must
@@ -37,6 +37,7 @@ from typing import (
     get_type_hints,
 )
 
+from mdcluster.core.model.features import tag_of
 from mdcluster.errors import MdclusterError
 from mdcluster.wire.errors import SchemaError
 
@@ -65,7 +66,7 @@ class TooNew(Mismatch):
     """A value that only a higher feature level can express."""
 
 
-class Shape(NamedTuple):
+class TypeCodec(NamedTuple):
     """The encoder and the decoder of one type. Both raise `Mismatch` for an invalid value."""
 
     encode: Convert
@@ -85,9 +86,9 @@ def describe(value: object) -> str:
     return type(value).__name__
 
 
-def _same(check: Convert) -> Shape:
+def _validate_only(check: Convert) -> TypeCodec:
     """Return the shape of a type that needs validation but no conversion."""
-    return Shape(check, check)
+    return TypeCodec(check, check)
 
 
 def _check_int(value: Any) -> Any:
@@ -129,7 +130,7 @@ def _check_str(value: Any) -> Any:
     return value
 
 
-def _cut(value: Any) -> Any:
+def _truncate_text(value: Any) -> Any:
     """Truncate a human-readable text, so that a long path cannot make a message unsendable."""
     if isinstance(value, str):
         value = str(value)  # A `str` subclass such as `Reason` is sent as plain text.
@@ -149,27 +150,27 @@ def _check_bytes(value: Any) -> Any:
     return value
 
 
-_SCALARS: dict[object, Shape] = {
-    int: _same(_check_int),
-    bool: _same(_check_bool),
-    str: _same(_check_str),
-    bytes: _same(_check_bytes),
-    type(None): _same(_check_none),
-    Annotated[int, "u32"]: _same(_check_u32),
-    Annotated[str, "cut"]: Shape(_cut, _check_str),
+_SCALARS: dict[object, TypeCodec] = {
+    int: _validate_only(_check_int),
+    bool: _validate_only(_check_bool),
+    str: _validate_only(_check_str),
+    bytes: _validate_only(_check_bytes),
+    type(None): _validate_only(_check_none),
+    Annotated[int, "u32"]: _validate_only(_check_u32),
+    Annotated[str, "cut"]: TypeCodec(_truncate_text, _check_str),
 }
 
 
-def _choice(values: Sequence[Any]) -> str:
+def _describe_choices(values: Sequence[Any]) -> str:
     return "one of " + ", ".join(repr(v) for v in values)
 
 
-def _enum_shape(cls: type[enum.Enum], where: str) -> Shape:
+def _enum_shape(cls: type[enum.Enum], where: str) -> TypeCodec:
     members = {(type(m.value), m.value): m for m in cls}
     # Only int and str values, as in `IntEnum` and `StrEnum`, have a canonical encoding.
     if not members or any(kind not in {int, str} for kind, _ in members):
         raise SchemaError(f"{where}: the values of enum {cls.__name__} must be str or int")
-    expected = _choice([m.value for m in cls])
+    expected = _describe_choices([m.value for m in cls])
 
     def encode(value: Any) -> Any:
         if type(value) is not cls:
@@ -184,24 +185,24 @@ def _enum_shape(cls: type[enum.Enum], where: str) -> Shape:
                 return member
         raise Mismatch(f"expected {expected}, got {describe(value)}")
 
-    return Shape(encode, decode)
+    return TypeCodec(encode, decode)
 
 
-def _literal_shape(values: tuple[Any, ...], where: str) -> Shape:
+def _literal_shape(values: tuple[Any, ...], where: str) -> TypeCodec:
     if any(type(v) not in {int, str, bool, type(None)} for v in values):
         raise SchemaError(f"{where}: only str, int, bool and None are possible in a Literal")
     allowed = frozenset((type(v), v) for v in values)
-    expected = _choice(values)
+    expected = _describe_choices(values)
 
     def check(value: Any) -> Any:
         if type(value) not in {int, str, bool, type(None)} or (type(value), value) not in allowed:
             raise Mismatch(f"expected {expected}, got {describe(value)}")
         return value
 
-    return _same(check)
+    return _validate_only(check)
 
 
-def _optional_shape(inner: Shape) -> Shape:
+def _optional_shape(inner: TypeCodec) -> TypeCodec:
     inner_encode, inner_decode = inner
 
     def encode(value: Any) -> Any:
@@ -210,10 +211,10 @@ def _optional_shape(inner: Shape) -> Shape:
     def decode(value: Any) -> Any:
         return None if value is None else inner_decode(value)
 
-    return Shape(encode, decode)
+    return TypeCodec(encode, decode)
 
 
-def _items(convert: Convert, source: type[Any], target: type[Any]) -> Convert:
+def _sequence_converter(convert: Convert, source: type[Any], target: type[Any]) -> Convert:
     """Return a converter that applies `convert` to each item of a variable-length sequence."""
 
     def run(values: Any) -> Any:
@@ -233,7 +234,9 @@ def _items(convert: Convert, source: type[Any], target: type[Any]) -> Convert:
     return run
 
 
-def _fixed(converts: tuple[Convert, ...], source: type[Any], target: type[Any]) -> Convert:
+def _tuple_converter(
+    converts: tuple[Convert, ...], source: type[Any], target: type[Any]
+) -> Convert:
     """Return a converter for a fixed-length sequence, with one item for each of `converts`."""
 
     def run(values: Any) -> Any:
@@ -251,22 +254,24 @@ def _fixed(converts: tuple[Convert, ...], source: type[Any], target: type[Any]) 
     return run
 
 
-class Record(NamedTuple):
+class CompiledRecord(NamedTuple):
     """A compiled dataclass, with the functions that convert its fields to and from a list."""
 
     cls: type
     name: str
-    width: int
+    field_count: int
     pack: Callable[[Any], list[Any]]
     unpack: Callable[[list[Any], int], Any]  # The int is the list index of the first field.
 
 
-def _record(cls: type, shapes: dict[str, Shape], keyword: bool, least: int) -> Record:
-    """Compile a dataclass. `least` is the number of fields that every encoding must contain."""
+def _record(
+    cls: type, shapes: dict[str, TypeCodec], keyword: bool, required_fields: int
+) -> CompiledRecord:
+    """Compile a dataclass. `required_fields` is the number of fields that every encoding must contain."""
     names = tuple(shapes)
     width = len(names)
-    encodes = tuple((name, shape.encode) for name, shape in shapes.items())
-    decodes = tuple(shape.decode for shape in shapes.values())
+    encodes = tuple((name, codec.encode) for name, codec in shapes.items())
+    decodes = tuple(codec.decode for codec in shapes.values())
 
     def pack(value: Any) -> list[Any]:
         out: list[Any] = []
@@ -280,7 +285,7 @@ def _record(cls: type, shapes: dict[str, Shape], keyword: bool, least: int) -> R
 
     def unpack(values: list[Any], start: int) -> Any:
         count = len(values) - start
-        if not least <= count <= width:
+        if not required_fields <= count <= width:
             raise Mismatch(f"expected {width} fields, got {count}")
         out: list[Any] = []
         try:
@@ -295,14 +300,14 @@ def _record(cls: type, shapes: dict[str, Shape], keyword: bool, least: int) -> R
             # The values have the right types, but the class's `__post_init__` rejected them.
             raise Mismatch(f"refused by {cls.__name__}: {bad}") from None
 
-    return Record(cls, cls.__name__, width, pack, unpack)
+    return CompiledRecord(cls, tag_of(cls), width, pack, unpack)
 
 
-def _grown(record: Record, least: int, level: int) -> Record:
+def _at_feature_level(record: CompiledRecord, least: int, level: int) -> CompiledRecord:
     """Adapt a record to feature level `level`, if its class or some fields were added later."""
     fields = dataclasses.fields(record.cls)
     since = getattr(record.cls, "SINCE", 0)
-    required = [f for f in fields[record.width :] if not f.metadata["optional"]]
+    required = [f for f in fields[record.field_count :] if not f.metadata["optional"]]
 
     def ends_in_default(value: Any, count: int) -> bool:
         return count > least and getattr(value, fields[count - 1].name) == fields[count - 1].default
@@ -326,7 +331,7 @@ def _grown(record: Record, least: int, level: int) -> Record:
     return record._replace(pack=pack, unpack=unpack)
 
 
-def _record_shape(record: Record) -> Shape:
+def _record_shape(record: CompiledRecord) -> TypeCodec:
     cls, _, _, pack, unpack = record
 
     def encode(value: Any) -> Any:
@@ -339,10 +344,10 @@ def _record_shape(record: Record) -> Shape:
             raise Mismatch(f"expected the fields of a {cls.__name__}, got {describe(value)}")
         return unpack(value, 0)
 
-    return Shape(encode, decode)
+    return TypeCodec(encode, decode)
 
 
-def union_shape(records: Sequence[Record]) -> Shape:
+def union_shape(records: Sequence[CompiledRecord]) -> TypeCodec:
     """Return the shape of a union of dataclasses: an array of the class name and the fields."""
     by_cls = {record.cls: (record.name, record.pack) for record in records}
     by_name = {record.name: record.unpack for record in records}
@@ -364,7 +369,7 @@ def union_shape(records: Sequence[Record]) -> Shape:
             raise Mismatch(f"expected {expected}, got class {describe(name)}")
         return unpack(value, 1)
 
-    return Shape(encode, decode)
+    return TypeCodec(encode, decode)
 
 
 class Compiler:
@@ -372,10 +377,10 @@ class Compiler:
 
     def __init__(self, level: int = INT_MAX) -> None:
         self._level = level
-        self._records: dict[type, Record] = {}
-        self._open: list[type] = []
+        self._records: dict[type, CompiledRecord] = {}
+        self._in_progress: list[type] = []
 
-    def record(self, cls: type) -> Record:
+    def record(self, cls: type) -> CompiledRecord:
         """Compile a frozen dataclass. Raise `SchemaError` if the class has no wire encoding."""
         done = self._records.get(cls)
         if done is not None:
@@ -384,7 +389,7 @@ class Compiler:
         params = getattr(cls, "__dataclass_params__", None)
         if params is None or not params.frozen:
             raise SchemaError(f"{where}: only frozen dataclasses travel")
-        if cls in self._open:
+        if cls in self._in_progress:
             raise SchemaError(f"{where}: contains itself; messages have a finite depth")
         fields = dataclasses.fields(cls)
         if any(not f.init for f in fields):
@@ -397,16 +402,16 @@ class Compiler:
         if levels != sorted(levels):
             raise SchemaError(f"{where}: added fields must come last, in the order of their levels")
         least, known = levels.count(0), fields[: sum(x <= self._level for x in levels)]
-        self._open.append(cls)
+        self._in_progress.append(cls)
         shapes = {f.name: self.shape(hints[f.name], f"{where}.{f.name}") for f in known}
-        self._open.pop()
-        done = _record(cls, shapes, keyword=any(f.kw_only for f in fields), least=least)
+        self._in_progress.pop()
+        done = _record(cls, shapes, keyword=any(f.kw_only for f in fields), required_fields=least)
         if least < len(fields) or hasattr(cls, "SINCE"):
-            done = _grown(done, least, self._level)
+            done = _at_feature_level(done, least, self._level)
         self._records[cls] = done
         return done
 
-    def shape(self, hint: Any, where: str) -> Shape:
+    def shape(self, hint: Any, where: str) -> TypeCodec:
         """Compile a type hint. `where` names the field in a `SchemaError`."""
         while isinstance(hint, NewType):
             hint = hint.__supertype__
@@ -425,7 +430,7 @@ class Compiler:
             return _record_shape(self.record(hint))
         raise SchemaError(f"{where}: type {hint!r} has no form on the wire")
 
-    def _union(self, hints: tuple[Any, ...], where: str) -> Shape:
+    def _union(self, hints: tuple[Any, ...], where: str) -> TypeCodec:
         rest = [hint for hint in hints if hint is not type(None)]
         if len(rest) == 1:
             inner = self.shape(rest[0], where)
@@ -435,7 +440,7 @@ class Compiler:
             raise SchemaError(f"{where}: only dataclasses can be alternatives, besides None")
         return inner if len(rest) == len(hints) else _optional_shape(inner)
 
-    def union(self, records: Sequence[Record], where: str) -> Shape:
+    def union(self, records: Sequence[CompiledRecord], where: str) -> TypeCodec:
         """Return the shape of a tagged union. The class names are the tags, and must be unique."""
         names = [record.name for record in records]
         twice = sorted({name for name in names if names.count(name) > 1})
@@ -443,12 +448,15 @@ class Compiler:
             raise SchemaError(f"{where}: class name {twice[0]} twice in one union")
         return union_shape(records)
 
-    def _tuple(self, hints: tuple[Any, ...], where: str) -> Shape:
+    def _tuple(self, hints: tuple[Any, ...], where: str) -> TypeCodec:
         if len(hints) == 2 and hints[1] is Ellipsis:
             inner = self.shape(hints[0], f"{where}[]")
-            return Shape(_items(inner.encode, tuple, list), _items(inner.decode, list, tuple))
+            return TypeCodec(
+                _sequence_converter(inner.encode, tuple, list),
+                _sequence_converter(inner.decode, list, tuple),
+            )
         inners = [self.shape(hint, f"{where}[{i}]") for i, hint in enumerate(hints)]
-        return Shape(
-            _fixed(tuple(s.encode for s in inners), tuple, list),
-            _fixed(tuple(s.decode for s in inners), list, tuple),
+        return TypeCodec(
+            _tuple_converter(tuple(s.encode for s in inners), tuple, list),
+            _tuple_converter(tuple(s.decode for s in inners), list, tuple),
         )

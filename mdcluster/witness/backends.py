@@ -5,21 +5,21 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
-from mdcluster.config.quorum import Quorum
-from mdcluster.core.rules.witness import target_votes
+from mdcluster.config.quorum import QuorumSettings
+from mdcluster.core.rules.cluster.witness_votes import target_votes
 from mdcluster.errors import MdclusterError
+from mdcluster.witness.client import Backend, WitnessError
 from mdcluster.witness.disk import QuorumDisk
-from mdcluster.witness.port import Backend, WitnessError
 
 if TYPE_CHECKING:
     from mdcluster.witness.etcd import EtcdWitness
 
 
-def open_backend(settings: Quorum, cluster: str) -> Backend:
+def open_backend(settings: QuorumSettings, cluster: str) -> Backend:
     return QuorumDisk(settings.disk) if settings.disk else _etcd(settings, cluster)
 
 
-def _etcd(settings: Quorum, cluster: str) -> "EtcdWitness":
+def _etcd(settings: QuorumSettings, cluster: str) -> "EtcdWitness":
     try:
         from mdcluster.witness.etcd import EtcdWitness  # noqa: PLC0415 - an optional extra
     except ImportError as error:
@@ -27,7 +27,7 @@ def _etcd(settings: Quorum, cluster: str) -> "EtcdWitness":
     return EtcdWitness(settings, cluster)
 
 
-def quorum_warnings(settings: Quorum, voters: int) -> Iterator[str]:
+def quorum_warnings(settings: QuorumSettings, voters: int) -> Iterator[str]:
     """Yield warnings about the witness's settings and reachability, without writing to it."""
     if not settings.location:
         if voters == 2:
@@ -53,7 +53,7 @@ def quorum_warnings(settings: Quorum, voters: int) -> Iterator[str]:
         yield from filter(None, [quota_warning(settings)])
 
 
-def quota_warning(settings: Quorum) -> str:
+def quota_warning(settings: QuorumSettings) -> str:
     """Return a warning if etcd's quota is filling up, or "". This opens a separate connection."""
     with suppress(MdclusterError), closing(_etcd(settings, "check")) as etcd:
         return etcd.quota_warning()

@@ -13,10 +13,10 @@ from functools import lru_cache
 from typing import Final
 from uuid import UUID, uuid4
 
-from mdcluster.core.model import NodeId
+from mdcluster.core.model.ids import NodeId
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.superblock import BLOCK
-from mdcluster.witness.port import CODEC, Contents, Register, WitnessError
+from mdcluster.witness.client import CODEC, Register, WitnessContents, WitnessError
 
 MAGIC: Final = b"MDCLQDSK"
 VERSION: Final = 1
@@ -33,12 +33,12 @@ _FRAME: Final = struct.Struct("<8sII32s")  # magic, version, payload length, pay
 _BLANK: Final = bytes(BLOCK)
 
 
-def _seal(payload: bytes) -> bytes:
+def _encode_block(payload: bytes) -> bytes:
     frame = _FRAME.pack(MAGIC, VERSION, len(payload), hashlib.sha256(payload).digest())
     return (frame + payload).ljust(BLOCK, b"\0")
 
 
-def _unseal(block: bytes) -> bytes | None:
+def _decode_block(block: bytes) -> bytes | None:
     magic, version, length, digest = _FRAME.unpack_from(block)
     payload = block[_FRAME.size : _FRAME.size + length]
     valid = (magic, version, digest) == (MAGIC, VERSION, hashlib.sha256(payload).digest())
@@ -46,9 +46,9 @@ def _unseal(block: bytes) -> bytes | None:
 
 
 @lru_cache(maxsize=32)
-def _register_in(block: bytes) -> Register | None:
+def _decode_register(block: bytes) -> Register | None:
     """Decode a register block, or return None. Results are cached, since few blocks change."""
-    payload = _unseal(block)
+    payload = _decode_block(block)
     return CODEC.decode_as(Register, payload) if payload else None
 
 
@@ -57,7 +57,7 @@ def _slot_offset(slot: int) -> int:
 
 
 def _snapshot_offset(slot: int, register: Register) -> int:
-    return MIB + (2 * slot + register.snapshots % 2) * SNAPSHOT_BYTES
+    return MIB + (2 * slot + register.snapshot_count % 2) * SNAPSHOT_BYTES
 
 
 class QuorumDisk:
@@ -72,19 +72,19 @@ class QuorumDisk:
         self._id: NodeId | None = None
         # The writer stays open, because udev probes a block device whenever a writer closes it.
         self._writer: DeviceWriter | None = None
-        self._opened: tuple[int, int] | None = None
+        self._opened_inode: tuple[int, int] | None = None
 
     def close(self) -> None:
         writer, self._writer = self._writer, None
         if writer is not None:
             writer.close()
 
-    def read(self) -> Contents:
+    def read(self) -> WitnessContents:
         with DeviceReader(self.location) as device:
             status = os.stat(self.location)
-            if self._opened != (status.st_dev, status.st_ino):
+            if self._opened_inode != (status.st_dev, status.st_ino):
                 self.close()
-                self._opened = status.st_dev, status.st_ino
+                self._opened_inode = status.st_dev, status.st_ino
             found = self._read_id(device)
             taken = list(self._taken_slots(device))
         if found != self._id or len(taken) < self.slots_taken:
@@ -96,7 +96,7 @@ class QuorumDisk:
                 # A node whose first write failed may own two slots. Its later slot counts.
                 self.slots[register.record.node] = slot
                 registers[register.record.node] = register
-        return Contents(found, registers)
+        return WitnessContents(found, registers)
 
     def _read_id(self, device: DeviceReader) -> NodeId:
         path = self.location
@@ -106,7 +106,7 @@ class QuorumDisk:
             raise WitnessError(f"{path} is not a quorum disk; see mdcadm --init-quorum-disk")
         if version != VERSION:
             raise WitnessError(f"{path} has quorum disk format {version}; upgrade mdcluster")
-        payload = _unseal(block)
+        payload = _decode_block(block)
         if payload is None or len(payload) != 16:
             raise self._damaged("the header")
         if device.size_bytes < SIZE_BYTES:
@@ -125,7 +125,7 @@ class QuorumDisk:
 
     def _register(self, slot: int, raw: bytes) -> Register | None:
         blocks = [raw[at : at + BLOCK] for at in _COPIES]
-        copies = list(filter(None, map(_register_in, blocks)))
+        copies = list(filter(None, map(_decode_register, blocks)))
         if not copies and blocks[1] == _BLANK:
             return None  # The slot's owner has never completed a write.
         if len({copy.record.node for copy in copies}) != 1:
@@ -152,7 +152,7 @@ class QuorumDisk:
             if len(snapshot) > SNAPSHOT_BYTES:
                 raise WitnessError(f"{self.location}: {len(snapshot)} bytes of commits do not fit")
             self._write(_snapshot_offset(slot, register), snapshot + bytes(-len(snapshot) % BLOCK))
-        block = _seal(CODEC.encode(register))
+        block = _encode_block(CODEC.encode(register))
         for at in _COPIES:
             self._write(_slot_offset(slot) + at, block)
 
@@ -162,7 +162,7 @@ class QuorumDisk:
         See Lamport, "A Fast Mutual Exclusion Algorithm" (1987). Slots are never reused, because a
         node that is unaware of its removal may still write to its slot.
         """
-        bid = _seal(uuid4().bytes)
+        bid = _encode_block(uuid4().bytes)
         with DeviceReader(self.location) as device:
             for slot in range(self.slots_taken, SLOTS):
                 at = _slot_offset(slot)
@@ -177,7 +177,7 @@ class QuorumDisk:
         )
 
     def renew(self) -> None:
-        self._write(0, _seal(uuid4().bytes))
+        self._write(0, _encode_block(uuid4().bytes))
 
     def _write(self, offset_bytes: int, data: bytes) -> None:
         if self._writer is None:

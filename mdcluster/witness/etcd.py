@@ -9,18 +9,13 @@ from contextlib import suppress
 from typing import Final
 from uuid import UUID, uuid4, uuid5
 
-from mdcluster.config.quorum import Quorum
-from mdcluster.core.model import NodeId
+from mdcluster.config.quorum import QuorumSettings
+from mdcluster.core.model.ids import NodeId
+from mdcluster.witness.client import CODEC, Register, WitnessContents, WitnessError
 from mdcluster.witness.etcd_gateway import (
-    DEFAULT_PORT,
-    LOGIN_TIMEOUT_S,
-    PASSWORD_BYTES_MAX,
-    Gateway,
+    EtcdGateway,
     Json,
 )
-from mdcluster.witness.port import CODEC, Contents, Register, WitnessError
-
-__all__ = ["DEFAULT_PORT", "LOGIN_TIMEOUT_S", "PASSWORD_BYTES_MAX", "EtcdWitness", "Json"]
 
 _ID: Final = "state/id"
 _NODES: Final = "state/nodes/"
@@ -31,11 +26,11 @@ class EtcdWitness:
 
     kind = "etcd"
 
-    def __init__(self, settings: Quorum, cluster: str) -> None:
+    def __init__(self, settings: QuorumSettings, cluster: str) -> None:
         self.location = settings.location
         self._settings = settings
         self._root = f"{settings.etcd_prefix.rstrip('/')}/{cluster}/v1/"
-        self._gateway = Gateway(settings)
+        self._gateway = EtcdGateway(settings)
         self._revisions: dict[str, str] = {}
 
     def close(self) -> None:
@@ -57,7 +52,7 @@ class EtcdWitness:
         """Check the connection and the credentials without writing."""
         self._range("state/")
 
-    def read(self) -> Contents:
+    def read(self) -> WitnessContents:
         etcd_id, values = self._range("state/")
         if _ID not in values:
             self.renew()
@@ -70,7 +65,7 @@ class EtcdWitness:
                 f"{self.location}: {self._root}{_ID} is no UUID; delete it"
             ) from None
         registers = (CODEC.decode_as(Register, value) for value in values.values())
-        return Contents(NodeId(str(found)), {one.record.node: one for one in registers})
+        return WitnessContents(NodeId(str(found)), {one.record.node: one for one in registers})
 
     def write(self, register: Register, snapshot: bytes | None) -> None:
         node = register.record.node

@@ -11,24 +11,24 @@ from urllib.parse import urlsplit
 
 import requests
 
-from mdcluster.config.quorum import Quorum
+from mdcluster.config.quorum import QuorumSettings
 from mdcluster.files import read_bounded
-from mdcluster.witness.port import WitnessError
+from mdcluster.witness.client import WitnessError
 
 DEFAULT_PORT: Final = 2379
 LOGIN_TIMEOUT_S: Final = 5.0
 """The timeout of the first login, and the upper limit for later logins."""
 PASSWORD_BYTES_MAX: Final = 4096
-_REJECTED: Final = (400, 401, 403)
+_TOKEN_REJECTED_STATUSES: Final = (400, 401, 403)
 """The HTTP statuses for an expired or outdated token. etcd has not executed such a request."""
 
 Json = dict[str, Any]
 
 
-class Gateway:
+class EtcdGateway:
     """An etcd client that uses one endpoint until it fails, and then moves to the next."""
 
-    def __init__(self, settings: Quorum) -> None:
+    def __init__(self, settings: QuorumSettings) -> None:
         self._settings = settings
         self._endpoint = 0
         self._token = ""
@@ -47,7 +47,9 @@ class Gateway:
         """Send a request, which etcd executes at most once. Raise `WitnessError` on failure."""
         try:
             response = self._send(path, request, self._timeout_s) if self._is_logged_in else None
-            if response is None or (self._token and response.status_code in _REJECTED):
+            if response is None or (
+                self._token and response.status_code in _TOKEN_REJECTED_STATUSES
+            ):
                 self._log_in()
                 response = self._send(path, request, self._timeout_s)
             return _reply(response)

@@ -3,14 +3,14 @@
 import time
 from contextlib import closing
 
-from mdcluster.core.cures import Hint, mdcadm
-from mdcluster.core.model import NodeId
-from mdcluster.core.reasons import Code, Reason
-from mdcluster.members.look import hold, look
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.members.discovery.device_scan import lock_exclusive, scan_device
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.superblock import BLOCK
+from mdcluster.witness.client import WitnessError
 from mdcluster.witness.disk import MAGIC, MIB, SIZE_BYTES, QuorumDisk
-from mdcluster.witness.port import WitnessError
 
 DRAIN_S = 1.0
 """The wait, after erasing the header, for writes of daemons that had just read the old header."""
@@ -18,28 +18,28 @@ DRAIN_S = 1.0
 
 def check_device(path: str, *, force: bool) -> None:
     """Raise `MdclusterError` unless `initialize` may overwrite the device."""
-    seen = look(path)
+    seen = scan_device(path)
     if seen.problem:
         raise WitnessError(seen.problem)
     if seen.size_bytes < SIZE_BYTES:
         raise WitnessError(
             f"{path} has {seen.size_bytes // MIB} MiB; a quorum disk needs {SIZE_BYTES // MIB} MiB"
         )
-    if seen.superblock is not None or seen.in_md or seen.left_by is not None:
+    if seen.superblock is not None or seen.md_problem or seen.member_ids is not None:
         hint = Hint("run ", mdcadm("--zero-superblock", path, risky=True), " first")
         raise WitnessError(Hint(f"{path} has md metadata; if it is no longer needed, ", hint))
-    hold(path).release()
+    lock_exclusive(path).release()
     with DeviceReader(path) as device:
         ends = device.read(0, MIB) + device.read(device.size_bytes - MIB, MIB)
     if not force and ends != bytes(2 * MIB):
-        cause = f"{path} contains {seen.foreign or 'data'}"
+        cause = f"{path} contains {seen.foreign_data or 'data'}"
         raise WitnessError(Reason(Code.NEEDS_FORCE, cause, "use --force to overwrite it"))
 
 
 def initialize(path: str, *, force: bool = False) -> NodeId:
     """Format `path` as a quorum disk, and return the new witness's ID."""
     check_device(path, force=force)
-    held = hold(path)
+    held = lock_exclusive(path)
     try:
         with DeviceReader(path) as reader, DeviceWriter(path, lambda: None) as writer:
             if reader.read(0, len(MAGIC)) == MAGIC:

@@ -8,42 +8,42 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
-from mdcluster.config.quorum import Quorum
+from mdcluster.config.quorum import QuorumSettings
 from mdcluster.core.effects import AccessWitness
 from mdcluster.core.events import Event, WitnessAccessed, WitnessConfigured
-from mdcluster.core.model import ClusterState, Witness
+from mdcluster.core.model.cluster import ClusterState, Witness
 from mdcluster.errors import MdclusterError
 from mdcluster.witness.backends import open_backend, quota_warning
-from mdcluster.witness.port import WitnessClient, WitnessError
+from mdcluster.witness.client import WitnessClient, WitnessError
 from mdcluster.workers import Workers
 
-IDENTIFY_S: Final = 0.5
+IDENTIFY_INTERVAL_S: Final = 0.5
 QUOTA_CHECK_S: Final = 3600
 _WAIT_MS: Final = 60_000
 T = TypeVar("T")
 log = logging.getLogger("mdcluster.witness")
 
 
-class Witnesses:
+class WitnessService:
     """The open witness clients. After a reload, the old witness is used until a commit drops it."""
 
     def __init__(
         self,
         cluster: Callable[[], ClusterState],
         feed: Callable[[Event], None],
-        broken: Callable[[BaseException], None],
+        on_fatal_error: Callable[[BaseException], None],
     ) -> None:
         self._cluster = cluster
         self._feed = feed
-        self._broken = broken
+        self._on_fatal_error = on_fatal_error
         self._workers = Workers()
-        self._settings: Quorum | None = None
-        self._clients: dict[Quorum, WitnessClient] = {}
+        self._settings: QuorumSettings | None = None
+        self._clients: dict[QuorumSettings, WitnessClient] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._watching: asyncio.Task[None] | None = None
         self._closed = False
 
-    def configure(self, settings: Quorum) -> None:
+    def configure(self, settings: QuorumSettings) -> None:
         if settings == self._settings:
             return
         self._settings = settings
@@ -65,13 +65,13 @@ class Witnesses:
     def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
         return task
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._broken(error)
+            self._on_fatal_error(error)
 
     async def _run(self, location: str, call: Callable[[], T]) -> T:
         """Run `call` in a thread without a deadline, so that no write overtakes a hanging write."""
@@ -80,15 +80,15 @@ class Witnesses:
         except OSError as error:
             raise WitnessError(f"{location}: {error.strerror}") from None
 
-    async def _client(self, settings: Quorum) -> WitnessClient:
-        key, cluster = _key(settings), self._cluster().uuid
+    async def _client(self, settings: QuorumSettings) -> WitnessClient:
+        key, cluster = _client_key(settings), self._cluster().uuid
         if key not in self._clients:
             # The back end is opened in a thread, since importing the etcd client delays heartbeats.
             backend = await self._run(settings.location, partial(open_backend, key, cluster))
             self._clients.setdefault(key, WitnessClient(backend, cluster))
         return self._clients[key]
 
-    async def _watch(self, settings: Quorum) -> None:
+    async def _watch(self, settings: QuorumSettings) -> None:
         quota_due_s, told = 0.0, None
         while settings.location or self._clients:
             if settings.location and self._cluster().uuid:
@@ -99,13 +99,13 @@ class Witnesses:
                 quota_due_s = time.monotonic() + QUOTA_CHECK_S
                 self._spawn(self._check_quota(settings))
             self._drop_unused(settings)
-            await asyncio.sleep(IDENTIFY_S)
+            await asyncio.sleep(IDENTIFY_INTERVAL_S)
 
-    async def _check_quota(self, settings: Quorum) -> None:
+    async def _check_quota(self, settings: QuorumSettings) -> None:
         if warning := await self._run("quota", partial(quota_warning, settings)):
             log.warning("%s", warning)
 
-    async def _identify(self, settings: Quorum) -> WitnessConfigured:
+    async def _identify(self, settings: QuorumSettings) -> WitnessConfigured:
         try:
             client = await self._client(settings)
             found, committed = client.id, self._cluster().witness
@@ -115,8 +115,8 @@ class Witnesses:
             return WitnessConfigured(None, str(error))
         return WitnessConfigured(Witness(found, client.backend.kind, 0, settings.last_man_standing))
 
-    def _drop_unused(self, settings: Quorum) -> None:
-        committed, current = self._cluster().witness, self._clients.get(_key(settings))
+    def _drop_unused(self, settings: QuorumSettings) -> None:
+        committed, current = self._cluster().witness, self._clients.get(_client_key(settings))
         for key, client in list(self._clients.items()):
             superseded = current is not None and current.id == client.id
             needed = committed is not None and client.id == committed.id and not superseded
@@ -137,6 +137,6 @@ class Witnesses:
         self._feed(event)
 
 
-def _key(settings: Quorum) -> Quorum:
+def _client_key(settings: QuorumSettings) -> QuorumSettings:
     """Return the cache key for a client: the settings without those that no back end uses."""
     return replace(settings, last_man_standing=False)

@@ -7,13 +7,13 @@ from pathlib import Path
 from shutil import which
 
 from tests.bench.figures import Figure, percentile, progress
-from tests.bench.lab import clean_environment, installed, lab
+from tests.bench.lab import clean_environment, lab, script_path
 from tests.cluster.harness import Daemon
 
-RSS_AIM_MIB = 50
-CPU_AIM_PERCENT = 1.0
-DETAIL_AIM_MS = 60
-FAIL_AIM_MS = 80
+RSS_TARGET_MIB = 50
+CPU_TARGET_PERCENT = 1.0
+DETAIL_TARGET_MS = 60
+FAIL_TARGET_MS = 80
 IDLE_S = 6.0
 SETTLE_S = 2.0
 COMMANDS = 30
@@ -23,25 +23,29 @@ IMAGE_MIB = 16
 def idle(base: Path, nodes: int) -> list[Figure]:
     """Measure the CPU and memory use of daemons that run one unused array."""
     with lab(base, nodes) as cluster:
-        cluster.make("r", [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(2)], clean=True)
+        cluster.create_array(
+            "r", [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(2)], clean=True
+        )
         progress(f"{nodes} nodes idle for {SETTLE_S + IDLE_S:g} s")
         time.sleep(SETTLE_S)  # Let the start-up work finish.
-        before = {daemon.name: _cpu_s(daemon) for daemon in cluster.living}
+        before = {daemon.name: _cpu_s(daemon) for daemon in cluster.live_daemons}
         began_s = time.monotonic()
         time.sleep(IDLE_S)
         passed_s = time.monotonic() - began_s
         percents = {
             daemon.name: 100 * (_cpu_s(daemon) - before[daemon.name]) / passed_s
-            for daemon in cluster.living
+            for daemon in cluster.live_daemons
         }
-        rss_mib = {daemon.name: _rss_mib(daemon) for daemon in cluster.living}
+        rss_mib = {daemon.name: _rss_mib(daemon) for daemon in cluster.live_daemons}
         writer = cluster.writer().name
     part, note = f"{nodes} nodes", f"over {IDLE_S:g} s, one array"
     follower = max(value for name, value in percents.items() if name != writer)
     return [
-        Figure(part, "RSS of a daemon, worst", max(rss_mib.values()), "MiB", RSS_AIM_MIB),
-        Figure(part, "CPU of the idle writer", percents[writer], "%", CPU_AIM_PERCENT, note=note),
-        Figure(part, "CPU of an idle follower", follower, "%", CPU_AIM_PERCENT, note=note),
+        Figure(part, "RSS of a daemon, worst", max(rss_mib.values()), "MiB", RSS_TARGET_MIB),
+        Figure(
+            part, "CPU of the idle writer", percents[writer], "%", CPU_TARGET_PERCENT, note=note
+        ),
+        Figure(part, "CPU of an idle follower", follower, "%", CPU_TARGET_PERCENT, note=note),
     ]
 
 
@@ -72,23 +76,23 @@ def client(base: Path) -> list[Figure]:
 
     with lab(base, 3) as cluster:
         images = [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(3)]
-        cluster.make("r", images, clean=True)
+        cluster.create_array("r", images, clean=True)
         follower = cluster.others(cluster.writer())[0]
-        mdcadm = [installed("mdcadm"), "--socket", str(follower.socket)]
+        mdcadm = [script_path("mdcadm"), "--socket", str(follower.socket)]
         leg = str(images[2])
         _run_ms([*mdcadm, "--detail", "r"])  # This untimed run fills the byte code cache.
         for number in range(COMMANDS):
             progress(f"commands, round {number + 1} of {COMMANDS}")
             take("detail", [*mdcadm, "--detail", "r"])
             take("fail", [*mdcadm, "r", "--fail", leg])
-            cluster.put_back("r", leg)
+            cluster.re_add("r", leg)
             take("examine", [*mdcadm, "--examine", leg])
-            take("python", [installed("python"), "-c", "pass"])
+            take("python", [script_path("python"), "-c", "pass"])
             if mdadm := which("mdadm", path="/usr/sbin:/sbin:/usr/bin:/bin"):
                 take("mdadm", [mdadm, "--examine", leg])
     return [
-        *_exec_to_exit("mdcadm --detail", taken["detail"], DETAIL_AIM_MS),
-        *_exec_to_exit("mdcadm --fail", taken["fail"], FAIL_AIM_MS),
+        *_exec_to_exit("mdcadm --detail", taken["detail"], DETAIL_TARGET_MS),
+        *_exec_to_exit("mdcadm --fail", taken["fail"], FAIL_TARGET_MS),
         *_exec_to_exit("mdcadm --examine of a member", taken["examine"])[:1],
         *_exec_to_exit("mdadm --examine of the same", taken.get("mdadm", []))[:1],
         *_exec_to_exit("python -c pass", taken["python"])[:1],

@@ -11,8 +11,8 @@ from pathlib import Path
 from statistics import median
 
 from tests.bench.figures import Figure, progress
-from tests.bench.lab import Lab, forget_cached, lab, noisy
-from tests.cluster.harness import LIMIT_S
+from tests.bench.lab import BenchLab, drop_page_cache, fill_random, lab
+from tests.cluster.harness import TIMEOUT_S
 
 IMAGE_MIB = 272
 SPAN_MIB = 256
@@ -72,20 +72,20 @@ def _figure(what: str, aim: float, ours: list[Sample], theirs: list[Sample]) -> 
     return Figure("embedded / qemu-nbd", what, median(ratios), "ratio", aim, "at_least", note)
 
 
-def _images(cluster: Lab, name: str) -> list[Path]:
-    images = [noisy(cluster.image(f"{name}{leg}", IMAGE_MIB), IMAGE_MIB) for leg in range(2)]
-    forget_cached(*images)
+def _images(cluster: BenchLab, name: str) -> list[Path]:
+    images = [fill_random(cluster.image(f"{name}{leg}", IMAGE_MIB), IMAGE_MIB) for leg in range(2)]
+    drop_page_cache(*images)
     return images
 
 
-def _embedded(cluster: Lab) -> Server:
-    cluster.make("fio", _images(cluster, "md"), clean=True)
+def _embedded(cluster: BenchLab) -> Server:
+    cluster.create_array("fio", _images(cluster, "md"), clean=True)
     follower = cluster.others(cluster.writer())[0]
     return Server(follower.base / "run" / "nbd" / "fio.sock", follower.pid)
 
 
 @contextmanager
-def _qemu(cluster: Lab, socket: Path) -> Iterator[Server]:
+def _qemu(cluster: BenchLab, socket: Path) -> Iterator[Server]:
     # With "fifo" qemu reads one image, as RAID1 does. By default it reads and compares both.
     options = ["driver=quorum", "vote-threshold=1", "read-pattern=fifo"]
     for leg, image in enumerate(_images(cluster, "qemu")):
@@ -114,7 +114,7 @@ def _fio(server: Server, rw: str, bs: str, depth: int, run_ms: int = ROUND_MS) -
         "--time_based", f"--runtime={run_ms}ms", "--output-format=json",
     ]  # fmt: skip
     before_s = server.cpu_s()
-    output = subprocess.check_output(command, text=True, timeout=LIMIT_S + run_ms / 1000)
+    output = subprocess.check_output(command, text=True, timeout=TIMEOUT_S + run_ms / 1000)
     cpu_s = server.cpu_s() - before_s
     job = json.loads(output[output.index("{") :])["jobs"][0]  # Skip the NBD engine's banner.
     result = job[rw.removeprefix("rand")]

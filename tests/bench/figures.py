@@ -29,10 +29,10 @@ class Figure:
         return "met" if met else "MISSED"
 
     @property
-    def aim_text(self) -> str:
+    def target_text(self) -> str:
         if self.aim is None:
             return ""
-        return f"{'<=' if self.sense == 'at_most' else '>='} {_plain(self.aim)}"
+        return f"{'<=' if self.sense == 'at_most' else '>='} {_format_number(self.aim)}"
 
 
 def percentile(values: Iterable[float], share: float) -> float:
@@ -42,7 +42,7 @@ def percentile(values: Iterable[float], share: float) -> float:
     return ordered[max(math.ceil(share * len(ordered)) - 1, 0)]
 
 
-def spread(
+def percentile_rows(
     part: str, what: str, values: Sequence[float], unit: str, aim_p99: float | None = None
 ) -> list[Figure]:
     """Return three rows for these values: p50, p99 and the maximum."""
@@ -54,17 +54,17 @@ def spread(
     ]
 
 
-def _plain(value: float) -> str:
+def _format_number(value: float) -> str:
     if value >= 100:
         return f"{value:.0f}"
     return f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
-HEAD = ("part", "measured", "value", "unit", "aim", "verdict", "note")
+COLUMNS = ("part", "measured", "value", "unit", "aim", "verdict", "note")
 
 
 def _row(figure: Figure) -> tuple[str, ...]:
-    value, aim = _plain(figure.value), figure.aim_text
+    value, aim = _format_number(figure.value), figure.target_text
     return (figure.part, figure.what, value, figure.unit, aim, figure.verdict, figure.note)
 
 
@@ -76,14 +76,14 @@ def show(figures: Sequence[Figure], facts: dict[str, str], *, as_json: bool) -> 
     elif sys.stdout.isatty():
         _rich(figures, facts)
     else:
-        print("\n".join(plain(figures, facts, shutil.get_terminal_size((200, 24)).columns)))
+        print("\n".join(plain_table(figures, facts, shutil.get_terminal_size((200, 24)).columns)))
 
 
-def plain(figures: Sequence[Figure], facts: dict[str, str], width: int = 200) -> list[str]:
+def plain_table(figures: Sequence[Figure], facts: dict[str, str], width: int = 200) -> list[str]:
     """Return the table as lines of text. Only the `facts` are truncated to `width`."""
-    rows = [HEAD, *map(_row, figures)]
-    widths = [max(len(row[column]) for row in rows) for column in range(len(HEAD))]
-    numbers = (HEAD.index("value"), HEAD.index("aim"))
+    rows = [COLUMNS, *map(_row, figures)]
+    widths = [max(len(row[column]) for row in rows) for column in range(len(COLUMNS))]
+    numbers = (COLUMNS.index("value"), COLUMNS.index("aim"))
     lines = [f"{key}: {value}"[:width] for key, value in facts.items()]
     for row in rows:
         cells = [
@@ -99,7 +99,7 @@ def _rich(figures: Sequence[Figure], facts: dict[str, str]) -> None:
     from rich.table import Table  # noqa: PLC0415
 
     table = Table(title="mdcluster, side by side on this machine", title_justify="left")
-    for name in HEAD:
+    for name in COLUMNS:
         table.add_column(name, justify="right" if name in ("value", "aim") else "left")
     colours = {"met": "green", "MISSED": "bold red", "": ""}
     part = ""

@@ -13,13 +13,13 @@ from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import ArrayArgs, CreateArgs, MemberArgs, StopArgs, Verb
 from tests.cluster import fork_server
-from tests.cluster.harness import LIMIT_S, Cluster, Daemon, TooLongError
+from tests.cluster.harness import TIMEOUT_S, Cluster, Daemon, WaitTimeoutError
 
-LOOK_S = 0.02
+POLL_S = 0.02
 """The polling interval for states that no event announces."""
 
 
-class Lab(Cluster):
+class BenchLab(Cluster):
     """A cluster with helpers that create, stop and repair arrays for measurements."""
 
     def _daemon(self, name: str, port: int) -> Daemon:
@@ -27,34 +27,37 @@ class Lab(Cluster):
         daemon.launch = fork_server.execute  # A fork would distort start-up time and memory use.
         return daemon
 
-    def make(self, name: str, images: list[Path], *, clean: bool) -> ArrayDetail:
+    def create_array(self, name: str, images: list[Path], *, clean: bool) -> ArrayDetail:
         """Create a RAID1 and wait until all live nodes run it."""
         paths = tuple(str(image) for image in images)
         args = CreateArgs(_proposal(), name, 1, len(paths), paths, assume_clean=clean)
-        self.writer().ask(Verb.CREATE, args)
+        self.writer().request(Verb.CREATE, args)
         self.until(
-            lambda: len(self.detail(name).running) == len(self.living), f"all nodes run {name}"
+            lambda: len(self.detail(name).running) == len(self.live_daemons),
+            f"all nodes run {name}",
         )
         return self.detail(name)
 
-    def end(self, name: str) -> None:
-        self.writer().ask(Verb.STOP, StopArgs(_proposal(), name))
+    def stop_array(self, name: str) -> None:
+        self.writer().request(Verb.STOP, StopArgs(_proposal(), name))
 
-    def put_back(self, name: str, device: str) -> None:
+    def re_add(self, name: str, device: str) -> None:
         """Re-add a failed member and wait until it is in sync."""
-        self.writer().ask(Verb.READD, MemberArgs(_proposal(), name, device))
-        self.until(lambda: not self.detail(name).sync and self._whole(name), f"{name} is whole")
+        self.writer().request(Verb.READD, MemberArgs(_proposal(), name, device))
+        self.until(
+            lambda: not self.detail(name).sync and self._all_in_sync(name), f"{name} is whole"
+        )
 
-    def _whole(self, name: str) -> bool:
+    def _all_in_sync(self, name: str) -> bool:
         return all(member.state == "in_sync" for member in self.detail(name).members)
 
     def detail(self, name: str) -> ArrayDetail:
         with self.writer().client() as client:
-            return client.ask(Verb.DETAIL, ArrayArgs(name), ArrayDetail)
+            return client.query(Verb.DETAIL, ArrayArgs(name), ArrayDetail)
 
     def until(self, reached: Callable[[], bool], what: str) -> None:
         """Poll until `reached` is true. The interval is too coarse for timing anything."""
-        end_s = time.monotonic() + LIMIT_S
+        end_s = time.monotonic() + TIMEOUT_S
         while True:
             try:
                 if reached():
@@ -63,25 +66,25 @@ class Lab(Cluster):
                 pass  # No daemon can answer at the moment.
             if time.monotonic() > end_s:
                 logs = "\n".join(daemon.log(10) for daemon in self.daemons.values())
-                raise TooLongError(f"not within {LIMIT_S:g} s: {what}\n{logs}")
-            time.sleep(LOOK_S)
+                raise WaitTimeoutError(f"not within {TIMEOUT_S:g} s: {what}\n{logs}")
+            time.sleep(POLL_S)
 
     def others(self, one: Daemon) -> list[Daemon]:
-        return [daemon for daemon in self.living if daemon is not one]
+        return [daemon for daemon in self.live_daemons if daemon is not one]
 
 
 @contextmanager
-def lab(base: Path, nodes: int, *, keys: bool = False) -> Iterator[Lab]:
+def lab(base: Path, nodes: int, *, keys: bool = False) -> Iterator[BenchLab]:
     """Yield a running cluster with default settings and an empty image directory."""
     base.mkdir()
-    with Lab(base, nodes, default_timings=True) as made:
+    with BenchLab(base, nodes, default_timings=True) as made:
         if keys:
             made.use_keys()
         made.start_all()
         yield made
 
 
-def noisy(image: Path, mib: int) -> Path:
+def fill_random(image: Path, mib: int) -> Path:
     """Fill an image with random data, so that it has no holes and differs from other images."""
     block = os.urandom(1 << 20)
     with image.open("wb") as file:
@@ -91,7 +94,7 @@ def noisy(image: Path, mib: int) -> Path:
     return image
 
 
-def forget_cached(*files: Path) -> None:
+def drop_page_cache(*files: Path) -> None:
     """Drop these files from the page cache."""
     for path in files:
         fd = os.open(path, os.O_RDONLY)
@@ -104,7 +107,7 @@ def clean_environment() -> dict[str, str]:
     return {"PATH": os.environ.get("PATH", os.defpath), "LANG": "C.UTF-8", "HOME": "/"}
 
 
-def installed(command: str) -> str:
+def script_path(command: str) -> str:
     """Return the path of a console script in this virtual environment."""
     return str(Path(sys.executable).with_name(command))
 
@@ -112,7 +115,7 @@ def installed(command: str) -> str:
 def run(*words: str) -> None:
     """Run a command in a minimal environment and wait for it to succeed."""
     subprocess.run(
-        words, env=clean_environment(), stdout=subprocess.DEVNULL, timeout=LIMIT_S, check=True
+        words, env=clean_environment(), stdout=subprocess.DEVNULL, timeout=TIMEOUT_S, check=True
     )
 
 

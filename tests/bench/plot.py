@@ -9,7 +9,7 @@ import matplotlib as mpl
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
-from tests.bench.scale import AIMS, ARRAYS_FOR_NODES, COMMIT, CPU, RSS
+from tests.bench.scale import ARRAYS_FOR_NODES, COMMIT, CPU, RSS, TARGETS
 
 TITLES = {
     CPU: "Idle writer (% of a core)",
@@ -32,7 +32,7 @@ def draw(rows: list[dict], output: Path) -> None:
         by_nodes = sorted((nodes, y) for nodes, arrays, y in points if arrays == ARRAYS_FOR_NODES)
         if not by_arrays or not by_nodes:
             raise SystemExit("no figures to draw: run the parts 'arrays' and 'nodes' with --json")
-        _panel(top, by_arrays, title, "arrays, on 3 nodes", AIMS[what])
+        _panel(top, by_arrays, title, "arrays, on 3 nodes", TARGETS[what])
         _panel(bottom, by_nodes, title, f"nodes, with {ARRAYS_FOR_NODES} arrays")
     with mpl.rc_context({"svg.hashsalt": "mdcluster"}):  # A fixed salt makes the SVG reproducible.
         figure.savefig(output, metadata={"Date": None})

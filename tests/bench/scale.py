@@ -11,9 +11,9 @@ from pathlib import Path
 from mdcluster.control.verbs import CreateArgs, NoArgs, NodeArgs, Verb
 from tests.bench.daemons import _rss_mib
 from tests.bench.figures import Figure, percentile, progress
-from tests.bench.lab import Lab, lab
-from tests.bench.writer import IMAGE_MIB, _committer, _first_to_say
-from tests.cluster.harness import Daemon, TooLongError
+from tests.bench.lab import BenchLab, lab
+from tests.bench.writer import IMAGE_MIB, _committer, _wait_for_new_writer
+from tests.cluster.harness import Daemon, WaitTimeoutError
 
 ARRAYS = (1, 64, 256, 512)
 NODES = (6, 12)
@@ -21,7 +21,7 @@ ARRAYS_FOR_NODES = 64
 CPU = "CPU of the idle writer"
 RSS = "RSS of a daemon, worst"
 COMMIT = "commit / that of 3 nodes with one array, p50"
-AIMS = {CPU: 5.0, RSS: 150.0, COMMIT: 2.0}
+TARGETS = {CPU: 5.0, RSS: 150.0, COMMIT: 2.0}
 IDLE_S = 7.5
 """An eighth of the period in which every array's superblocks are refreshed."""
 COMMITS = 20
@@ -39,7 +39,7 @@ def by_arrays(base: Path, steps: tuple[int, ...] = ARRAYS) -> list[Figure]:
         commit = _committer(cluster, owned)
         for arrays in steps:
             _grow(cluster, arrays)
-            figures += _costs(cluster, commit, reference, AIMS if arrays == steps[-1] else {})
+            figures += _costs(cluster, commit, reference, TARGETS if arrays == steps[-1] else {})
         return figures + _failover(cluster)
 
 
@@ -57,46 +57,46 @@ def by_nodes(base: Path) -> list[Figure]:
 
 
 def _arrays(daemon: Daemon) -> list[dict]:
-    return daemon.ask(Verb.ARRAYS, NoArgs())["arrays"]
+    return daemon.request(Verb.ARRAYS, NoArgs())["arrays"]
 
 
-def _part(cluster: Lab) -> str:
+def _part(cluster: BenchLab) -> str:
     return f"{len(cluster.daemons)} nodes x {len(_arrays(cluster.writer()))} arrays"
 
 
-def _grow(cluster: Lab, arrays: int) -> None:
+def _grow(cluster: BenchLab, arrays: int) -> None:
     writer = cluster.writer()
 
     def create(number: int) -> None:
         progress(f"{len(cluster.daemons)} nodes: array {number + 1} of {arrays}")
         paths = tuple(str(cluster.image(f"r{number}-{leg}", IMAGE_MIB)) for leg in range(2))
         args = CreateArgs(str(uuid.uuid4()), f"r{number}", 1, 2, paths, assume_clean=True)
-        writer.ask(Verb.CREATE, args)
+        writer.request(Verb.CREATE, args)
 
     before = len(_arrays(writer))
     with ThreadPoolExecutor(CREATORS) as pool:
         list(pool.map(create, range(before, arrays)))
     if before == 1 < arrays:
         # Transfer the writer role. This writer's next refresh is a minute away, so it is too idle.
-        writer.ask(Verb.TRANSFER, NodeArgs(str(uuid.uuid4()), cluster.others(writer)[0].name))
-        writer = cluster.writer(not_=writer.name)
+        writer.request(Verb.TRANSFER, NodeArgs(str(uuid.uuid4()), cluster.others(writer)[0].name))
+        writer = cluster.writer(other_than=writer.name)
         cluster.until(lambda: not writer.status().waiting, "the transfer is complete")
     _settle(cluster, writer)
 
 
-def _settle(cluster: Lab, daemon: Daemon) -> None:
+def _settle(cluster: BenchLab, daemon: Daemon) -> None:
     """Wait until exactly the live nodes run every array and no resync is due."""
     end_s = time.monotonic() + SETTLE_LIMIT_S
-    while any(array["running"] != len(cluster.living) for array in _arrays(daemon)) or any(
-        array["sync"] for array in daemon.ask(Verb.MDSTAT, NoArgs())["arrays"]
+    while any(array["running"] != len(cluster.live_daemons) for array in _arrays(daemon)) or any(
+        array["sync"] for array in daemon.request(Verb.MDSTAT, NoArgs())["arrays"]
     ):
         if time.monotonic() > end_s:
-            raise TooLongError(f"the arrays have not settled\n{daemon.log()}")
+            raise WaitTimeoutError(f"the arrays have not settled\n{daemon.log()}")
         time.sleep(1)
 
 
 def _costs(
-    cluster: Lab,
+    cluster: BenchLab,
     commit: Callable[[], float],
     reference: Callable[[], float],
     aims: dict[str, float],
@@ -111,7 +111,9 @@ def _costs(
     threads = f"{len(os.listdir(f'/proc/{writer.pid}/task'))} threads on the writer"
     return [
         Figure(part, CPU, percent, "%", aims.get(CPU), note=idle),
-        Figure(part, RSS, max(map(_rss_mib, cluster.living)), "MiB", aims.get(RSS), note=threads),
+        Figure(
+            part, RSS, max(map(_rss_mib, cluster.live_daemons)), "MiB", aims.get(RSS), note=threads
+        ),
         Figure(part, COMMIT, commit_ms / reference_ms, "x", aims.get(COMMIT), note=times),
     ]
 
@@ -131,21 +133,21 @@ def _cpu_s(daemon: Daemon) -> float:
     return time.clock_gettime(~daemon.pid << 3 | 2)
 
 
-def _failover(cluster: Lab) -> list[Figure]:
+def _failover(cluster: BenchLab) -> list[Figure]:
     part, old = _part(cluster), cluster.writer()
     progress(f"{part}: failover")
     term, others = old.status().term, cluster.others(old)
-    seen = {daemon.name: len(daemon.lines) for daemon in others}
+    seen = {daemon.name: len(daemon.log_lines) for daemon in others}
     killed_s = time.monotonic()
     old.kill()
-    new = _first_to_say(others, seen)
+    new = _wait_for_new_writer(others, seen)
     elected_s = time.monotonic()
     _settle(cluster, new)
     resynced_s = time.monotonic()
     old.start()
     _settle(cluster, new)
     rejoined_s = time.monotonic()
-    rss_mib = max(map(_rss_mib, cluster.living))
+    rss_mib = max(map(_rss_mib, cluster.live_daemons))
     old.stop(SETTLE_LIMIT_S)
     stopped_s = time.monotonic()
     assert not any(array["running"] > len(others) for array in _arrays(new)), old.log()
@@ -154,6 +156,6 @@ def _failover(cluster: Lab) -> list[Figure]:
         Figure(part, "new writer after SIGKILL", elected_s - killed_s, "s"),
         Figure(part, "all arrays resynced after SIGKILL", resynced_s - killed_s, "s"),
         Figure(part, "the restarted node runs all arrays", rejoined_s - resynced_s, "s"),
-        Figure(part, "RSS after that, worst", rss_mib, "MiB", AIMS[RSS]),
+        Figure(part, "RSS after that, worst", rss_mib, "MiB", TARGETS[RSS]),
         Figure(part, "clean stop of a follower", stopped_s - rejoined_s, "s"),
     ]

@@ -3,30 +3,32 @@
 from uuid import uuid4
 
 from mdcluster.control.verbs import RejoinArgs, SplitArgs, Verb
-from tests.bench.figures import progress, spread
+from tests.bench.figures import percentile_rows, progress
 from tests.bench.lab import lab
-from tests.cluster.chain import Chain
+from tests.cluster.chain import WriteChain
 
 ROUNDS = 10
-AIM_MS = 200
+TARGET_MS = 200
 
 
 def pause(base):
     reported, seen = [], []
     with lab(base, 3) as cluster:
-        cluster.make("r", [cluster.image(f"m{leg}", 24) for leg in range(3)], clean=True)
+        cluster.create_array("r", [cluster.image(f"m{leg}", 24) for leg in range(3)], clean=True)
         writer = cluster.writer()
         for number in range(ROUNDS):
             progress(f"split {number + 1} of {ROUNDS}")
-            with Chain([daemon.base / "run/nbd/r.sock" for daemon in cluster.living]) as chain:
-                chain.progress()
+            with WriteChain(
+                [daemon.base / "run/nbd/r.sock" for daemon in cluster.live_daemons]
+            ) as chain:
+                chain.await_progress()
                 chain.longest_s = 0
-                snapshot = writer.ask(Verb.SPLIT, SplitArgs(str(uuid4()), "r", "snap"))
+                snapshot = writer.request(Verb.SPLIT, SplitArgs(str(uuid4()), "r", "snap"))
             reported.append(snapshot["pause_ms"])
             seen.append(chain.longest_s * 1000)
-            writer.ask(Verb.REJOIN, RejoinArgs(str(uuid4()), "snap"))
+            writer.request(Verb.REJOIN, RejoinArgs(str(uuid4()), "snap"))
             cluster.until(lambda: not cluster.detail("r").sync, "the member has recovered")
     return [
-        *spread("split", "reported pause", reported, "ms", AIM_MS),
-        *spread("split", "slowest client write", seen, "ms", AIM_MS),
+        *percentile_rows("split", "reported pause", reported, "ms", TARGET_MS),
+        *percentile_rows("split", "slowest client write", seen, "ms", TARGET_MS),
     ]

@@ -4,21 +4,24 @@ import time
 
 from mdcluster.core.timing import Timing
 from tests.bench.figures import Figure, progress
-from tests.bench.lab import Lab
-from tests.blocks import spread
+from tests.bench.lab import BenchLab
+from tests.blocks import scattered_blocks
 from tests.cluster.test_fencing import AGENT
-from tests.cluster.test_two_nodes import Disk
+from tests.cluster.test_two_nodes import QuorumDisk
 from tests.cluster.workload import write_now
 from tests.etcd import Etcd
 
 ROUNDS = 3
-AIM_MS = Timing().fence_delay_ms + 2000
+TARGET_MS = Timing().fence_delay_ms + 2000
 
 
 def failover(base):
     base.mkdir()
     with Etcd(base / "server") as etcd:
-        kinds = {"disk": Disk(base / "quorum").settings, "etcd": f"[quorum]\netcd = '{etcd.url}'\n"}
+        kinds = {
+            "disk": QuorumDisk(base / "quorum").settings,
+            "etcd": f"[quorum]\netcd = '{etcd.url}'\n",
+        }
         return [figure for kind, text in kinds.items() for figure in _measure(base / kind, text)]
 
 
@@ -30,32 +33,34 @@ def _measure(base, settings):
     settings += "[resync]\nspeed_max_kib = 4096\n[log]\nlevel = 'debug'\n"
     settings += f"[fence.agent]\ncommand = '{agent}'\nsettle_ms = 0\n"
     settings += "".join(f"[fence.agent.nodes.{x}]\nplug = '{base}/{x}.pid'\n" for x in "ab")
-    with Lab(base, 2, settings=settings, default_timings=True) as cluster:
+    with BenchLab(base, 2, settings=settings, default_timings=True) as cluster:
         cluster.start_all()
-        cluster.make("r", [cluster.image(f"m{leg}", 1024) for leg in range(2)], clean=False)
+        cluster.create_array("r", [cluster.image(f"m{leg}", 1024) for leg in range(2)], clean=False)
         writes, resyncs = zip(*(_round(cluster, n) for n in range(ROUNDS)), strict=True)
     part, note = f"2 nodes, {base.name}", f"n={ROUNDS}"
     return [
-        Figure(part, "survivor writes again, max", max(writes), "ms", AIM_MS, note=note),
-        Figure(part, "survivor resyncs again, max", max(resyncs), "ms", AIM_MS, note=note),
+        Figure(part, "survivor writes again, max", max(writes), "ms", TARGET_MS, note=note),
+        Figure(part, "survivor resyncs again, max", max(resyncs), "ms", TARGET_MS, note=note),
     ]
 
 
 def _round(cluster, number):
     progress(f"two nodes: failover {number + 1} of {ROUNDS}")
     cluster.until(lambda: len(cluster.detail("r").running) == 2, "both run the array")
-    cluster.until(lambda: all(d.status().quorum.alive == 3 for d in cluster.living), "3 votes")
+    cluster.until(
+        lambda: all(d.status().quorum.alive == 3 for d in cluster.live_daemons), "3 votes"
+    )
     writer = cluster.writer()
     (survivor,) = cluster.others(writer)
     (cluster.base / f"{writer.name}.pid").write_text(str(writer.pid))
-    survivor.lines.clear()
+    survivor.log_lines.clear()
     began_s = time.monotonic()
     writer.freeze()
-    survivor.until("writer_changed", node=survivor.name)
-    write_now(survivor.base / "run/nbd/r.sock", spread(60, 1024, 1)[0])
+    survivor.until_event("writer_changed", node=survivor.name)
+    write_now(survivor.base / "run/nbd/r.sock", scattered_blocks(60, 1024, 1)[0])
     wrote_s = time.monotonic()
-    survivor.until("sync_moved")
+    survivor.until_event("sync_moved")
     synced_s = time.monotonic()
-    writer.wait_end()
+    writer.wait_exit()
     writer.start()
     return (wrote_s - began_s) * 1000, (synced_s - began_s) * 1000

@@ -13,13 +13,13 @@ from pathlib import Path
 from mdcluster.control.verbs import MemberArgs, Verb
 from mdcluster.metadata.layout import RECORD_BYTES
 from mdcluster.metadata.superblock import SUPER_BYTES
-from tests.bench.figures import Figure, percentile, progress, spread
-from tests.bench.lab import Lab, lab
+from tests.bench.figures import Figure, percentile, percentile_rows, progress
+from tests.bench.lab import BenchLab, lab
 from tests.cluster.harness import Daemon
 
-TAKEOVER_AIM_MS = 3000
-COMMIT_AIM_MS = 5
-KEYS_AIM_RATIO = 1.1
+TAKEOVER_TARGET_MS = 3000
+COMMIT_TARGET_MS = 5
+KEYS_TARGET_RATIO = 1.1
 IMAGE_MIB = 16
 COMMITS = 100
 JOURNAL_BYTES = 2048
@@ -29,23 +29,25 @@ JOURNAL_BYTES = 2048
 def takeover(base: Path, nodes: int, kills: int) -> list[Figure]:
     """Measure the time from killing the writer to the next election, while an array runs."""
     with lab(base, nodes) as cluster:
-        cluster.make("r", [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(2)], clean=True)
+        cluster.create_array(
+            "r", [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(2)], clean=True
+        )
         took_ms: list[float] = []
         for number in range(kills):
             progress(f"{nodes} nodes: kill {number + 1} of {kills}")
             took_ms.append(_kill_writer(cluster))
     part = f"{nodes} nodes"
-    return spread(part, "new writer after SIGKILL", took_ms, "ms", TAKEOVER_AIM_MS)
+    return percentile_rows(part, "new writer after SIGKILL", took_ms, "ms", TAKEOVER_TARGET_MS)
 
 
-def _kill_writer(cluster: Lab) -> float:
+def _kill_writer(cluster: BenchLab) -> float:
     """Kill the writer and restart it. Return the milliseconds until its successor was elected."""
     writer = cluster.writer()
     others = cluster.others(writer)
-    seen = {daemon.name: len(daemon.lines) for daemon in others}
+    seen = {daemon.name: len(daemon.log_lines) for daemon in others}
     began_s = time.monotonic()
     writer.kill()
-    successor = _first_to_say(others, seen)
+    successor = _wait_for_new_writer(others, seen)
     took_ms = (time.monotonic() - began_s) * 1000
     assert successor is not writer
     writer.start()
@@ -53,7 +55,7 @@ def _kill_writer(cluster: Lab) -> float:
     return took_ms
 
 
-def _first_to_say(daemons: list[Daemon], seen: dict[str, int]) -> Daemon:
+def _wait_for_new_writer(daemons: list[Daemon], seen: dict[str, int]) -> Daemon:
     """Wait until all these daemons have logged a new writer, and return that writer."""
     with ThreadPoolExecutor(len(daemons)) as pool:
         waits = [pool.submit(_elected, daemon, daemons, seen) for daemon in daemons]
@@ -63,7 +65,7 @@ def _first_to_say(daemons: list[Daemon], seen: dict[str, int]) -> Daemon:
 
 def _elected(daemon: Daemon, among: list[Daemon], seen: dict[str, int]) -> str:
     """Wait until this daemon logs a new writer, and return the writer's name."""
-    old = daemon.lines[: seen[daemon.name]]
+    old = daemon.log_lines[: seen[daemon.name]]
     names = {other.name for other in among}
     line = daemon.until_line(
         lambda line: (
@@ -93,10 +95,10 @@ def commits(base: Path, nodes: int) -> list[Figure]:
     part = f"{nodes} nodes"
     beyond = {q: percentile(commit_ms, q) - percentile(bare_ms, q) for q in (0.50, 0.99)}
     return [
-        *spread(part, "commit acknowledged by all", commit_ms, "ms"),
-        *spread(part, "the same writes, bare", bare_ms, "ms")[:2],
+        *percentile_rows(part, "commit acknowledged by all", commit_ms, "ms"),
+        *percentile_rows(part, "the same writes, bare", bare_ms, "ms")[:2],
         Figure(part, "commit beyond its writes, p50", beyond[0.50], "ms"),
-        Figure(part, "commit beyond its writes, p99", beyond[0.99], "ms", COMMIT_AIM_MS),
+        Figure(part, "commit beyond its writes, p99", beyond[0.99], "ms", COMMIT_TARGET_MS),
     ]
 
 
@@ -116,13 +118,13 @@ def commits_with_keys(base: Path) -> list[Figure]:
     return [
         Figure("keys", "commit in plain text, p50", plain_ms, "ms", note=note),
         Figure("keys", "commit with keys, p50", keyed_ms, "ms", note=note),
-        Figure("keys", "with keys / plain text", keyed_ms / plain_ms, "x", KEYS_AIM_RATIO),
+        Figure("keys", "with keys / plain text", keyed_ms / plain_ms, "x", KEYS_TARGET_RATIO),
     ]
 
 
-def _committer(cluster: Lab, owned: ExitStack) -> Callable[[], float]:
+def _committer(cluster: BenchLab, owned: ExitStack) -> Callable[[], float]:
     """Return a function that makes one commit and returns its duration in milliseconds."""
-    cluster.make("r", [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(2)], clean=True)
+    cluster.create_array("r", [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(2)], clean=True)
     spare = str(cluster.image("spare", IMAGE_MIB))
     client = owned.enter_context(cluster.writer().client())
 

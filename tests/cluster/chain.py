@@ -11,7 +11,7 @@ BLOCK_BYTES = 4096
 BLOCKS = 61
 
 
-class Chain:
+class WriteChain:
     """Writes number n to block n % `BLOCKS` in a thread, so a snapshot has consecutive numbers."""
 
     def __init__(self, sockets):
@@ -30,7 +30,7 @@ class Chain:
         self._result.result(30)
         self._pool.shutdown()
 
-    def progress(self):
+    def await_progress(self):
         """Wait until every block has been written again."""
         wanted, end_s = self.acknowledged + BLOCKS, time.monotonic() + 30
         while self.acknowledged < wanted:
@@ -51,7 +51,7 @@ class Chain:
                 self.longest_s = max(self.longest_s, time.monotonic() - began_s)
 
 
-async def point_in_time(socket):
+async def newest_write(socket):
     """Return the number of the newest write on an export. Assert that the chain has no gap."""
     async with await NbdClient.connect(socket) as client:
         blocks = [await client.read(n * BLOCK_BYTES, BLOCK_BYTES) for n in range(BLOCKS)]

@@ -83,7 +83,7 @@ class FakeHosts:
         assert done.returncode == code and "Traceback" not in done.stderr, done.stdout + done.stderr
         return done.stdout if "--json" in words else done.stdout + done.stderr
 
-    def interrupted(self, on, words, host, request):
+    def run_interrupted(self, on, words, host, request):
         """Run mdcadm, and break its connection to `host` before the first matching `request`."""
         (self.base / host / "drop").write_text(request)
         assert f"{host}: connection lost" in self.mdcadm(on, *words, code=1), request

@@ -39,21 +39,22 @@ from pathlib import Path
 from typing import Any
 
 from mdcluster.core.local.responder import Responder
-from mdcluster.core.model import ArrayId, DeviceId, SyncKind
+from mdcluster.core.model.array import SyncKind
+from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.daemon import main, service
-from mdcluster.gate import Gate, GateShutError, boottime_ms
 from mdcluster.md import aio
 from mdcluster.md import open as opening
 from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Access, Direction, Faults, Purpose
-from mdcluster.members import registry
-from mdcluster.members.look import candidates
+from mdcluster.md.faults import Access, Direction, FaultInjector, Purpose
+from mdcluster.members.discovery import registry
+from mdcluster.members.discovery.device_scan import candidate_paths
 from mdcluster.metadata import device
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import Store
-from tests.cluster.faulty_daemon_env import ENVIRONMENT
+from mdcluster.write_gate import WriteGate, WriteGateClosedError, boottime_ms
+from tests.cluster.faulty_daemon_env import FAULTS_ENV_VAR
 
 _WRITE_ALL = device.DeviceWriter._write_all
 
@@ -63,14 +64,14 @@ class Recorder:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._stretches = itertools.count(1)
+        self._sync_writes = itertools.count(1)
         self._fd = os.open(directory / "trace", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
 
-    def note(self, what: str, **facts: object) -> None:
+    def record(self, what: str, **facts: object) -> None:
         line = json.dumps({"what": what, "ms": boottime_ms(), "pid": os.getpid(), **facts})
         os.write(self._fd, line.encode() + b"\n")
 
-    def freeze_if_asked(self, kind: str) -> None:
+    def freeze_if_armed(self, kind: str) -> None:
         """If `freeze-KIND` exists, stop the process before the calling thread can continue."""
         trigger = self.directory / f"freeze-{kind}"
         try:
@@ -78,24 +79,24 @@ class Recorder:
             trigger.unlink()  # If several threads race, only one succeeds.
         except FileNotFoundError:
             return
-        self.note("frozen", kind=kind)
+        self.record("frozen", kind=kind)
         signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
         time.sleep(late_ms / 1000)
-        self.note("thawed", kind=kind)
+        self.record("thawed", kind=kind)
 
-    def hold_if_asked(self):
+    def pause_copy_if_armed(self):
         try:
             allowed = int((self.directory / "hold-copy").read_text())
         except FileNotFoundError:
-            self._stretches = itertools.count(1)
+            self._sync_writes = itertools.count(1)
             return
-        if next(self._stretches) > allowed:
+        if next(self._sync_writes) > allowed:
             (self.directory / "copy-held").touch()
             while (self.directory / "hold-copy").exists():
                 time.sleep(0.005)
-            self._stretches = itertools.count(1)
+            self._sync_writes = itertools.count(1)
 
-    def slow_s(self, kind: str) -> float:
+    def delay_s(self, kind: str) -> float:
         try:
             return int((self.directory / f"slow-{kind}").read_text()) / 1000
         except FileNotFoundError:
@@ -107,23 +108,23 @@ class Recorder:
         except FileNotFoundError:
             return False
 
-    def faulty(self, name: str) -> bool:
+    def injects_eio(self, name: str) -> bool:
         return (self.directory / f"eio-{name}").exists()
 
 
-RECORDER = Recorder(Path(os.environ[ENVIRONMENT]))
+RECORDER = Recorder(Path(os.environ[FAULTS_ENV_VAR]))
 
 
-class WatchedGate(Gate):
+class TracedGate(WriteGate):
     """A write gate that traces its changes and refusals, and injects superblock faults."""
 
     def open(self, term: int, until_ms: int) -> None:
         super().open(term, until_ms)
-        RECORDER.note("gate", term=term, until_ms=until_ms)
+        RECORDER.record("gate", term=term, until_ms=until_ms)
 
-    def shut(self) -> None:
-        super().shut()
-        RECORDER.note("gate", term=self.term, until_ms=0)
+    def close(self) -> None:
+        super().close()
+        RECORDER.record("gate", term=self.term, until_ms=0)
 
     def check(self) -> None:
         """Check the lease just before a metadata write. Inject faults if it is a superblock."""
@@ -131,37 +132,37 @@ class WatchedGate(Gate):
         asker = sys._getframe(1)
         at = asker.f_locals.get("offset_bytes") if asker.f_code is _WRITE_ALL.__code__ else None
         if at == SUPER_OFFSET_BYTES:
-            RECORDER.freeze_if_asked("superblock")
+            RECORDER.freeze_if_armed("superblock")
             if RECORDER.refuses_superblock(os.path.basename(asker.f_locals["self"].path)):
                 error = OSError(errno.EIO, "Input/output error (injected)")
-                raise device._refused(asker.f_locals["where"], "write", error)
+                raise device._device_error(asker.f_locals["where"], "write", error)
 
     def check_copy(self) -> None:
-        """Check the lease before a sync write. `WatchedFaults` injects faults into sync writes."""
+        """Check the lease before a sync write. `TracedFaults` injects faults into sync writes."""
         try:
             super().check()
-        except GateShutError as error:
-            RECORDER.note("refused", why=str(error))
+        except WriteGateClosedError as error:
+            RECORDER.record("refused", why=str(error))
             raise
 
 
-class WatchedFaults(Faults):
+class TracedFaults(FaultInjector):
     """A hook before each member access. For a sync write, it runs after the write gate's check."""
 
-    def visit(self, access: Access) -> None:
-        super().visit(access)
+    def run_rules(self, access: Access) -> None:
+        super().run_rules(access)
         name = os.path.basename(access.path)
-        if RECORDER.faulty(name):
+        if RECORDER.injects_eio(name):
             raise OSError(errno.EIO, "Input/output error (injected)", access.path)
-        _medium(access, name)
+        _inject_medium_errors(access, name)
         if (access.direction, access.purpose) == (Direction.WRITE, Purpose.COPY):
-            RECORDER.hold_if_asked()
-            RECORDER.freeze_if_asked("copy")
-            time.sleep(RECORDER.slow_s("copy"))
-            RECORDER.note("copy", member=name, lo=access.lo_sectors, hi=access.hi_sectors)
+            RECORDER.pause_copy_if_armed()
+            RECORDER.freeze_if_armed("copy")
+            time.sleep(RECORDER.delay_s("copy"))
+            RECORDER.record("copy", member=name, lo=access.lo_sectors, hi=access.hi_sectors)
 
 
-def _medium(access, name):
+def _inject_medium_errors(access, name):
     shared = RECORDER.directory.parent.parent / "medium"
     if not shared.exists():
         return
@@ -177,20 +178,20 @@ def _medium(access, name):
             raise OSError(errno.EIO, "Input/output error (injected)", access.path)
 
 
-class WatchedDriver(EmbeddedDriver):
+class TracedDriver(EmbeddedDriver):
     """The embedded driver with injected faults. It traces the kind of each sync that it starts."""
 
     def __init__(self, nbd_dir: Path, gate_check: Callable[[], None], **settings: Any) -> None:
         gate = getattr(gate_check, "__self__")  # noqa: B009 - `gate_check` is a bound method
-        assert isinstance(gate, WatchedGate)
-        faults = None if (RECORDER.directory / "batches").exists() else WatchedFaults()
-        super().__init__(nbd_dir, gate.check_copy, faults=faults, **settings)
+        assert isinstance(gate, TracedGate)
+        faults = None if (RECORDER.directory / "batches").exists() else TracedFaults()
+        super().__init__(nbd_dir, gate.check_copy, injector=faults, **settings)
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         if (RECORDER.directory / "refuse-sync").exists():
             raise DriverError("Cannot allocate memory (injected)")
         await super().start_sync(array, kind, position_sectors)
-        RECORDER.note("sync", kind=kind.value, position=position_sectors)
+        RECORDER.record("sync", kind=kind.value, position=position_sectors)
 
     async def hold(self, array, lo_sectors, hi_sectors):
         if (RECORDER.directory / "hang-hold").exists():
@@ -198,7 +199,7 @@ class WatchedDriver(EmbeddedDriver):
         await super().hold(array, lo_sectors, hi_sectors)
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
-        RECORDER.note("fail")
+        RECORDER.record("fail")
         while (RECORDER.directory / "delay-fail").exists():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         await super().fail(array, device)
@@ -209,15 +210,15 @@ class WatchedDriver(EmbeddedDriver):
         return await super().stop(array, force=force)
 
 
-def watched_open(path: str, flags: int) -> tuple[int, bool]:
+def open_or_fail(path: str, flags: int) -> tuple[int, bool]:
     """Replace `device._open`, through which metadata I/O, probes and scans open all members."""
-    if RECORDER.faulty(os.path.basename(path)):
+    if RECORDER.injects_eio(os.path.basename(path)):
         raise OSError(errno.EIO, "Input/output error (injected)", path)
     return _OPEN(path, flags)
 
 
 def slow_append(store: Store, records: Any) -> None:
-    time.sleep(RECORDER.slow_s("journal"))
+    time.sleep(RECORDER.delay_s("journal"))
     _APPEND(store, records)
 
 
@@ -245,22 +246,22 @@ _MESSAGE = Runtime.message
 _ON_ABANDON = Responder.on_abandon
 
 
-def scanned(patterns: Any, hints: Any, skip: Any = ()) -> tuple[str, ...]:
+def scan_candidates(patterns: Any, hints: Any, skip: Any = ()) -> tuple[str, ...]:
     short = (RECORDER.directory / "short-scan").exists()
-    return candidates((), hints[:2], skip) if short else candidates(patterns, hints, skip)
+    return candidate_paths((), hints[:2], skip) if short else candidate_paths(patterns, hints, skip)
 
 
 _OPEN = device._open
 _APPEND = Store.append
 
 if __name__ == "__main__":
-    setattr(device, "_open", watched_open)  # noqa: B010
-    setattr(service, "Gate", WatchedGate)  # noqa: B010 - `service` does not export this name
-    setattr(opening, "EmbeddedDriver", WatchedDriver)  # noqa: B010
+    setattr(device, "_open", open_or_fail)  # noqa: B010
+    setattr(service, "WriteGate", TracedGate)  # noqa: B010 - `service` does not export this name
+    setattr(opening, "EmbeddedDriver", TracedDriver)  # noqa: B010
     setattr(Store, "append", slow_append)  # noqa: B010
     Runtime.message = message_unless_cut
     aio.Context.run = run_or_die
     Responder.on_abandon = abandon_unless_missed
-    setattr(registry, "candidates", scanned)  # noqa: B010
-    RECORDER.note("start", at_s=time.time())
+    setattr(registry, "candidate_paths", scan_candidates)  # noqa: B010
+    RECORDER.record("start", at_s=time.time())
     sys.exit(main.main())

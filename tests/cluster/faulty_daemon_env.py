@@ -1,3 +1,3 @@
 """The environment variable through which a test gives `faulty_daemon.py` its fault directory."""
 
-ENVIRONMENT = "MDCLUSTER_FAULTS"
+FAULTS_ENV_VAR = "MDCLUSTER_FAULTS"

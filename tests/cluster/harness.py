@@ -31,18 +31,18 @@ from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Args, NoArgs, NodeArgs, Verb
-from tests.agreement import agreed_writer
 from tests.cluster import fork_server
 from tests.timings import with_short_timings
+from tests.writer_agreement import agreed_writer
 
-LIMIT_S = 20.0
+TIMEOUT_S = 20.0
 """The default timeout of every wait. A working cluster needs about a tenth of this time."""
-PATIENCE_S = 5.0
+RECONNECT_TIMEOUT_S = 5.0
 """How long a client retries a lost daemon. It is short, because only the test restarts daemons."""
 DAEMON = (sys.executable, "-m", "mdcluster.daemon.main")
 
 
-class TooLongError(AssertionError):
+class WaitTimeoutError(AssertionError):
     """A wait of the test harness has timed out."""
 
 
@@ -69,13 +69,13 @@ def free_ports(count: int) -> list[int]:
 
 @dataclass(slots=True)
 class Daemon:
-    """One restartable mdclusterd with its own directories. `lines` is its log since `start`."""
+    """One restartable mdclusterd with its own directories. `log_lines` is its log since `start`."""
 
     name: str
     base: Path
     clusterips: Path
     port: int
-    lines: list[dict[str, Any]] = field(default_factory=list)
+    log_lines: list[dict[str, Any]] = field(default_factory=list)
     process: "subprocess.Popen[bytes] | None" = None
     launch: Callable[[list[str]], Any] = fork_server.start
     _changed: threading.Condition = field(default_factory=threading.Condition)
@@ -110,7 +110,7 @@ class Daemon:
         """Start the daemon. `file_max_bytes` limits its file sizes, to simulate a full disk."""
         assert not self.alive, f"{self.name} runs already"
 
-        self.lines.clear()
+        self.log_lines.clear()
         limit = ["prlimit", f"--fsize={file_max_bytes}:unlimited"] if file_max_bytes else []
         if limit:  # A truncated bytecode file would break every later start.
             limit += ["env", "PYTHONDONTWRITEBYTECODE=1"]
@@ -126,14 +126,16 @@ class Daemon:
             except ValueError:
                 line = {"event": "raw", "text": raw.decode(errors="replace").rstrip()}
             with self._changed:
-                self.lines.append(line)
+                self.log_lines.append(line)
                 self._changed.notify_all()
         with self._changed:
             self._changed.notify_all()
 
     # --- waiting for log lines and exit ------------------------------------------------------
 
-    def until(self, event: str, limit_s: float = LIMIT_S, **facts: object) -> dict[str, Any]:
+    def until_event(
+        self, event: str, limit_s: float = TIMEOUT_S, **facts: object
+    ) -> dict[str, Any]:
         """Return the first log line of `event` whose fields match `facts`, waiting if needed."""
         return self.until_line(
             lambda line: (
@@ -145,55 +147,57 @@ class Daemon:
         )
 
     def until_line(
-        self, wanted: Callable[[dict[str, Any]], bool], what: str, limit_s: float = LIMIT_S
+        self, wanted: Callable[[dict[str, Any]], bool], what: str, limit_s: float = TIMEOUT_S
     ) -> dict[str, Any]:
         end_s = time.monotonic() + limit_s
         seen = 0
         with self._changed:
             while True:
-                for line in self.lines[seen:]:
+                for line in self.log_lines[seen:]:
                     if wanted(line):
                         return line
-                seen = len(self.lines)
+                seen = len(self.log_lines)
                 left_s = end_s - time.monotonic()
-                if left_s <= 0 or not (self.alive or self._reads_on()):
-                    raise TooLongError(f"{self.name}: {what} did not come\n{self.log()}")
+                if left_s <= 0 or not (self.alive or self._is_reading_log()):
+                    raise WaitTimeoutError(f"{self.name}: {what} did not come\n{self.log()}")
                 self._changed.wait(left_s)
 
-    def _reads_on(self) -> bool:
+    def _is_reading_log(self) -> bool:
         return self._reader is not None and self._reader.is_alive()
 
-    def wait_end(self, limit_s: float = LIMIT_S) -> int:
+    def wait_exit(self, limit_s: float = TIMEOUT_S) -> int:
         """Wait until the process has exited and its log has been read. Return the exit code."""
         assert self.process is not None and self._reader is not None
         try:
             code = self.process.wait(limit_s)
         except subprocess.TimeoutExpired:
-            raise TooLongError(f"{self.name} has not ended\n{self.log()}") from None
+            raise WaitTimeoutError(f"{self.name} has not ended\n{self.log()}") from None
         self._reader.join(limit_s)
         return code
 
     def log(self, lines_max: int = 40) -> str:
-        return "\n".join(f"  {self.name}: {line}" for line in self.lines[-lines_max:])
+        return "\n".join(f"  {self.name}: {line}" for line in self.log_lines[-lines_max:])
 
     @property
-    def text(self) -> str:
+    def log_text(self) -> str:
         """The messages of all log lines, joined for substring searches."""
-        return "\n".join(str(line.get("text", "")) for line in self.lines)
+        return "\n".join(str(line.get("text", "")) for line in self.log_lines)
 
     # --- control socket ----------------------------------------------------------------------
 
     def client(self) -> Client:
-        return Client(self.socket, silence_s=LIMIT_S, patience_s=PATIENCE_S)
+        return Client(
+            self.socket, silence_timeout_s=TIMEOUT_S, reconnect_timeout_s=RECONNECT_TIMEOUT_S
+        )
 
-    def ask(self, verb: Verb, args: Args) -> Any:
+    def request(self, verb: Verb, args: Args) -> Any:
         """Send a request, and return the data of the final reply. A refusal raises RefusedError."""
         with self.client() as client:
             return client.call(verb, args).data
 
     def status(self) -> ClusterStatus:
         with self.client() as client:
-            return client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
+            return client.query(Verb.STATUS, NoArgs(), ClusterStatus)
 
     # --- signals -----------------------------------------------------------------------------
 
@@ -203,7 +207,7 @@ class Daemon:
     def kill(self) -> None:
         """Send SIGKILL, and wait for the process to exit."""
         self.signal(signal.SIGKILL)
-        self.wait_end()
+        self.wait_exit()
 
     def freeze(self) -> None:
         """Send SIGSTOP, and wait until all threads of the daemon have stopped."""
@@ -213,16 +217,16 @@ class Daemon:
     def thaw(self) -> None:
         self.signal(signal.SIGCONT)
 
-    def stop(self, limit_s: float = LIMIT_S) -> int:
+    def stop(self, limit_s: float = TIMEOUT_S) -> int:
         """Send SIGTERM, and return the exit code."""
         self.signal(signal.SIGTERM)
-        return self.wait_end(limit_s)
+        return self.wait_exit(limit_s)
 
-    def end(self) -> None:
+    def kill_if_alive(self) -> None:
         """Kill the daemon if it is still running."""
         if self.alive:
             self.signal(signal.SIGKILL)
-            self.wait_end()
+            self.wait_exit()
 
 
 class Cluster:
@@ -282,10 +286,10 @@ class Cluster:
         trace: TracebackType | None,
     ) -> None:
         for daemon in self.daemons.values():
-            daemon.end()
+            daemon.kill_if_alive()
 
     @property
-    def living(self) -> list[Daemon]:
+    def live_daemons(self) -> list[Daemon]:
         return [daemon for daemon in self.daemons.values() if daemon.alive]
 
     def image(self, name: str, mib: int = 64) -> Path:
@@ -300,52 +304,54 @@ class Cluster:
         for daemon in self.daemons.values():
             daemon.start()
         cluster_uuid = self.writer().status().uuid.encode()
-        end_s = time.monotonic() + LIMIT_S
-        for daemon in self.living:
+        end_s = time.monotonic() + TIMEOUT_S
+        for daemon in self.live_daemons:
             # A daemon reports an entry before storing it, and may have its own mount namespace.
             journal = Path(f"/proc/{daemon.pid}/root{daemon.state_dir.absolute()}/journal")
             while cluster_uuid not in journal.read_bytes():
                 if time.monotonic() > end_s:
-                    raise TooLongError(f"{daemon.name} has not stored the cluster\n{daemon.log()}")
-                self._any_news(end_s)
+                    raise WaitTimeoutError(
+                        f"{daemon.name} has not stored the cluster\n{daemon.log()}"
+                    )
+                self._wait_for_log(end_s)
 
-    def writer(self, limit_s: float = LIMIT_S, *, not_: str = "") -> Daemon:
-        """Wait until all running daemons agree on a writer other than `not_`, and return it."""
+    def writer(self, limit_s: float = TIMEOUT_S, *, other_than: str = "") -> Daemon:
+        """Wait until all running daemons agree on a writer other than `other_than`, and return it."""
         end_s = time.monotonic() + limit_s
         while True:
             found = self._agreed_writer()
-            if found is not None and found.name != not_:
+            if found is not None and found.name != other_than:
                 return found
-            if time.monotonic() > end_s or not self.living:
+            if time.monotonic() > end_s or not self.live_daemons:
                 logs = "\n".join(daemon.log() for daemon in self.daemons.values())
-                raise TooLongError(f"no writer that all agree on\n{logs}")
-            self._any_news(end_s)
+                raise WaitTimeoutError(f"no writer that all agree on\n{logs}")
+            self._wait_for_log(end_s)
 
     def raise_term(self, by: int) -> None:
         """Raise the term by transferring the writer role `by` times."""
         for _ in range(by):
             old = self.writer()
-            new = next(daemon for daemon in self.living if daemon is not old)
-            new.ask(Verb.TRANSFER, NodeArgs(str(uuid.uuid4()), new.name))
-            self.writer(not_=old.name)
+            new = next(daemon for daemon in self.live_daemons if daemon is not old)
+            new.request(Verb.TRANSFER, NodeArgs(str(uuid.uuid4()), new.name))
+            self.writer(other_than=old.name)
 
     def _agreed_writer(self) -> Daemon | None:
         """Return the writer if all running daemons answer and agree on it, or else None."""
         seen: list[ClusterStatus] = []
-        for daemon in self.living:
+        for daemon in self.live_daemons:
             try:
                 seen.append(daemon.status())
             except ControlError:  # The daemon is not listening yet.
                 return None
         return self.daemons.get(agreed_writer(seen))
 
-    def _any_news(self, end_s: float) -> None:
+    def _wait_for_log(self, end_s: float) -> None:
         """Wait for the first daemon to log a line, but only 50 ms, since leases are not logged."""
         daemon = next(iter(self.daemons.values()))
         with daemon._changed:
             daemon._changed.wait(min(0.05, max(end_s - time.monotonic(), 0)))
 
 
-def until_readable(sock: socket.socket, limit_s: float = LIMIT_S) -> bool:
+def until_readable(sock: socket.socket, limit_s: float = TIMEOUT_S) -> bool:
     """Whether the socket becomes readable, or is closed by its peer, within `limit_s`."""
     return bool(select.select([sock], [], [], limit_s)[0])

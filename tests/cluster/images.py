@@ -5,16 +5,16 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from mdcluster.metadata.scan import Member, read_member
+from mdcluster.metadata.scan import ScannedDevice, read_member
 from mdcluster.metadata.superblock import Superblock
-from tests.blocks import BLOCK_BYTES, NOISE, Block
+from tests.blocks import BLOCK_BYTES, NOISE_PREFIX, Block
 
 SECTOR_BYTES = 512
 
 
 def superblock(image: Path) -> Superblock:
     """Return the image's superblock. Raise AssertionError if it is missing or damaged."""
-    member: Member = read_member(str(image), with_rings=False)
+    member: ScannedDevice = read_member(str(image), with_rings=False)
     assert member.superblock is not None, f"{image}: {member.problems}"
     return member.superblock
 
@@ -29,7 +29,7 @@ def data_area(image: Path) -> bytes:
     return data
 
 
-def written(image: Path) -> dict[int, bytes]:
+def allocated_extents(image: Path) -> dict[int, bytes]:
     """Return the allocated extents of a sparse image, keyed by byte offset."""
     found: dict[int, bytes] = {}
     with image.open("rb", buffering=0) as file:
@@ -64,7 +64,7 @@ def assert_identical(images: Iterable[Path]) -> None:
     assert not found, f"{len(found)} blocks: {found[:10]}"
 
 
-def assert_holds(image: Path, blocks: Iterable[Block]) -> None:
+def assert_has_writes(image: Path, blocks: Iterable[Block]) -> None:
     """Assert that a raid1 member has every acknowledged write."""
     data = data_area(image)
     for block in blocks:
@@ -74,7 +74,7 @@ def assert_holds(image: Path, blocks: Iterable[Block]) -> None:
 
 def fill_with_noise(image: Path, seed: int) -> None:
     """Fill the image with unique content, so that any block that a resync skips is noticed."""
-    block = (NOISE + f" {image.name} {seed} ".encode() * BLOCK_BYTES)[:BLOCK_BYTES]
+    block = (NOISE_PREFIX + f" {image.name} {seed} ".encode() * BLOCK_BYTES)[:BLOCK_BYTES]
     noise = block * 64
     with image.open("r+b") as file:
         for _ in range(image.stat().st_size // len(noise)):

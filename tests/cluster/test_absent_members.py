@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.cluster.images import assert_identical, data_area
-from tests.cluster.proof import ProofCluster, copying, marks
-from tests.cluster.test_split import SPLIT, Admin
+from tests.cluster.test_split import SPLIT, SplitAdmin
+from tests.cluster.traced import TracedCluster, sync_writes, trace_positions
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster
@@ -19,15 +19,15 @@ DATA = b"\x07" * 4096
 
 @pytest.fixture
 def cluster(tmp_path):
-    with ProofCluster(tmp_path) as made:
+    with TracedCluster(tmp_path) as made:
         yield made
 
 
 async def write_and_stay_stopped(cluster, admin):
     """Make one node write and stay in an abandoned --stop. Return writer, stopped, third node."""
     writer = cluster.writer()
-    stopped, third = (daemon for daemon in cluster.living if daemon is not writer)
-    async with await NbdClient.connect(stopped.nbd("r")) as client:
+    stopped, third = (daemon for daemon in cluster.live_daemons if daemon is not writer)
+    async with await NbdClient.connect(stopped.nbd_socket("r")) as client:
         await client.write(MIB, DATA)
     (stopped.faults / "miss-abandon").touch()
     (third.faults / "refuse-stop").touch()
@@ -48,16 +48,19 @@ def restart_array(cluster, admin):
 
 
 def assert_returns_by_bitmap(cluster, admin, line, absent, source):
-    before = marks(cluster.living)
+    before = trace_positions(cluster.live_daemons)
     admin.run("a", line)
     cluster.until_in_sync("r")
     assert data_area(absent)[MIB : MIB + len(DATA)] == DATA
     assert_identical([absent, source])
-    assert copying(cluster.living, "recover", before).covered(absent.name) == MIB // 512
+    assert (
+        sync_writes(cluster.live_daemons, "recover", before).covered_sectors(absent.name)
+        == MIB // 512
+    )
 
 
-def split_beside_a_spare(cluster, capsys):
-    admin = Admin(cluster, capsys, legs=2, voters=3)
+def split_with_spare(cluster, capsys):
+    admin = SplitAdmin(cluster, capsys, legs=2, voters=3)
     spare = cluster.image("spare", 24)
     admin.run("a", f"r --add {spare}")
     admin.run("a", f"{SPLIT} --force {admin.images[1]}")
@@ -65,7 +68,7 @@ def split_beside_a_spare(cluster, capsys):
 
 
 async def test_rejoin_after_a_node_was_stopped_throughout_a_replacement(cluster, capsys):
-    admin, old, absent, spare = split_beside_a_spare(cluster, capsys)
+    admin, old, absent, spare = split_with_spare(cluster, capsys)
     writer, stopped, _ = await write_and_stay_stopped(cluster, admin)
     admin.run(writer.name, f"r --replace {old} --with {spare}")
     cluster.until_in_sync("r")
@@ -77,7 +80,7 @@ async def test_rejoin_after_a_node_was_stopped_throughout_a_replacement(cluster,
 
 async def test_rejoin_after_a_node_started_again_during_a_replacement(cluster, capsys):
     """A new writer's first commit restarts the stopped node, with the replacement attached."""
-    admin, old, absent, spare = split_beside_a_spare(cluster, capsys)
+    admin, old, absent, spare = split_with_spare(cluster, capsys)
     writer, stopped, third = await write_and_stay_stopped(cluster, admin)
     (stopped.faults / "cut").touch()
     admin.run(writer.name, f"--transfer {third.name}")
@@ -98,7 +101,7 @@ async def test_rejoin_after_a_node_started_again_during_a_replacement(cluster, c
 
 
 async def test_re_add_after_a_spare_became_the_only_member(cluster, capsys):
-    admin = Admin(cluster, capsys, legs=3, voters=3)
+    admin = SplitAdmin(cluster, capsys, legs=3, voters=3)
     (old, other, absent), spare = admin.images, cluster.image("spare", 24)
     admin.run("a", f"r --fail {other} {absent} --remove {absent}")
     writer, *_ = await write_and_stay_stopped(cluster, admin)

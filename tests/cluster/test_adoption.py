@@ -10,35 +10,35 @@ from pathlib import Path
 import pytest
 
 from mdcluster.metadata import superblock as sb
-from tests import plain
-from tests.blocks import BLOCK_BYTES, spread
-from tests.cluster.harness import LIMIT_S
-from tests.cluster.images import assert_holds, assert_identical, data_area, superblock
-from tests.cluster.proof import FAST, ProofCluster
+from tests import plain_images
+from tests.blocks import BLOCK_BYTES, scattered_blocks
+from tests.cluster.harness import TIMEOUT_S
+from tests.cluster.images import assert_has_writes, assert_identical, data_area, superblock
+from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.cluster.workload import Workload, verify_everywhere
 from tests.nbd_client import NbdClient
-from tests.plain import PlainArray, plain_array
+from tests.plain_images import PlainArray, plain_array
 
 pytestmark = pytest.mark.cluster
 
 NAMES = ("a", "b", "c")
-OLD = bytes(range(256)) * 4096
+INITIAL_DATA = bytes(range(256)) * 4096
 """The 1 MiB of data that the plain array holds before its adoption."""
 
 
-def stock(cluster: ProofCluster) -> PlainArray:
+def filled_plain_array(cluster: TracedCluster) -> PlainArray:
     array = plain_array(cluster.images, mib=13)
-    plain.fill(array, OLD)
+    plain_images.fill(array, INITIAL_DATA)
     return array
 
 
-def mdcadm(cluster: ProofCluster, node: str, *words: str) -> "subprocess.CompletedProcess[str]":
+def mdcadm(cluster: TracedCluster, node: str, *words: str) -> "subprocess.CompletedProcess[str]":
     command = [sys.executable, "-m", "mdcluster.tools.mdcadm", *words]
     command.append(f"--socket={cluster[node].socket}")
-    return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
 
-def done(ran: "subprocess.CompletedProcess[str]") -> str:
+def assert_succeeded(ran: "subprocess.CompletedProcess[str]") -> str:
     assert ran.returncode == 0, ran.stderr
     return ran.stderr
 
@@ -48,8 +48,8 @@ async def _read(socket: Path, length: int) -> bytes:
         return bytes(await client.read(0, length))
 
 
-def reads(cluster: ProofCluster, node: str, length: int) -> bytes:
-    return asyncio.run(_read(cluster.proof(node).nbd("data"), length))
+def read_start(cluster: TracedCluster, node: str, length: int) -> bytes:
+    return asyncio.run(_read(cluster.traced(node).nbd_socket("data"), length))
 
 
 def examine(path: str) -> str:
@@ -57,26 +57,30 @@ def examine(path: str) -> str:
     return out.stdout
 
 
-def test_there_and_back(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+def test_adopt_and_release_keep_the_data(tmp_path: Path) -> None:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
-        array = stock(cluster)
-        said = done(mdcadm(cluster, "b", "--adopt", *array.paths))
+        array = filled_plain_array(cluster)
+        said = assert_succeeded(mdcadm(cluster, "b", "--adopt", *array.paths))
         assert "/dev/md/data has been started with 2 drives." in said
         cluster.until_running("data", NAMES)
         for node in NAMES:
-            assert reads(cluster, node, len(OLD)) == OLD
-        assert all(superblock(Path(path)).guarded for path in array.paths)
+            assert read_start(cluster, node, len(INITIAL_DATA)) == INITIAL_DATA
+        assert all(superblock(Path(path)).has_guard_bit for path in array.paths)
         assert not cluster.detail("data").sync
 
         size = array.superblocks[0].size_sectors * 512 // BLOCK_BYTES
-        blocks = [b for b in spread(40, size, len(NAMES)) if b.number * BLOCK_BYTES > len(OLD)]
+        blocks = [
+            b
+            for b in scattered_blocks(40, size, len(NAMES))
+            if b.number * BLOCK_BYTES > len(INITIAL_DATA)
+        ]
         with Workload(cluster.sockets("data"), blocks) as load:
-            load.progress(NAMES)
+            load.await_progress(NAMES)
             refused = mdcadm(cluster, "a", "--release", "data")
             assert refused.returncode == 1 and "cannot release data" in refused.stderr
-            load.progress(NAMES)
-        verify_everywhere(cluster.sockets("data"), load.known)
+            load.await_progress(NAMES)
+        verify_everywhere(cluster.sockets("data"), load.blocks)
 
         def released() -> bool:
             return mdcadm(cluster, "c", "--release", "data").returncode == 0
@@ -86,10 +90,10 @@ def test_there_and_back(tmp_path: Path) -> None:
         assert_identical(images)
         for image, was in zip(images, array.superblocks, strict=True):
             now = superblock(image)
-            assert (now.guarded, now.in_sync, now.feature_map) == (False, True, 0)
+            assert (now.has_guard_bit, now.in_sync, now.feature_map) == (False, True, 0)
             assert (now.set_uuid, now.device_uuid) == (was.set_uuid, was.device_uuid)
-            assert data_area(image)[: len(OLD)] == OLD
-            assert_holds(image, load.known)
+            assert data_area(image)[: len(INITIAL_DATA)] == INITIAL_DATA
+            assert_has_writes(image, load.blocks)
         for node in NAMES:
             assert "no array data" in mdcadm(cluster, node, "--detail", "data").stderr
         if shutil.which("mdadm"):
@@ -97,46 +101,46 @@ def test_there_and_back(tmp_path: Path) -> None:
             assert "State : clean" in text and "correct" in text
 
         # The same cluster can adopt the array again in the same term, under another name.
-        done(mdcadm(cluster, "a", "--adopt", "--name=again", *array.paths))
+        assert_succeeded(mdcadm(cluster, "a", "--adopt", "--name=again", *array.paths))
         assert cluster.detail("again").events > superblock(images[0]).events - 1
-        done(mdcadm(cluster, "a", "--release", "again"))
+        assert_succeeded(mdcadm(cluster, "a", "--release", "again"))
         assert_identical(images)
 
 
-def test_a_cluster_without_memory_takes_in_what_the_former_one_gave_back(tmp_path: Path) -> None:
+def test_a_new_cluster_adopts_an_array_that_the_old_one_released(tmp_path: Path) -> None:
     """This is the way to move arrays to a version that cannot read the old state directories."""
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(name, 16) for name in ("one", "two")]
         cluster.create("data", images)
         cluster.until_in_sync("data")
-        blocks = spread(8, (8 << 20) // BLOCK_BYTES, len(NAMES))
+        blocks = scattered_blocks(8, (8 << 20) // BLOCK_BYTES, len(NAMES))
         with Workload(cluster.sockets("data"), blocks) as load:
-            load.progress(NAMES)
+            load.await_progress(NAMES)
 
         def released() -> bool:
             return mdcadm(cluster, "a", "--release", "data").returncode == 0
 
         cluster.until(released, "the clients that have gone are seen to be gone")
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             daemon.stop()
             daemon.state_dir.rename(daemon.base / "state of the former version")
         cluster.start_all()
-        done(mdcadm(cluster, "b", "--adopt", *map(str, images)))
+        assert_succeeded(mdcadm(cluster, "b", "--adopt", *map(str, images)))
         cluster.until_running("data", NAMES)
         assert not cluster.detail("data").sync
-        verify_everywhere(cluster.sockets("data"), load.known)
+        verify_everywhere(cluster.sockets("data"), load.blocks)
 
 
-def test_the_writer_dies_while_it_takes_in_and_gives_back(tmp_path: Path) -> None:
+def test_the_writer_dies_during_adopt_and_release(tmp_path: Path) -> None:
     """The writer is killed just before a superblock write, and its successor finishes the job."""
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
-        array = stock(cluster)
+        array = filled_plain_array(cluster)
         for words, name in (("--adopt", *array.paths), "data"), (("--release", "data"), ""):
             writer = cluster.writer()
             other = next(node for node in NAMES if node != writer.name)
-            cluster.proof(writer.name).arm_freeze("superblock")
+            cluster.traced(writer.name).arm_freeze("superblock")
             client = subprocess.Popen(
                 [
                     *(sys.executable, "-m", "mdcluster.tools.mdcadm", *words),
@@ -145,10 +149,10 @@ def test_the_writer_dies_while_it_takes_in_and_gives_back(tmp_path: Path) -> Non
                 stderr=subprocess.PIPE,
                 text=True,
             )
-            cluster.proof(writer.name).until_frozen()
+            cluster.traced(writer.name).until_frozen()
             os.kill(writer.pid, 9)
-            writer.wait_end()
-            _, text = client.communicate(timeout=LIMIT_S)
+            writer.wait_exit()
+            _, text = client.communicate(timeout=TIMEOUT_S)
             assert client.returncode == 0, text
             writer.start()
             cluster.writer()
@@ -158,14 +162,14 @@ def test_the_writer_dies_while_it_takes_in_and_gives_back(tmp_path: Path) -> Non
         images = [Path(path) for path in array.paths]
         assert_identical(images)
         for image in images:
-            assert not superblock(image).guarded and superblock(image).in_sync
-            assert data_area(image)[: len(OLD)] == OLD
+            assert not superblock(image).has_guard_bit and superblock(image).in_sync
+            assert data_area(image)[: len(INITIAL_DATA)] == INITIAL_DATA
 
 
-def test_what_cannot_be_adopted_says_why_and_changes_nothing(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path, nodes=1, settings=FAST) as cluster:
+def test_a_refused_adoption_says_why_and_changes_nothing(tmp_path: Path) -> None:
+    with TracedCluster(tmp_path, nodes=1, settings=FULL_SPEED) as cluster:
         cluster.start_all()
-        array = stock(cluster)
+        array = filled_plain_array(cluster)
         before = [Path(path).read_bytes() for path in array.paths]
         for words, why in (
             ((array.paths[0],), "1 active members were not given (role 1"),
@@ -175,18 +179,18 @@ def test_what_cannot_be_adopted_says_why_and_changes_nothing(tmp_path: Path) -> 
         ):
             ran = mdcadm(cluster, "a", "--adopt", *words)
             assert (ran.returncode, ran.stdout) == (1, "") and why in ran.stderr, ran.stderr
-        array.change(1, lambda one: one.with_guard(True))
+        array.rewrite_superblock(1, lambda one: one.with_guard_bit(True))
         ran = mdcadm(cluster, "a", "--adopt", *array.paths)
         assert ran.returncode == 1 and "belongs to cluster" in ran.stderr
-        array.change(1, lambda one: one)
+        array.rewrite_superblock(1, lambda one: one)
         assert [Path(path).read_bytes() for path in array.paths] == before
-        assert superblock(Path(array.paths[0])).events == plain.EVENTS
+        assert superblock(Path(array.paths[0])).events == plain_images.EVENTS
         assert sb.GUARD_BIT == 1 << 31
 
 
 def test_a_disk_from_before_the_release_is_no_fork(tmp_path: Path) -> None:
     """The disk's last commit shows a member failure that the adopted array has no record of."""
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         kept, back, old = (str(cluster.image(f"d{n}", 24)) for n in range(3))
         for words in (
@@ -195,11 +199,11 @@ def test_a_disk_from_before_the_release_is_no_fork(tmp_path: Path) -> None:
             ("/dev/md/data", "--fail", old, "--remove", old),
             ("/dev/md/data", "--re-add", back),
         ):
-            done(mdcadm(cluster, "a", *words))
+            assert_succeeded(mdcadm(cluster, "a", *words))
         mdcadm(cluster, "a", "--wait", "data")
-        done(mdcadm(cluster, "a", "--grow", "data", "--raid-devices=2"))
-        done(mdcadm(cluster, "a", "--release", "data"))
-        done(mdcadm(cluster, "a", "--adopt", kept, back))
+        assert_succeeded(mdcadm(cluster, "a", "--grow", "data", "--raid-devices=2"))
+        assert_succeeded(mdcadm(cluster, "a", "--release", "data"))
+        assert_succeeded(mdcadm(cluster, "a", "--adopt", kept, back))
         cluster.until_running("data", NAMES)
         refusal = mdcadm(cluster, "a", "/dev/md/data", "--add", old).stderr
         assert "is forked" not in refusal + mdcadm(cluster, "a", "--why").stdout

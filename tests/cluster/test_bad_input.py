@@ -21,12 +21,12 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.arrays import ArrayDetail, ArrayList
-from mdcluster.control.protocol import decode_answer
+from mdcluster.control.protocol import decode_daemon_line
 from mdcluster.control.verbs import ArrayArgs, MemberArgs, NoArgs, Verb
 from mdcluster.metadata import superblock as sb
-from tests.cluster.harness import DAEMON, LIMIT_S, Cluster, Daemon, free_ports
-from tests.cluster.images import data_area, superblock, written
-from tests.cluster.proof import ProofCluster
+from tests.cluster.harness import DAEMON, TIMEOUT_S, Cluster, Daemon, free_ports
+from tests.cluster.images import allocated_extents, data_area, superblock
+from tests.cluster.traced import TracedCluster
 from tests.unit.metadata.images import superblock as some_superblock
 
 pytestmark = pytest.mark.cluster
@@ -39,7 +39,7 @@ HOUR_MS = 3_600_000
 
 
 @dataclass(frozen=True, slots=True)
-class Said:
+class CommandResult:
     """The exit code, stdout and stderr lines of an mdcadm command."""
 
     code: int
@@ -57,44 +57,48 @@ class Said:
         return final[0]
 
 
-def mdcadm_of(daemon: Daemon, *words: str, socket_path: Path | None = None) -> list[str]:
+def mdcadm_command(daemon: Daemon, *words: str, socket_path: Path | None = None) -> list[str]:
     place = str(socket_path or daemon.socket)
     return [sys.executable, "-m", "mdcluster.tools.mdcadm", "--socket", place, *words]
 
 
-def mdcadm(daemon: Daemon, *words: str) -> Said:
+def mdcadm(daemon: Daemon, *words: str) -> CommandResult:
     done = subprocess.run(
-        mdcadm_of(daemon, *words), capture_output=True, text=True, timeout=LIMIT_S, check=False
+        mdcadm_command(daemon, *words),
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=False,
     )
-    return Said(done.returncode, done.stdout, tuple(done.stderr.splitlines()))
+    return CommandResult(done.returncode, done.stdout, tuple(done.stderr.splitlines()))
 
 
-def create(daemon: Daemon, name: str, *images: Path) -> Said:
+def create(daemon: Daemon, name: str, *images: Path) -> CommandResult:
     """Create a raid1 without a resync, whose bitmap bits would change the images seconds later."""
     words = ("--create", name, "-l1", f"-n{len(images)}", "--assume-clean")
     return mdcadm(daemon, *words, *(str(image) for image in images))
 
 
 @dataclass(frozen=True, slots=True)
-class Picture:
+class ClusterSnapshot:
     """The image digests and per-node array details that a refused command must not change."""
 
     images: dict[str, str]
     arrays: dict[str, tuple[ArrayDetail, ...]]
 
 
-def picture(cluster: Cluster) -> Picture:
+def take_snapshot(cluster: Cluster) -> ClusterSnapshot:
     files = sorted(path for path in cluster.images.iterdir() if path.is_file())
-    arrays = {daemon.name: arrays_of(daemon) for daemon in cluster.living}
+    arrays = {daemon.name: arrays_of(daemon) for daemon in cluster.live_daemons}
     members = {m.path for told in arrays.values() for array in told for m in array.members}
-    contents = {path.name: content(path, member=str(path) in members) for path in files}
-    return Picture(contents, arrays)
+    contents = {path.name: image_digest(path, member=str(path) in members) for path in files}
+    return ClusterSnapshot(contents, arrays)
 
 
-def content(image: Path, *, member: bool) -> str:
+def image_digest(image: Path, *, member: bool) -> str:
     """Return a digest of the image. For a member, omit metadata that periodic commits change."""
     kept = replace(superblock(image), events=0, utime=0) if member else None
-    data = data_area(image) if member else repr(written(image)).encode()
+    data = data_area(image) if member else repr(allocated_extents(image)).encode()
     return f"{kept} {hashlib.sha256(data).hexdigest()}"
 
 
@@ -108,15 +112,15 @@ def arrays_of(daemon: Daemon) -> tuple[ArrayDetail, ...]:
 
 def detail(daemon: Daemon, name: str) -> ArrayDetail:
     with daemon.client() as client:
-        return client.ask(Verb.DETAIL, ArrayArgs(name), ArrayDetail)
+        return client.query(Verb.DETAIL, ArrayArgs(name), ArrayDetail)
 
 
 def names(daemon: Daemon) -> list[str]:
     with daemon.client() as client:
-        return [array.name for array in client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays]
+        return [array.name for array in client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays]
 
 
-def in_sync(daemon: Daemon, name: str) -> None:
+def wait_for_sync(daemon: Daemon, name: str) -> None:
     assert mdcadm(daemon, "--wait", name).code in (0, 1)  # 1 means that no sync was running.
 
 
@@ -132,9 +136,9 @@ def others_than(cluster: Cluster, one: Daemon) -> list[Daemon]:
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes with the array `taken` on i0 and i1, and various unsuitable images."""
-    with ProofCluster(tmp_path_factory.mktemp("lab")) as cluster:
+    with TracedCluster(tmp_path_factory.mktemp("lab")) as cluster:
         cluster.start_all()
         writer = cluster.writer()
         images = [cluster.image(f"i{leg}", MIB) for leg in range(2)]
@@ -210,17 +214,19 @@ REFUSED = [
 
 @pytest.mark.parametrize(("line", "code", "words"), REFUSED, ids=[row[0] for row in REFUSED])
 def test_a_refused_command_says_why_once_and_changes_nothing(
-    lab: Cluster, line: str, code: int, words: tuple[str, ...]
+    shared_cluster: Cluster, line: str, code: int, words: tuple[str, ...]
 ) -> None:
-    places = {path.name: str(path) for path in lab.images.iterdir()}
-    places |= {"images": str(lab.images), "fifo": str(lab.base / "fifo")}
-    before = picture(lab)
-    via = next(daemon for daemon in lab.living if daemon is not lab.writer())
+    places = {path.name: str(path) for path in shared_cluster.images.iterdir()}
+    places |= {"images": str(shared_cluster.images), "fifo": str(shared_cluster.base / "fifo")}
+    before = take_snapshot(shared_cluster)
+    via = next(
+        daemon for daemon in shared_cluster.live_daemons if daemon is not shared_cluster.writer()
+    )
     said = mdcadm(via, *line.format(**places).split())
     assert said.code == code, said
     for word in words:
         assert word.format(**places) in said.message
-    assert picture(lab) == before
+    assert take_snapshot(shared_cluster) == before
 
 
 # --- invalid clusterips files --------------------------------------------------------------------
@@ -236,14 +242,14 @@ CLUSTERIPS = [
 
 
 @pytest.mark.parametrize(("text", "words"), CLUSTERIPS)
-def test_wrong_and_duplicate_addresses_are_all_told_and_nothing_is_made(
+def test_all_clusterips_errors_are_reported_and_nothing_is_created(
     tmp_path: Path, text: str, words: tuple[str, ...]
 ) -> None:
     with Cluster(tmp_path, nodes=1) as cluster:
         daemon = cluster["a"]
         cluster.clusterips.write_text(text)
         done = subprocess.run(
-            daemon.command(), capture_output=True, text=True, timeout=LIMIT_S, check=False
+            daemon.command(), capture_output=True, text=True, timeout=TIMEOUT_S, check=False
         )
         assert done.returncode == 1, done.stderr
         for word in words:
@@ -256,7 +262,7 @@ def test_wrong_and_duplicate_addresses_are_all_told_and_nothing_is_made(
 
 
 @pytest.fixture
-def pair(tmp_path: Path) -> Iterator[Cluster]:
+def mirror_cluster(tmp_path: Path) -> Iterator[Cluster]:
     """Three nodes with the array `r` on i0 and i1. The array never starts degraded by itself."""
     with Cluster(tmp_path, settings="[policy]\ndegraded_wait_ms = 600000\n") as cluster:
         cluster.start_all()
@@ -265,7 +271,7 @@ def pair(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def nbd(daemon: Daemon, *commands: str) -> str:
+def qemu_io(daemon: Daemon, *commands: str) -> str:
     """Run qemu-io commands on the array `r`, assert that they succeed, and return the output."""
     words = [word for command in commands for word in ("-c", command)]
     place = f"nbd+unix:///?socket={daemon.base}/run/nbd/r.sock"
@@ -273,69 +279,69 @@ def nbd(daemon: Daemon, *commands: str) -> str:
         ["qemu-io", "-f", "raw", *words, place],
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=TIMEOUT_S,
         check=False,
     )
     assert done.returncode == 0, done
     return done.stdout
 
 
-def cut(image: Path) -> None:
+def truncate_to_half(image: Path) -> None:
     os.truncate(image, MIB << 19)
 
 
-@pytest.mark.parametrize("vanish", [cut, Path.unlink], ids=["cut", "removed"])
+@pytest.mark.parametrize("vanish", [truncate_to_half, Path.unlink], ids=["cut", "removed"])
 @pytest.mark.extended
 def test_a_member_that_vanishes_is_failed_and_its_content_never_made_up(
-    pair: Cluster, vanish: Callable[[Path], None]
+    mirror_cluster: Cluster, vanish: Callable[[Path], None]
 ) -> None:
-    writer, lost = pair.writer(), pair.images / "i1"
-    user = others_than(pair, writer)[0]
-    nbd(user, "write -P 1 2M 64k")
+    writer, lost = mirror_cluster.writer(), mirror_cluster.images / "i1"
+    user = others_than(mirror_cluster, writer)[0]
+    qemu_io(user, "write -P 1 2M 64k")
     vanish(lost)
     before_bytes = lost.stat().st_size if lost.exists() else None
-    nbd(user, "write -P 2 2M 64k", "read -P 2 2M 64k")
-    for daemon in pair.living:
+    qemu_io(user, "write -P 2 2M 64k", "read -P 2 2M 64k")
+    for daemon in mirror_cluster.live_daemons:
         assert sorted(states(daemon, "r")) == ["faulty", "in_sync"]
-        assert "Pattern verification failed" not in nbd(daemon, "read -P 2 2M 64k")
+        assert "Pattern verification failed" not in qemu_io(daemon, "read -P 2 2M 64k")
     assert (lost.stat().st_size if lost.exists() else None) == before_bytes
-    last = mdcadm(writer, "r", "--fail", str(pair.images / "i0"))
+    last = mdcadm(writer, "r", "--fail", str(mirror_cluster.images / "i0"))
     assert last.code == 1
     assert "last" in last.message
 
 
-def test_a_member_missing_at_the_start_is_named_and_a_degraded_start_is_asked_for(
-    pair: Cluster,
+def test_a_missing_member_is_named_and_a_degraded_start_needs_run(
+    mirror_cluster: Cluster,
 ) -> None:
-    members = detail(pair.writer(), "r").members
+    members = detail(mirror_cluster.writer(), "r").members
     number = next(member.number for member in members if member.path.endswith("/i1"))
-    lost = f"{pair.images / 'i1'} (member {number}, not found here)"
-    for daemon in pair.living:
+    lost = f"{mirror_cluster.images / 'i1'} (member {number}, not found here)"
+    for daemon in mirror_cluster.live_daemons:
         daemon.signal(signal.SIGTERM)
-    for daemon in pair.daemons.values():
-        assert daemon.wait_end() == 0
-    away = (pair.images / "i1").rename(pair.base / "away")
-    pair.start_all()
-    writer = pair.writer()
+    for daemon in mirror_cluster.daemons.values():
+        assert daemon.wait_exit() == 0
+    away = (mirror_cluster.images / "i1").rename(mirror_cluster.base / "away")
+    mirror_cluster.start_all()
+    writer = mirror_cluster.writer()
     said = mdcadm(writer, "--assemble", "r")
     assert said.code == 1
     assert lost in said.message and lost in mdcadm(writer, "--why").out
-    assert f"missing (was {pair.images / 'i1'})" in mdcadm(writer, "--detail", "r").out
+    assert f"missing (was {mirror_cluster.images / 'i1'})" in mdcadm(writer, "--detail", "r").out
     assert "--run" in said.message
     assert states(writer, "r") == ["in_sync", "in_sync"]
     assert not detail(writer, "r").running
     assert mdcadm(writer, "--assemble", "r", "--run").code == 0
     assert sorted(states(writer, "r")) == ["faulty", "in_sync"]
-    back = away.rename(pair.images / "i1")
+    back = away.rename(mirror_cluster.images / "i1")
     assert mdcadm(writer, "r", "--re-add", str(back)).code == 0
-    in_sync(writer, "r")
+    wait_for_sync(writer, "r")
     assert states(writer, "r") == ["in_sync", "in_sync"]
 
 
 # --- a full state directory ----------------------------------------------------------------------
 
 
-def test_a_full_state_directory_of_one_node_is_told_and_harms_no_other(tmp_path: Path) -> None:
+def test_a_full_state_directory_is_reported_and_harms_no_other_node(tmp_path: Path) -> None:
     """The full node cannot persist a vote and refuses commands, while the others keep a writer."""
     with Cluster(tmp_path) as cluster:
         cluster.start_all()
@@ -346,7 +352,7 @@ def test_a_full_state_directory_of_one_node_is_told_and_harms_no_other(tmp_path:
         for target in others:  # Each transfer starts a term that `full` cannot persist.
             assert mdcadm(target, "--transfer", target.name).code == 0
             assert cluster.writer() is target
-        line = full.until("state_directory_failed")
+        line = full.until_event("state_directory_failed")
         assert "File too large" in line["why"]
         said = mdcadm(full, "--transfer", others[0].name)
         assert said.code == 1
@@ -354,7 +360,7 @@ def test_a_full_state_directory_of_one_node_is_told_and_harms_no_other(tmp_path:
         assert "nothing was changed" in said.message
         assert "cannot be written" in mdcadm(full, "--why").out
         assert cluster.writer() is others[1]
-        assert sum(line["event"] == "state_directory_failed" for line in full.lines) == 1
+        assert sum(line["event"] == "state_directory_failed" for line in full.log_lines) == 1
 
 
 # --- array names ---------------------------------------------------------------------------------
@@ -386,15 +392,15 @@ def copy_of(cluster: Cluster, original: Daemon) -> Daemon:
     return copy
 
 
-def test_a_copied_state_directory_is_found_out_by_the_process_lock(tmp_path: Path) -> None:
+def test_the_process_lock_detects_a_copied_state_directory(tmp_path: Path) -> None:
     with Cluster(tmp_path, nodes=1) as cluster:
         cluster.start_all()
         original = cluster["a"]
         node = original.status().node_uuid
         copy = copy_of(cluster, original)
         copy.start()
-        assert copy.wait_end() == 2
-        (line,) = copy.lines
+        assert copy.wait_exit() == 2
+        (line,) = copy.log_lines
         assert f"another daemon runs as node {node}" in line["text"]
         assert cluster.writer() is original
 
@@ -408,18 +414,18 @@ def test_a_copied_state_directory_elsewhere_does_not_start(tmp_path: Path) -> No
         copy = copy_of(cluster, original)
         copy.config.write_text(copy.config.read_text().replace("/lock'", "/lock2'"))
         copy.start()
-        assert copy.wait_end() == 3
+        assert copy.wait_exit() == 3
         words = (
             f"is a copy of the state directory of node {original.name}, but this node is "
             f"{copy.name}"
         )
-        assert words in copy.text
+        assert words in copy.log_text
         assert cluster.writer() is writer
 
 
 # --- clocks that jump ----------------------------------------------------------------------------
 
-CLOCKS = """
+JUMPING_CLOCK_SCRIPT = """
 import os, random, sys, time
 jump, real = {jump!r}, time.clock_gettime
 def jumping(clock):
@@ -434,7 +440,7 @@ sys.exit(main.main())
 """A script that runs a daemon with a random wall clock, and a CLOCK_BOOTTIME that can jump."""
 
 
-class OddClockDaemon(Daemon):
+class JumpingClockDaemon(Daemon):
     """A daemon whose boot clock is an hour ahead while `jump` exists, as after a system suspend."""
 
     @property
@@ -443,45 +449,45 @@ class OddClockDaemon(Daemon):
 
     def command(self, *options: str) -> list[str]:
         plain = super().command(*options)
-        code = CLOCKS.format(jump=str(self.jump), ahead_s=HOUR_MS // 1000)
+        code = JUMPING_CLOCK_SCRIPT.format(jump=str(self.jump), ahead_s=HOUR_MS // 1000)
         return [sys.executable, "-c", code, *plain[len(DAEMON) :]]
 
 
-class OddClockCluster(Cluster):
-    def _daemon(self, name: str, port: int) -> OddClockDaemon:
+class JumpingClockCluster(Cluster):
+    def _daemon(self, name: str, port: int) -> JumpingClockDaemon:
         plain = super()._daemon(name, port)
-        return OddClockDaemon(plain.name, plain.base, plain.clusterips, plain.port)
+        return JumpingClockDaemon(plain.name, plain.base, plain.clusterips, plain.port)
 
 
 def test_the_cluster_works_on_after_its_clocks_jump(tmp_path: Path) -> None:
     """All wall clocks return random times throughout. Then the writer's boot clock jumps ahead."""
-    with OddClockCluster(tmp_path) as cluster:
+    with JumpingClockCluster(tmp_path) as cluster:
         cluster.start_all()
         writer = cluster.writer()
         images = [cluster.image(f"i{leg}", MIB) for leg in range(2)]
         assert create(writer, "r", *images).code == 0
-        assert isinstance(writer, OddClockDaemon)
+        assert isinstance(writer, JumpingClockDaemon)
         writer.jump.touch()
-        stalled = writer.until("stalled")
+        stalled = writer.until_event("stalled")
         assert stalled["late_ms"] > HOUR_MS // 2
         after = cluster.writer()
         assert mdcadm(after, "r", "--fail", str(images[1])).code == 0
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             assert sorted(states(daemon, "r")) == ["faulty", "in_sync"]
 
 
 # --- no quorum -----------------------------------------------------------------------------------
 
 
-def test_commands_to_a_node_without_quorum_are_refused_in_time(pair: Cluster) -> None:
-    survivor = pair.writer()
-    free = [pair.image(f"f{leg}", MIB) for leg in range(2)]
-    for daemon in others_than(pair, survivor):
+def test_commands_to_a_node_without_quorum_are_refused_in_time(mirror_cluster: Cluster) -> None:
+    survivor = mirror_cluster.writer()
+    free = [mirror_cluster.image(f"f{leg}", MIB) for leg in range(2)]
+    for daemon in others_than(mirror_cluster, survivor):
         daemon.kill()
     survivor.until_line(lambda line: not survivor.status().writer, "it is not writer any more")
-    before = picture(pair)
+    before = take_snapshot(mirror_cluster)
     commands = (
-        ("r", "--fail", str(pair.images / "i0")),
+        ("r", "--fail", str(mirror_cluster.images / "i0")),
         ("--create", "new", "-l1", "-n2", *map(str, free)),
         ("--stop", "r"),
     )
@@ -490,14 +496,14 @@ def test_commands_to_a_node_without_quorum_are_refused_in_time(pair: Cluster) ->
             assert said.code == 1
             assert "no quorum: 1 of 3 voters reachable" in said.message
             assert "nothing was changed" in said.message
-    assert picture(pair) == before
+    assert take_snapshot(mirror_cluster) == before
     assert "no quorum" in mdcadm(survivor, "--why").out
 
 
 # --- killed clients and repeated requests --------------------------------------------------------
 
 
-class Relay:
+class RequestCatcher:
     """A fake control socket that captures one request from mdcadm, and then kills the client."""
 
     def __init__(self, path: Path) -> None:
@@ -505,28 +511,28 @@ class Relay:
         self._server = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._server.bind(str(path))
         self._server.listen(1)
-        self._server.settimeout(LIMIT_S)
+        self._server.settimeout(TIMEOUT_S)
 
-    def take(self, client: "subprocess.Popen[bytes]") -> bytes:
+    def catch(self, client: "subprocess.Popen[bytes]") -> bytes:
         """Return the client's request, after killing the client without a reply."""
         with self._server, self._server.accept()[0] as connection:
-            connection.settimeout(LIMIT_S)
+            connection.settimeout(TIMEOUT_S)
             line = b""
             while not line.endswith(b"\n"):
                 line += connection.recv(65536)
             client.kill()
-            assert client.wait(LIMIT_S) == -signal.SIGKILL
+            assert client.wait(TIMEOUT_S) == -signal.SIGKILL
         return line
 
 
-def request_of_killed(daemon: Daemon, *words: str) -> bytes:
+def capture_request(daemon: Daemon, *words: str) -> bytes:
     """Return the request that mdcadm sends for this command, without letting the daemon see it."""
-    relay = Relay(daemon.base / "relay.sock")
-    client = subprocess.Popen(mdcadm_of(daemon, *words, socket_path=relay.path))
-    return relay.take(client)
+    relay = RequestCatcher(daemon.base / "relay.sock")
+    client = subprocess.Popen(mdcadm_command(daemon, *words, socket_path=relay.path))
+    return relay.catch(client)
 
 
-def send_and_vanish(daemon: Daemon, data: bytes) -> None:
+def send_and_disconnect(daemon: Daemon, data: bytes) -> None:
     """Send `data` and disconnect, like a client that dies right after sending."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.connect(str(daemon.socket))
@@ -536,59 +542,59 @@ def send_and_vanish(daemon: Daemon, data: bytes) -> None:
 def send_again(daemon: Daemon, line: bytes) -> tuple[str, str]:
     """Resend a request with its original proposal ID. Return the final reply's state and text."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
-        sock.settimeout(LIMIT_S)
+        sock.settimeout(TIMEOUT_S)
         sock.connect(str(daemon.socket))
         sock.sendall(line)
-        for answer in map(decode_answer, sock.makefile("rb")):
+        for answer in map(decode_daemon_line, sock.makefile("rb")):
             state = getattr(answer, "state", "waiting")
             if state != "waiting":
                 return str(state), str(getattr(answer, "text", ""))
     raise AssertionError("no final answer")
 
 
-def test_a_client_killed_in_the_middle_leaves_all_or_nothing(lab: Cluster) -> None:
+def test_a_client_killed_in_the_middle_leaves_all_or_nothing(shared_cluster: Cluster) -> None:
     """A truncated request is ignored. A complete request runs once, however often it is sent."""
-    daemon = next(one for one in lab.living if one is not lab.writer())
-    images = [lab.image(f"k{leg}", MIB) for leg in range(2)]
+    daemon = next(one for one in shared_cluster.live_daemons if one is not shared_cluster.writer())
+    images = [shared_cluster.image(f"k{leg}", MIB) for leg in range(2)]
     words = ("--create", "killed", "-l1", "-n2", *map(str, images))
-    before = picture(lab)
-    line = request_of_killed(daemon, *words)
-    send_and_vanish(daemon, line[: len(line) // 2])
+    before = take_snapshot(shared_cluster)
+    line = capture_request(daemon, *words)
+    send_and_disconnect(daemon, line[: len(line) // 2])
     assert "killed" not in names(daemon)
-    assert picture(lab) == before
+    assert take_snapshot(shared_cluster) == before
 
-    send_and_vanish(daemon, line)
+    send_and_disconnect(daemon, line)
     assert send_again(daemon, line)[0] == "done"  # This waits for the first request to finish.
     once = detail(daemon, "killed")
-    for other in lab.living:
+    for other in shared_cluster.live_daemons:
         state, _ = send_again(other, line)
         assert state == "done", other.name
         assert detail(other, "killed").uuid == once.uuid
         assert names(other).count("killed") == 1
-    assert set(once.running) == set(lab.daemons)
-    in_sync(daemon, "killed")
+    assert set(once.running) == set(shared_cluster.daemons)
+    wait_for_sync(daemon, "killed")
     said = mdcadm(daemon, *words)  # A new command has a new proposal ID, so it is not a repeat.
     assert said.code == 1
     assert "name is taken" in said.message
 
 
-def test_a_repeated_proposal_is_executed_once_across_a_takeover(pair: Cluster) -> None:
+def test_a_repeated_proposal_is_executed_once_across_a_takeover(mirror_cluster: Cluster) -> None:
     """The proposal ID is part of the commit, so other nodes and later writers recognise it too."""
-    writer = pair.writer()
-    asked, _ = others_than(pair, writer)
-    image = pair.image("spare", MIB)
+    writer = mirror_cluster.writer()
+    asked, _ = others_than(mirror_cluster, writer)
+    image = mirror_cluster.image("spare", MIB)
     args = MemberArgs(str(uuid.uuid4()), "r", str(image))
-    asked.ask(Verb.ADD, args)
+    asked.request(Verb.ADD, args)
     events = detail(asked, "r").events
     writer.kill()
-    pair.writer(not_=writer.name)
-    for daemon in pair.living:
-        daemon.ask(Verb.ADD, args)
+    mirror_cluster.writer(other_than=writer.name)
+    for daemon in mirror_cluster.live_daemons:
+        daemon.request(Verb.ADD, args)
         assert len(detail(daemon, "r").members) == 3
     asked.kill()
     asked.start()
-    pair.writer()
-    asked.ask(Verb.ADD, args)
+    mirror_cluster.writer()
+    asked.request(Verb.ADD, args)
     again = detail(asked, "r")
     assert len(again.members) == 3
     assert again.events & 0xFFFFFFFF <= (events & 0xFFFFFFFF) + 8  # allows for recommits and joins

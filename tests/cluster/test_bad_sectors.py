@@ -15,22 +15,24 @@ pytestmark = pytest.mark.cluster
 MIB = 1 << 20
 
 
-def mark(admin, name):
+def medium_fault_file(admin, name):
     folder = admin.cluster.base / "medium"
     folder.mkdir(exist_ok=True)
     return folder / name
 
 
-def spoil(admin, leg, mib):
+def make_unreadable(admin, leg, mib):
     """Make 4 KiB at array offset `mib` unreadable. The returned file vanishes on an overwrite."""
     image = admin.legs[leg]
-    path = mark(admin, f"bad-{image.name}-{superblock(image).data_offset_sectors + mib * 2048}")
+    path = medium_fault_file(
+        admin, f"bad-{image.name}-{superblock(image).data_offset_sectors + mib * 2048}"
+    )
     path.touch()
     return path
 
 
 def assert_only_the_first_page_fails(cluster, mib):
-    for daemon in cluster.living:
+    for daemon in cluster.live_daemons:
         assert not pattern_io(cluster, f"read {mib}M 4k", daemon.name)
         assert pattern_io(cluster, f"read -P 7 {mib * 1024 + 4}k 1020k", daemon.name)
 
@@ -39,9 +41,9 @@ def test_a_recovery_passes_a_bad_sector_of_the_last_copy(admin):
     cluster, legs = admin.cluster, admin.legs
     admin.create()
     admin("b", "r", "--fail", legs[1], "--remove", legs[1])
-    spoil(admin, 0, 2)
-    writer = cluster.proof(cluster.writer().name)
-    other = next(daemon.name for daemon in cluster.living if daemon is not writer)
+    make_unreadable(admin, 0, 2)
+    writer = cluster.traced(cluster.writer().name)
+    other = next(daemon.name for daemon in cluster.live_daemons if daemon is not writer)
     (writer.faults / "slow-copy").write_text("100")
     admin(other, "r", "--add", legs[2])
     cluster.until(lambda: bool(cluster.detail("r").unreadable), "the range is listed")
@@ -81,13 +83,13 @@ def test_a_recovery_passes_a_bad_sector_of_the_last_copy(admin):
 def test_bad_sectors_on_each_half_cost_no_member(admin):
     cluster, legs = admin.cluster, admin.legs
     admin.create()
-    marks = spoil(admin, 0, 1), spoil(admin, 1, 3)
+    marks = make_unreadable(admin, 0, 1), make_unreadable(admin, 1, 3)
     cluster.until(
         lambda: admin.verify(*"abc") or not any(path.exists() for path in marks),
         "both are repaired",
     )
     for words in (("--action=repair", "r"), ("r", "--add", legs[2], "--replace", legs[0])):
-        marks = spoil(admin, 0, 1), spoil(admin, 1, 3)
+        marks = make_unreadable(admin, 0, 1), make_unreadable(admin, 1, 3)
         admin("b", *words)
         cluster.until_in_sync("r")
         assert not marks[0].exists()
@@ -97,10 +99,12 @@ def test_bad_sectors_on_each_half_cost_no_member(admin):
     admin.until_all_show("healthy")
 
 
-def test_a_write_to_a_full_pool_fails_alone(admin):
+def test_a_full_pool_fails_only_the_writes_that_need_space(admin):
     admin.create()
     for leg in admin.legs[:2]:
-        mark(admin, f"full-{leg.name}").write_text(str(superblock(leg).data_offset_sectors + 8192))
+        medium_fault_file(admin, f"full-{leg.name}").write_text(
+            str(superblock(leg).data_offset_sectors + 8192)
+        )
     for node in "bca":
         assert not pattern_io(admin.cluster, "write 5M 4k", node)
         # Wait for this failure to be applied, or a node that drops the other member would leave.
@@ -136,7 +140,7 @@ def test_a_re_add_saves_what_it_overwrites(admin):
     admin.create()
     admin("b", "r", "--fail", legs[1])
     assert pattern_io(cluster, "write -P 7 0 4M")
-    spoil(admin, 0, 2)
+    make_unreadable(admin, 0, 2)
     admin("b", "r", "--re-add", legs[1])
     cluster.until_in_sync("r")
     assert_only_the_first_page_fails(cluster, 2)

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from tests.cluster.proof import ProofDaemon
-from tests.cluster.test_upgrade import NEW, MixedCluster, ReleaseDaemon
+from tests.cluster.test_upgrade import CURRENT_PYTHON, MixedCluster, ReleaseDaemon
+from tests.cluster.traced import TracedDaemon
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
@@ -21,7 +21,7 @@ raise SystemExit(main.main())
 
 
 def command(daemon, *options):
-    plain = super(ProofDaemon, daemon).command(*options)
+    plain = super(TracedDaemon, daemon).command(*options)
     return [sys.executable, "-c", SECTORS_BY_NAME, *plain[3:]]
 
 
@@ -36,12 +36,14 @@ def test_a_restart_without_the_larger_member_keeps_the_size(tmp_path, monkeypatc
     with MixedCluster(tmp_path) as cluster:
         cluster.start_all()
         images = [cluster.image(name, 8) for name in ("small", "4kn")]
-        cluster.mdcadm(NEW, "a", "-CR", "/dev/md/r", "-l1", "-n2", "--assume-clean", *images)
-        cluster.mdcadm(NEW, "a", "/dev/md/r", "--fail", images[1], "--remove", images[1])
+        cluster.mdcadm(
+            CURRENT_PYTHON, "a", "-CR", "/dev/md/r", "-l1", "-n2", "--assume-clean", *images
+        )
+        cluster.mdcadm(CURRENT_PYTHON, "a", "/dev/md/r", "--fail", images[1], "--remove", images[1])
         assert cluster["c"].stop() == 0
         cluster["c"].start()
         cluster.until_running("r", cluster.daemons)
         assert block_sizes(cluster) == [4096] * 3
-        assert "Block Size : 4096 bytes" in cluster.mdcadm(NEW, "c", "-D", "/dev/md/r")
-        cluster.mdcadm(NEW, "c", "/dev/md/r", "--add", images[1])
+        assert "Block Size : 4096 bytes" in cluster.mdcadm(CURRENT_PYTHON, "c", "-D", "/dev/md/r")
+        cluster.mdcadm(CURRENT_PYTHON, "c", "/dev/md/r", "--add", images[1])
         cluster.until_in_sync("r")

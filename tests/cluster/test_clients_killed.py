@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.arrays import ArrayDetail
-from tests.cluster.harness import LIMIT_S, Daemon
-from tests.cluster.proof import FAST, ProofCluster
-from tests.cluster.test_bad_input import Relay, mdcadm, mdcadm_of, send_again
+from tests.cluster.harness import TIMEOUT_S, Daemon
+from tests.cluster.test_bad_input import RequestCatcher, mdcadm, mdcadm_command, send_again
+from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 
@@ -32,25 +32,25 @@ def state_of(array: ArrayDetail) -> State:
     return array.raid_disks, array.readonly, bool(array.paused_s), bool(array.running), members
 
 
-def agreed(cluster: ProofCluster) -> State:
+def agreed_state(cluster: TracedCluster) -> State:
     """Wait until all nodes have applied the same commit and no sync runs. Return the state."""
 
     def same() -> bool:
-        found = [cluster.detail("r", daemon) for daemon in cluster.living]
+        found = [cluster.detail("r", daemon) for daemon in cluster.live_daemons]
         return all(a.sync is None and a.events == found[0].events for a in found)
 
     cluster.until(same, "all nodes tell the same")
     return state_of(cluster.detail("r"))
 
 
-def killed(daemon: Daemon, after_s: float, *words: str) -> None:
-    client = subprocess.Popen(mdcadm_of(daemon, *words), stderr=subprocess.DEVNULL)
+def run_and_kill(daemon: Daemon, after_s: float, *words: str) -> None:
+    client = subprocess.Popen(mdcadm_command(daemon, *words), stderr=subprocess.DEVNULL)
     time.sleep(after_s)  # The sleep picks the moment of the kill, and waits for no condition.
     client.kill()
-    client.wait(LIMIT_S)
+    client.wait(TIMEOUT_S)
 
 
-def done(daemon: Daemon, *words: str) -> float:
+def run_timed(daemon: Daemon, *words: str) -> float:
     """Run a command that must succeed, and return its duration in seconds."""
     began_s = time.monotonic()
     said = mdcadm(daemon, *words)
@@ -61,43 +61,45 @@ def done(daemon: Daemon, *words: str) -> float:
 @pytest.mark.extended
 def test_all_or_nothing_at_any_moment(tmp_path: Path) -> None:
     rng = random.Random(SEED)
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
-        last = str(started(cluster)[1])
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
+        last = str(start_with_array(cluster)[1])
         for there, back in (
             (("--readonly", "r"), ("--readwrite", "r")),
             (("--pause", "r"), ("--resume", "r")),
             (("--stop", "r"), ("--assemble", "r")),
             (("r", "--fail", last), ("r", "--re-add", last)),
         ):
-            before = agreed(cluster)
-            took_s = done(cluster.living[0], *there)
-            after = agreed(cluster)
+            before = agreed_state(cluster)
+            took_s = run_timed(cluster.live_daemons[0], *there)
+            after = agreed_state(cluster)
             for _ in range(ROUNDS):
-                done(rng.choice(cluster.living), *back)
-                assert agreed(cluster) == before, back
-                killed(rng.choice(cluster.living), rng.uniform(0, took_s), *there)
-                assert agreed(cluster) in (before, after), there
-                done(rng.choice(cluster.living), *there)  # The retry has a new proposal ID.
-                assert agreed(cluster) == after, there
-            done(cluster.living[0], *back)
-            assert agreed(cluster) == before, back
+                run_timed(rng.choice(cluster.live_daemons), *back)
+                assert agreed_state(cluster) == before, back
+                run_and_kill(rng.choice(cluster.live_daemons), rng.uniform(0, took_s), *there)
+                assert agreed_state(cluster) in (before, after), there
+                run_timed(
+                    rng.choice(cluster.live_daemons), *there
+                )  # The retry has a new proposal ID.
+                assert agreed_state(cluster) == after, there
+            run_timed(cluster.live_daemons[0], *back)
+            assert agreed_state(cluster) == before, back
 
 
 def test_both_changes_of_a_request_or_none(tmp_path: Path) -> None:
     """--grow --add makes two changes. Both must happen, even if the client dies between them."""
     rng = random.Random(SEED)
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
-        images = started(cluster)
-        relay = Relay(cluster.base / "relay.sock")
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
+        images = start_with_array(cluster)
+        relay = RequestCatcher(cluster.base / "relay.sock")
         words = ("--grow", "r", "-n3", "--add", str(images[2]))
-        asked = cluster.living[1]
-        client = subprocess.Popen(mdcadm_of(asked, *words, socket_path=relay.path))
-        line = relay.take(client)
-        before = agreed(cluster)
-        vanish(asked, line, rng.uniform(0.0, 0.05))
-        if agreed(cluster) != before:
-            cluster.until(lambda: agreed(cluster)[0] == 3, "what was begun is ended")
-        for daemon in (asked, *cluster.living):
+        asked = cluster.live_daemons[1]
+        client = subprocess.Popen(mdcadm_command(asked, *words, socket_path=relay.path))
+        line = relay.catch(client)
+        before = agreed_state(cluster)
+        send_and_disconnect(asked, line, rng.uniform(0.0, 0.05))
+        if agreed_state(cluster) != before:
+            cluster.until(lambda: agreed_state(cluster)[0] == 3, "what was begun is ended")
+        for daemon in (asked, *cluster.live_daemons):
             assert send_again(daemon, line)[0] == "done"
             cluster.until_in_sync("r")
             array = cluster.detail("r", daemon)
@@ -105,15 +107,17 @@ def test_both_changes_of_a_request_or_none(tmp_path: Path) -> None:
 
 
 def test_a_request_whose_last_change_is_refused_changes_nothing(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
-        images = started(cluster)
-        before = agreed(cluster)
-        said = mdcadm(cluster.living[0], "--grow", "r", "-n1", "--force", "--add", str(images[2]))
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
+        images = start_with_array(cluster)
+        before = agreed_state(cluster)
+        said = mdcadm(
+            cluster.live_daemons[0], "--grow", "r", "-n1", "--force", "--add", str(images[2])
+        )
         assert said.code == 1 and "members are in use" in said.message
-        assert agreed(cluster) == before
+        assert agreed_state(cluster) == before
 
 
-def started(cluster: ProofCluster) -> list[Path]:
+def start_with_array(cluster: TracedCluster) -> list[Path]:
     """Start the cluster, and return three images. The first two form the in-sync array `r`."""
     cluster.start_all()
     images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(3)]
@@ -122,7 +126,7 @@ def started(cluster: ProofCluster) -> list[Path]:
     return images
 
 
-def vanish(daemon: Daemon, line: bytes, after_s: float) -> None:
+def send_and_disconnect(daemon: Daemon, line: bytes, after_s: float) -> None:
     """Send a request and disconnect after `after_s`, like a client that is killed."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.connect(str(daemon.socket))

@@ -3,17 +3,17 @@
 import pytest
 
 from tests.cluster.images import data_area
-from tests.cluster.proof import ProofCluster
-from tests.cluster.test_dry_run import Said
+from tests.cluster.test_dry_run import InProcessMdcadm
 from tests.cluster.test_old_site import write
-from tests.cluster.test_two_nodes import Disk
+from tests.cluster.test_two_nodes import QuorumDisk
+from tests.cluster.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster
 
 
-def runner(cluster, capsys):
+def mdcadm_runner(cluster, capsys):
     def mdcadm(*words, code=0):
-        got, out, err = Said(capsys)(cluster["a"], *map(str, words))
+        got, out, err = InProcessMdcadm(capsys)(cluster["a"], *map(str, words))
         assert got == code, out + err
         return out + err
 
@@ -25,9 +25,9 @@ def runner(cluster, capsys):
     [(["-l1"], 2, False), (["-l1", "--assume-clean"], 2, True), (["-l10", "-c64"], 4, False)],
 )
 def test_a_stale_first_member_is_recovered(tmp_path, capsys, shape, count, remove):
-    with ProofCluster(tmp_path, 1) as cluster:
+    with TracedCluster(tmp_path, 1) as cluster:
         cluster.start_all()
-        mdcadm = runner(cluster, capsys)
+        mdcadm = mdcadm_runner(cluster, capsys)
         legs = [cluster.image(f"m{leg}", 13) for leg in range(count)]
         create = ("-CR", "r", *shape, f"-n{count}", *legs)
         mdcadm(*create)
@@ -44,12 +44,12 @@ def test_a_stale_first_member_is_recovered(tmp_path, capsys, shape, count, remov
 
 
 def test_the_quorum_disk_is_refused_by_any_name(tmp_path, capsys):
-    disk, alias = Disk(tmp_path / "quorum"), tmp_path / "alias"
+    disk, alias = QuorumDisk(tmp_path / "quorum"), tmp_path / "alias"
     alias.hardlink_to(disk.path)
-    with ProofCluster(tmp_path, 2, settings=disk.settings) as cluster:
+    with TracedCluster(tmp_path, 2, settings=disk.settings) as cluster:
         cluster.start_all()
         cluster.until(lambda: getattr(cluster["a"].status().witness, "votes", 0), "it votes")
-        mdcadm = runner(cluster, capsys)
+        mdcadm = mdcadm_runner(cluster, capsys)
         legs = [cluster.image(f"m{leg}", 13) for leg in range(2)]
         mdcadm("-CR", "r", "-l1", "-n2", "--assume-clean", *legs)
         for words in (

@@ -1,6 +1,6 @@
 """The cures of --why and TROUBLESHOOTING.md. Each case causes a fault, cures it and reads the data.
 
-`tests/unit/test_cures.py` fails until a new cause has a case here, or an entry in `ELSEWHERE`.
+`tests/unit/test_troubleshooting_coverage.py` fails until a new cause has a case here, or an entry in `TESTED_ELSEWHERE`.
 """
 
 import json
@@ -14,19 +14,19 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from tests.cluster.harness import LIMIT_S, free_ports
+from tests.cluster.harness import TIMEOUT_S, free_ports
 from tests.cluster.images import superblock
 from tests.cluster.pattern_io import pattern_io
-from tests.cluster.test_bad_sectors import mark, spoil
+from tests.cluster.test_bad_sectors import make_unreadable, medium_fault_file
 from tests.cluster.test_fork import run
 from tests.cluster.test_health import admin  # noqa: F401
-from tests.cluster.test_two_nodes import Disk
+from tests.cluster.test_two_nodes import QuorumDisk
 
 # ruff: noqa: F811
 pytestmark = pytest.mark.cluster
 
 CASES = {}
-ELSEWHERE = {
+TESTED_ELSEWHERE = {
     "fork": "cluster/test_fork.py::test_a_fork_is_named_left_alone",
     "The old cluster returns": "cluster/test_old_site.py::test_the_old_site_boots",
     "requests": "cluster/test_evidence.py::test_a_last_copy_is_unplugged",
@@ -59,10 +59,10 @@ def until_causes(admin, node, *causes):
     admin.cluster.until(lambda: named().issuperset(causes), f"{node} names {causes}")
 
 
-def roles(admin):
+def writer_first(admin):
     """Return the three daemons, with the writer first."""
     writer = admin.cluster.writer().name
-    return [admin.cluster.proof(name) for name in (writer, *"abc".replace(writer, ""))]
+    return [admin.cluster.traced(name) for name in (writer, *"abc".replace(writer, ""))]
 
 
 def edit(path, old, new):
@@ -90,19 +90,19 @@ def fault(daemon, name, text=""):
 
 
 @contextmanager
-def command(daemon, *words):
+def background_mdcadm(daemon, *words):
     """Run mdcadm in the background during the `with` block, then assert that it succeeds."""
     program = [sys.executable, "-m", "mdcluster.tools.mdcadm", f"--socket={daemon.socket}"]
     with subprocess.Popen([*program, *map(str, words)], stderr=subprocess.PIPE) as client:
         try:
             yield
-            said = client.communicate(timeout=LIMIT_S)[1]
+            said = client.communicate(timeout=TIMEOUT_S)[1]
         finally:
             client.kill()
     assert client.returncode == 0, said
 
 
-def healed(admin):
+def assert_healthy(admin):
     admin.verify(*"abc")
     admin.until_all_show("healthy")
 
@@ -113,13 +113,13 @@ def healed(admin):
 @cures("writer", "lease", "Lost quorum")
 def nodes_are_cut_off_or_down(admin):
     admin.create()
-    _, cut, down = roles(admin)
+    _, cut, down = writer_first(admin)
     with fault(cut, "cut"):
         until_causes(admin, cut.name, "lease")
-    healed(admin)
+    assert_healthy(admin)
     for daemon in (cut, down):
         daemon.kill()
-    until_causes(admin, admin.cluster.living[0].name, "writer")
+    until_causes(admin, admin.cluster.live_daemons[0].name, "writer")
     for daemon in (cut, down):
         daemon.start()
 
@@ -137,7 +137,7 @@ def files_differ(admin):
     until_causes(admin, "a", "clusterips")
     edit(odd.clusterips, " priority=101", "")
     admin("c", "--reload")
-    healed(admin)
+    assert_healthy(admin)
     for name in "abc":
         edit(admin.cluster[name].config, "evict_ms = 1000", "evict_ms = 1100")
         admin(name, "--reload")
@@ -147,7 +147,7 @@ def files_differ(admin):
 
 @cures("link", "witness")
 def a_link_and_the_witness_are_down(admin):
-    cluster, disk = admin.cluster, Disk(admin.cluster.base / "quorum")
+    cluster, disk = admin.cluster, QuorumDisk(admin.cluster.base / "quorum")
     ports = free_ports(6)
     for name, port in zip("abc", ports[:3], strict=True):
         edit(cluster.clusterips, f" {name}\n", f",127.0.0.1:{port} {name}\n")
@@ -173,7 +173,7 @@ def a_daemon_does_not_start(admin):
 
     def exit_code():
         daemon.start()
-        return daemon.wait_end()
+        return daemon.wait_exit()
 
     assert subprocess.run(daemon.command(), capture_output=True, check=False).returncode == 2
     daemon.stop()
@@ -186,7 +186,7 @@ def a_daemon_does_not_start(admin):
     assert exit_code() == 5
     daemon.socket.rmdir()
     daemon.start()
-    healed(admin)
+    assert_healthy(admin)
     daemon.stop()
     (daemon.state_dir / "journal").write_bytes(b"damaged" * 1000)
     assert exit_code() == 3
@@ -206,10 +206,10 @@ def a_daemon_does_not_start(admin):
 @cures("answer", "fencing", "unreleased", "apply", "A node that ran the array has crashed")
 def a_node_is_silent(admin):
     admin.create()
-    writer, silent, other = roles(admin)
+    writer, silent, other = writer_first(admin)
     silent.freeze()
     until_causes(admin, other.name, "answer")
-    with command(other, "r", "--fail", admin.legs[1]):
+    with background_mdcadm(other, "r", "--fail", admin.legs[1]):
         until_causes(admin, other.name, "fencing", "unreleased", "apply")
         shutil.rmtree(admin.cluster.base / "lock")  # No process lock can now prove the node dead.
         silent.kill()
@@ -222,23 +222,23 @@ def a_node_is_silent(admin):
 @cures("state_directory", "quorum", "prepare")
 def a_change_waits(admin):
     admin.create()
-    writer, one, other = roles(admin)
+    writer, one, other = writer_first(admin)
     size = (one.state_dir / "journal").stat().st_size
     resource.prlimit(one.pid, resource.RLIMIT_FSIZE, (size + 10, resource.RLIM_INFINITY))
-    with command(writer, "r", "--add", admin.legs[2]):
+    with background_mdcadm(writer, "r", "--add", admin.legs[2]):
         until_causes(admin, writer.name, "state_directory")
         resource.prlimit(one.pid, resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY,) * 2)
-    healed(admin)
+    assert_healthy(admin)
     with (
         fault(one, "slow-journal", "1500"),
         fault(other, "slow-journal", "1500"),
-        command(writer, "r", "--remove", admin.legs[2]),
+        background_mdcadm(writer, "r", "--remove", admin.legs[2]),
     ):
         until_causes(admin, writer.name, "quorum")
-    healed(admin)
-    writer, one, _ = roles(admin)
+    assert_healthy(admin)
+    writer, one, _ = writer_first(admin)
     one.freeze()
-    with command(writer, "r", "--add", "--force", admin.legs[2]):
+    with background_mdcadm(writer, "r", "--add", "--force", admin.legs[2]):
         until_causes(admin, writer.name, "prepare")
         one.thaw()
 
@@ -247,21 +247,21 @@ def a_change_waits(admin):
 def state_directories_are_outdated_or_lost(admin):
     cluster = admin.cluster
     admin.create()
-    for daemon in cluster.living:
+    for daemon in cluster.live_daemons:
         daemon.kill()
         shutil.copytree(daemon.state_dir, daemon.base / "backup")
     cluster.start_all()
     cluster.raise_term(by=5)  # The restored nodes must not reach this term by their own elections.
     for change in ("--add", "--remove") * 2:
         admin("a", "r", change, admin.legs[2])
-    for daemon in cluster.living:
+    for daemon in cluster.live_daemons:
         daemon.kill()
         shutil.rmtree(daemon.state_dir)
         (daemon.base / "backup").rename(daemon.state_dir)
     cluster.start_all()
     until_causes(admin, "a", "superblocks")
 
-    for daemon in cluster.living:
+    for daemon in cluster.live_daemons:
         daemon.kill()
         daemon.state_dir.rename(daemon.base / "state.old")
         daemon.state_dir.mkdir(mode=0o700)
@@ -277,12 +277,12 @@ def state_directories_are_outdated_or_lost(admin):
 
 
 @cures("degraded", "paused", "readonly", "The array was stopped")
-def an_administrator_has_held_it_back(admin):
+def the_array_is_paused_read_only_or_stopped(admin):
     admin.create()
     for option, cause in (("--pause", "paused"), ("--readonly", "readonly")):
         admin.cluster.until(lambda o=option: "in use" not in admin("b", o, "r", code=None), "idle")
         admin.cure("c", cause)
-        healed(admin)
+        assert_healthy(admin)
     admin("b", "r", "--fail", admin.legs[1])
     admin("b", "--zero-superblock", admin.legs[1], code=2)
     admin.cluster.stop_array("r")
@@ -297,7 +297,7 @@ def the_last_copy_is_bad(admin):
     cluster = admin.cluster
     admin.create()
     start = superblock(admin.legs[0]).data_offset_sectors
-    pools = [mark(admin, f"full-{leg.name}") for leg in admin.legs[:2]]
+    pools = [medium_fault_file(admin, f"full-{leg.name}") for leg in admin.legs[:2]]
     for pool in pools:
         pool.write_text(str(start + 8192))
     assert not pattern_io(cluster, "write 5M 4k", "c")
@@ -309,10 +309,10 @@ def the_last_copy_is_bad(admin):
     assert pattern_io(cluster, "write -P 9 5M 4k", "c") and pattern_io(cluster, "read -P 9 5M 4k")
     cluster["c"].stop()  # Without a restart, the node would report the I/O error for a minute.
     cluster["c"].start()
-    healed(admin)
+    assert_healthy(admin)
 
     for leg in range(2):
-        spoil(admin, leg, 2)
+        make_unreadable(admin, leg, 2)
     assert not pattern_io(cluster, "read 2M 4k")
     until_causes(admin, "b", "unreadable")
     assert pattern_io(cluster, "write -P 7 2M 4k", "b")
@@ -321,7 +321,7 @@ def the_last_copy_is_bad(admin):
 @cures("member", "runner", "A member is missing", "An array does not start")
 def a_member_is_out_of_reach(admin):
     admin.create()
-    daemon = admin.cluster.proof("c")
+    daemon = admin.cluster.traced("c")
     for restored in (True, False):
         daemon.stop()
         with fault(daemon, "eio-m1"):
@@ -332,14 +332,14 @@ def a_member_is_out_of_reach(admin):
                 admin.verify(*"abc")
         if not restored:
             admin.cure("c", "degraded")
-        healed(admin)
+        assert_healthy(admin)
 
 
 @cures("left")
 def a_node_has_left(admin):
     configure(admin, '[policy]\nlocal_fault = "leave"')
     admin.create()
-    daemon = roles(admin)[1]
+    daemon = writer_first(admin)[1]
     for restart in (False, True):
         with fault(daemon, "eio-m1"):
             pattern_io(admin.cluster, "write -P 7 0 4k", daemon.name)
@@ -349,16 +349,16 @@ def a_node_has_left(admin):
             daemon.start()
         else:
             admin(daemon.name, "--assemble", "r")
-        healed(admin)
+        assert_healthy(admin)
 
 
 @contextmanager
 def release_waiting_for(admin, *lost):
     """Hide the `lost` members once --release is committed. Yield the node that runs the command."""
-    writer, other, _ = roles(admin)
+    writer, other, _ = writer_first(admin)
     with ExitStack() as stack:
         with fault(writer, "refuse-superblocks", " ".join(leg.name for leg in lost)):
-            stack.enter_context(command(other, "--release", "r"))
+            stack.enter_context(background_mdcadm(other, "--release", "r"))
             until_causes(admin, other.name, "release")
             for leg in lost:
                 leg.rename(admin.cluster.base / f"away-{leg.name}")
@@ -380,11 +380,11 @@ def a_release_waits_and_only_disks_are_left(admin):
 
     with release_waiting_for(admin, legs[1]):
         bring_back(admin, legs[1])
-    assert not any(superblock(leg).guarded for leg in legs[:2])
+    assert not any(superblock(leg).has_guard_bit for leg in legs[:2])
 
-    writer, other, _ = roles(admin)
+    writer, other, _ = writer_first(admin)
     writer.arm_freeze("superblock")
-    with command(other, "--adopt", *legs[:2]):
+    with background_mdcadm(other, "--adopt", *legs[:2]):
         writer.until_frozen()
         writer.kill()
     writer.start()
@@ -395,7 +395,7 @@ def a_release_goes_on_without_a_member(admin):
     admin.create()
     with release_waiting_for(admin, admin.legs[1]) as node:
         admin(node, "r", "--fail", "detached")
-    assert not superblock(admin.legs[0]).guarded
+    assert not superblock(admin.legs[0]).has_guard_bit
     admin(node, "-CR", "r", "-l1", "-n2", admin.legs[0], "missing")
     admin(node, "r", "--add", admin.legs[2])
 
@@ -414,7 +414,7 @@ def only_an_outdated_member_is_left(admin):
     cluster = admin.cluster
     admin.create()
     admin("a", "r", "--fail", admin.legs[1])
-    for daemon in cluster.living:
+    for daemon in cluster.live_daemons:
         daemon.kill()
     admin.legs[0].unlink()
     cluster.start_all()
@@ -432,14 +432,14 @@ def a_member_was_cloned_or_overwritten(admin):
     cluster, legs = admin.cluster, admin.legs
     admin.create()
     cluster.stop_array("r")
-    for daemon in cluster.living:
+    for daemon in cluster.live_daemons:
         daemon.kill()
     clone = shutil.copy(legs[0], cluster.images / "clone")
     cluster.start_all()
     assert str(clone) in admin("b", "--assemble", "r", code=1)
     clone.unlink()
     admin("b", "--assemble", "r")
-    healed(admin)
+    assert_healthy(admin)
     cluster.stop_array("r")
     with legs[0].open("r+b") as file:
         file.write(bytes(8192))
@@ -453,14 +453,14 @@ def a_member_was_cloned_or_overwritten(admin):
 def a_sync_does_not_advance(admin):
     configure(admin, "[resync]\nspeed_max_kib = 512\nwindow_min_kib = 256\nwindow_max_kib = 256")
     admin.create()
-    writer, one, other = roles(admin)
+    writer, one, other = writer_first(admin)
     with fault(writer, "refuse-sync"):
         admin(one.name, "r", "--fail", admin.legs[1], "--add", admin.legs[2])
         until_causes(admin, one.name, "retry")
     until_causes(admin, one.name, "pace")
     other.freeze()
     until_causes(admin, one.name, "holds")
-    with command(one, "r", "--fail", admin.legs[1]):
+    with background_mdcadm(one, "r", "--fail", admin.legs[1]):
         until_causes(admin, one.name, "change")
         other.thaw()
     writer.freeze_at("copy", 0)
@@ -474,7 +474,7 @@ def a_sync_does_not_advance(admin):
 @cures("md_hangs")
 def md_hangs(admin):
     admin.create()
-    writer, hung, _ = roles(admin)
+    writer, hung, _ = writer_first(admin)
     with fault(hung, "hang-hold"):
         admin(writer.name, "r", "--fail", admin.legs[1], "--add", admin.legs[2])
         until_causes(admin, hung.name, "md_hangs")
@@ -483,7 +483,7 @@ def md_hangs(admin):
 
 
 @cures("pass")
-def nobody_owns_it(admin):
+def an_exclusive_array_has_no_owner(admin):
     admin.create()
     admin.cluster.until(lambda: "in use" not in admin("a", "--exclusive", "r", code=None), "idle")
     admin("a", "--deactivate", "r")
@@ -508,7 +508,7 @@ def a_migration_is_not_finished(admin):
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
 def test_the_cure_works_and_keeps_the_data(admin, case):
     case(admin)
-    healed(admin)
+    assert_healthy(admin)
     copies = [m.path for m in admin.cluster.detail("r").members if m.state == "in_sync"]
     assert len(copies) == 2
     for leg in (leg for leg in admin.legs if str(leg) in copies):

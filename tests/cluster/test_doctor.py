@@ -8,18 +8,18 @@ import pytest
 from mdcluster.control.member_io import MemberIoData
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.tools.live.latency import latencies
-from tests.blocks import BLOCK_BYTES, Block, spread
-from tests.cluster.proof import ProofCluster
+from tests.blocks import BLOCK_BYTES, Block, scattered_blocks
 from tests.cluster.test_fencing import AGENT, mdcadm
+from tests.cluster.traced import TracedCluster
 from tests.cluster.workload import Workload, verify_everywhere, write_now
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster
 
 PASSWORD = 'swörd"fish'
-LEAKY = AGENT.replace("plug)", "password) password=$value ;;\n        plug)").replace(
-    "no route to the power switch", "wrong password $password"
-)
+PASSWORD_LEAKING_AGENT = AGENT.replace(
+    "plug)", "password) password=$value ;;\n        plug)"
+).replace("no route to the power switch", "wrong password $password")
 
 
 def plug(cluster, name):
@@ -41,9 +41,9 @@ def start(cluster, *names):
 @pytest.fixture
 def cluster(tmp_path):
     agent = tmp_path / "fence_process"
-    agent.write_text(LEAKY)
+    agent.write_text(PASSWORD_LEAKING_AGENT)
     agent.chmod(0o755)
-    with ProofCluster(tmp_path) as made:
+    with TracedCluster(tmp_path) as made:
         fence = f"[fence]\norder = ['agent']\n[fence.agent]\ncommand = '{agent}'\nsettle_ms = 0\n"
         fence += f"options.password = '{PASSWORD}'\n" + "".join(plug(made, x) for x in "abc")
         for daemon in made.daemons.values():
@@ -83,7 +83,7 @@ def test_the_doctor_reads_the_daemons_and_a_reload_cures_fencing(cluster):
     if cluster.writer() is not b:
         assert mdcadm(b, "--transfer", "b").returncode == 0
     cluster["c"].freeze()
-    assert "fence_process has switched c off" in b.until("node_fenced")["how"]
+    assert "fence_process has switched c off" in b.until_event("node_fenced")["how"]
     code, found = doctor(a)
     assert code == 2 and "error health c: not examined" in found
 
@@ -116,9 +116,9 @@ def test_planted_faults_are_named(cluster):
 
 
 def test_voters_that_were_all_renamed_at_once_are_named(tmp_path):
-    with ProofCluster(tmp_path) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         cluster.start_all()
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             daemon.kill()
         cluster.daemons = {f"new-{name}": daemon for name, daemon in cluster.daemons.items()}
         for name, daemon in cluster.daemons.items():
@@ -130,10 +130,10 @@ def test_voters_that_were_all_renamed_at_once_are_named(tmp_path):
 
 def test_a_report_has_all_nodes_and_no_secret(cluster, tmp_path):
     writer = cluster.writer()
-    victim, other = (one for one in cluster.living if one is not writer)
+    victim, other = (one for one in cluster.live_daemons if one is not writer)
     (tmp_path / "fence_process.broken").touch()
     victim.freeze()
-    assert "wrong password (hidden)" in writer.until("fence_run")["result"]
+    assert "wrong password (hidden)" in writer.until_event("fence_run")["result"]
     victim.kill()
     file = tmp_path / "report.tar.gz"
     done = mdcadm(other, "--report", str(file), "--json")
@@ -152,26 +152,26 @@ def test_a_report_has_all_nodes_and_no_secret(cluster, tmp_path):
 
 def test_a_drill_fences_the_writer_and_loses_nothing(cluster):
     victim = cluster.writer()
-    other, third = (one for one in cluster.living if one is not victim)
+    other, third = (one for one in cluster.live_daemons if one is not victim)
     assert "another voter" in mdcadm(victim, "--fence-drill", victim.name).stderr
     assert mdcadm(other, "--fence-drill", victim.name, "--dry-run").returncode == 0
     assert cluster.writer() is victim
-    blocks = spread(24, cluster.detail("r").size_sectors * 512 // BLOCK_BYTES, 3)
+    blocks = scattered_blocks(24, cluster.detail("r").size_sectors * 512 // BLOCK_BYTES, 3)
     with Workload(cluster.sockets("r"), blocks) as load:
-        load.progress("abc")
+        load.await_progress("abc")
         done = mdcadm(other, "--fence-drill", victim.name)
-        load.progress([other.name, third.name])
+        load.await_progress([other.name, third.name])
     assert done.returncode == 0 and f"{victim.name} was fenced after" in done.stderr, done.stderr
-    assert victim.wait_end() == -9 and victim.until("drill_started")["by"] == other.name
+    assert victim.wait_exit() == -9 and victim.until_event("drill_started")["by"] == other.name
     assert "a voter does not answer" in mdcadm(other, "--fence-drill", third.name).stderr
     verify_everywhere(cluster.sockets("r", [other.name, third.name]), blocks)
 
 
 def test_one_command_limits_the_speed_on_all_voters(cluster):
     assert mdcadm(cluster["a"], "--sync-speed=64K").returncode == 0
-    cluster.change(Verb.FAIL, "r", str(cluster.images / "m1"))
-    cluster.change(Verb.ADD, "r", str(cluster.image("m2", 13)))
-    new = next(one for one in cluster.living if one is not cluster.writer())
+    cluster.change_member(Verb.FAIL, "r", str(cluster.images / "m1"))
+    cluster.change_member(Verb.ADD, "r", str(cluster.image("m2", 13)))
+    new = next(one for one in cluster.live_daemons if one is not cluster.writer())
     assert mdcadm(new, "--transfer", new.name).returncode == 0
     cluster.until(lambda: cluster.detail("r").sync.speed_kib > 0, "it recovers")
     assert cluster.detail("r").sync.position_sectors < cluster.detail("r").size_sectors
@@ -182,7 +182,7 @@ def test_one_command_limits_the_speed_on_all_voters(cluster):
 def test_latency_of_each_member_on_each_node(cluster):
     write_now(cluster.sockets("r")["b"], Block(1, 0))
     with cluster["a"].client() as client:
-        found = [*latencies(MemberIoData(), client.ask(Verb.MEMBER_IO, NoArgs(), MemberIoData))]
+        found = [*latencies(MemberIoData(), client.query(Verb.MEMBER_IO, NoArgs(), MemberIoData))]
     members = {member.uuid for member in cluster.detail("r").members}
     assert {(one.node, one.member) for one in found} == {(n, m) for n in "abc" for m in members}
     assert all(one.latency_ms > 0 and not one.errors for one in found if one.node == "b")

@@ -8,7 +8,7 @@ import pytest
 from mdcluster.tools import mdcadm
 from tests.cluster.harness import Daemon
 from tests.cluster.images import superblock
-from tests.cluster.proof import FAST, ProofCluster
+from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 
@@ -16,11 +16,11 @@ IMAGE_MIB = 13
 
 
 @pytest.fixture
-def said(capsys: pytest.CaptureFixture[str]) -> "Said":
-    return Said(capsys)
+def run_mdcadm(capsys: pytest.CaptureFixture[str]) -> "InProcessMdcadm":
+    return InProcessMdcadm(capsys)
 
 
-class Said:
+class InProcessMdcadm:
     """Runs mdcadm in the test's process, and returns its exit code, stdout and stderr."""
 
     def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
@@ -32,15 +32,17 @@ class Said:
         return code, out, err
 
 
-def test_nothing_is_changed_and_all_is_told(tmp_path: Path, said: Said) -> None:
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+def test_a_dry_run_prints_the_plan_and_changes_nothing(
+    tmp_path: Path, run_mdcadm: InProcessMdcadm
+) -> None:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
         spare = cluster.image("spare", IMAGE_MIB)
-        follower = next(d for d in cluster.living if d is not cluster.writer())
+        follower = next(d for d in cluster.live_daemons if d is not cluster.writer())
         words = ["--create", "/dev/md/r", "-l1", "-n2", *map(str, images), "--dry-run"]
-        assert said(follower, *words) == (0, "Would create /dev/md/r and resync 8 MiB.\n", "")
-        code, out, err = said(follower, *words, "-v")
+        assert run_mdcadm(follower, *words) == (0, "Would create /dev/md/r and resync 8 MiB.\n", "")
+        code, out, err = run_mdcadm(follower, *words, "-v")
         assert (code, err) == (0, "")
         assert "new array r: raid1, 2 raid devices" in out
         for name in ("a", "b", "c"):
@@ -50,38 +52,44 @@ def test_nothing_is_changed_and_all_is_told(tmp_path: Path, said: Said) -> None:
         cluster.create("r", images)
         before = cluster.until_in_sync("r")
         noted = [superblock(image) for image in images]
-        code, out, _ = said(follower, "/dev/md/r", "--fail", str(images[1]), "--dry-run", "-v")
+        code, out, _ = run_mdcadm(
+            follower, "/dev/md/r", "--fail", str(images[1]), "--dry-run", "-v"
+        )
         assert code == 0
         assert f"entry : {images[1]} ({before.members[1].uuid}): in sync, role 1 -> faulty" in out
         assert out.count("keep its failed writes blocked") == 3
-        code, out, _ = said(follower, "/dev/md/r", "--add", str(spare), "--dry-run", "--json")
+        code, out, _ = run_mdcadm(follower, "/dev/md/r", "--add", str(spare), "--dry-run", "--json")
         (result,) = json.loads(out)["results"]
         assert (code, result["state"]) == (0, "planned")
         assert [one["node"] for one in result["plan"]["changes"][0]["nodes"]][1:] == ["a", "b", "c"]
-        code, out, _ = said(follower, "--stop", "/dev/md/r", "--dry-run", "-v")
+        code, out, _ = run_mdcadm(follower, "--stop", "/dev/md/r", "--dry-run", "-v")
         assert code == 0 and "first : b: stops the array" in out
-        code, out, _ = said(follower, "--grow", "/dev/md/r", "--size", "4M", "--dry-run", "-v")
+        code, out, _ = run_mdcadm(
+            follower, "--grow", "/dev/md/r", "--size", "4M", "--dry-run", "-v"
+        )
         assert code == 0 and "c: md: use 8192K of each member, expose 4096K of it" in out
         assert "Warning: data beyond the first 4096K of the array becomes inaccessible" in out
-        code, out, _ = said(follower, "--transfer", follower.name, "--dry-run", "-v")
+        code, out, _ = run_mdcadm(follower, "--transfer", follower.name, "--dry-run", "-v")
         assert f"writer: {cluster.writer().name} -> {follower.name}" in out
         old = str(images[1])
         swap = ["/dev/md/r", "--fail", old, "--remove", old, "--add", str(spare), "--dry-run"]
-        out = said(follower, *swap)[1]
+        out = run_mdcadm(follower, *swap)[1]
         assert out == f"Would fail {old}, remove {old}, add {spare} and recover 8 MiB.\n"
         assert cluster.detail("r") == before
         assert [superblock(image) for image in images] == noted
         assert not spare.read_bytes().strip(b"\0")
 
 
-def test_refusals_are_those_of_the_change(tmp_path: Path, said: Said) -> None:
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+def test_a_dry_run_is_refused_like_the_real_command(
+    tmp_path: Path, run_mdcadm: InProcessMdcadm
+) -> None:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
         cluster.create("r", images)
         cluster.until_in_sync("r")
-        daemon = cluster.living[-1]
-        assert said(daemon, "/dev/md/r", "--fail", str(images[1]))[0] == 0
+        daemon = cluster.live_daemons[-1]
+        assert run_mdcadm(daemon, "/dev/md/r", "--fail", str(images[1]))[0] == 0
         for words in (
             ("/dev/md/r", "--fail", str(images[0])),
             ("/dev/md/r", "--remove", str(images[0])),
@@ -92,7 +100,7 @@ def test_refusals_are_those_of_the_change(tmp_path: Path, said: Said) -> None:
             ("--transfer", "nobody"),
             ("--fence-ack", daemon.name),
         ):
-            planned = said(daemon, *words, "--dry-run")
-            assert planned == said(daemon, *words)
+            planned = run_mdcadm(daemon, *words, "--dry-run")
+            assert planned == run_mdcadm(daemon, *words)
             assert planned[0] == 1, words
-        assert said(daemon, "--detail", "/dev/md/r", "--dry-run")[0] == 2
+        assert run_mdcadm(daemon, "--detail", "/dev/md/r", "--dry-run")[0] == 2

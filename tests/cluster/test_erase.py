@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import Verb
-from mdcluster.members.look import look
-from tests.cluster.proof import FAST, ProofCluster
-from tests.cluster.test_dry_run import Said
+from mdcluster.members.discovery.device_scan import scan_device
+from tests.cluster.test_dry_run import InProcessMdcadm
+from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 
@@ -16,54 +16,58 @@ ERASE = "--zero-superblock"
 IN_USE = 2
 
 
-def test_only_what_no_array_has(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    said = Said(capsys)
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+def test_only_devices_outside_an_array_are_erased(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    said = InProcessMdcadm(capsys)
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(4)]
         cluster.create("r", images)
         cluster.until_in_sync("r")
-        cluster.change(Verb.FAIL, "r", str(images[0]))  # A spare takes over the member's role.
-        for daemon in cluster.living:
+        cluster.change_member(
+            Verb.FAIL, "r", str(images[0])
+        )  # A spare takes over the member's role.
+        for daemon in cluster.live_daemons:
             code, out, err = said(daemon, ERASE, "--force", *map(str, images))
             assert (code, out) == (IN_USE, "")
             for image in images:
                 words = f"mdcadm: Couldn't open {image} for write - not zeroing: "
                 assert f"{words}{image} is a member of array r (" in err
-        assert all(look(str(image)).superblock for image in images)
+        assert all(scan_device(str(image)).superblock for image in images)
 
         gone = [images[0], images[3]]
         for image in gone:
-            cluster.change(Verb.REMOVE, "r", str(image))
-        follower = next(d for d in cluster.living if d is not cluster.writer())
+            cluster.change_member(Verb.REMOVE, "r", str(image))
+        follower = next(d for d in cluster.live_daemons if d is not cluster.writer())
         code, out, _ = said(follower, ERASE, *map(str, gone), "--dry-run", "-v")
         assert code == 0 and out.count("erases the superblock and cluster metadata on ") == 2
-        assert all(look(str(image)).superblock for image in gone)
+        assert all(scan_device(str(image)).superblock for image in gone)
         code, _, err = said(follower, ERASE, *map(str, gone), str(images[1]))
         assert code == IN_USE
         for image in gone:
             assert f"mdcadm: erased the superblock on {image}\n" in err
         for image in gone:
-            seen = look(str(image))
-            assert (seen.left_by, seen.superblock, seen.in_md) == (None, None, "")
+            seen = scan_device(str(image))
+            assert (seen.member_ids, seen.superblock, seen.md_problem) == (None, None, "")
         assert said(follower, "--examine", str(gone[0]))[0] == 1
 
-        cluster.change(Verb.ADD, "r", str(gone[0]))
+        cluster.change_member(Verb.ADD, "r", str(gone[0]))
         cluster.until_in_sync("r")
         words = f"{images[0]} is a member of array r (spare); run mdcadm r --remove"
         assert words in said(follower, ERASE, str(gone[0]))[2]
 
 
-def test_a_stopped_array_goes_with_its_last_copy(
+def test_erasing_the_last_copy_removes_a_stopped_array(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The usual mdadm procedure works: --stop, then --zero-superblock on one or more members."""
-    said = Said(capsys)
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    said = InProcessMdcadm(capsys)
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(3)]
         named = list(map(str, images))
-        follower = next(d for d in cluster.living if d is not cluster.writer())
+        follower = next(d for d in cluster.live_daemons if d is not cluster.writer())
         cluster.create("r", images)
         cluster.until_in_sync("r")
         cluster.stop_array("r")
@@ -82,22 +86,25 @@ def test_a_stopped_array_goes_with_its_last_copy(
         code, out, _ = said(follower, ERASE, named[1], "--dry-run")
         assert code == 0 and "Warning: the cluster forgets the array r (" in out, out
         assert said(follower, ERASE, *named[1:])[0] == 0
-        assert all(look(one).in_md == "" and look(one).superblock is None for one in named)
+        assert all(
+            scan_device(one).md_problem == "" and scan_device(one).superblock is None
+            for one in named
+        )
         assert said(follower, "--detail", "--scan")[:2] == (0, "")
         cluster.create("r", images)
 
 
-def test_an_array_whose_disks_are_gone_gives_its_name_back(
+def test_forget_frees_the_name_of_an_array_without_disks(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    said = Said(capsys)
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    said = InProcessMdcadm(capsys)
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(4)]
         cluster.create("r", images[:2])
         cluster.stop_array("r")
         images[0].unlink()
-        node = cluster.living[0]
+        node = cluster.live_daemons[0]
         create = ("--create", "r", "-l1", "-n2", *map(str, images[2:]))
         code, _, err = said(node, *create)
         assert code == 1 and "if they are permanently lost" in err

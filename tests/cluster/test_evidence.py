@@ -7,8 +7,8 @@ import pytest
 
 from mdcluster.control.checkup import Checkup
 from mdcluster.control.verbs import CheckupArgs, MemberStep, Verb
-from mdcluster.core.cures import DEVICE, mdcadm
-from mdcluster.core.reasons import Code
+from mdcluster.core.model.cures import DEVICE, mdcadm
+from mdcluster.core.model.reasons import Code
 from tests.cluster.test_good_copies import mirror  # noqa: F401
 from tests.walk.admin import DONE
 from tests.walk.copies.cures import Administrator
@@ -29,7 +29,7 @@ def until_all_exit_with(rig, codes):
 
 def test_a_last_copy_is_unplugged_and_returns_under_another_name(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
-    mirror.must(Verb.FAIL, d1)
+    mirror.must_succeed(Verb.FAIL, d1)
     mirror.fault("unplugged", d0.unplug)
     until_all_exit_with(rig, (2, 2))
     assert rig.detail().state != "clean"
@@ -44,7 +44,7 @@ def test_a_last_copy_is_unplugged_and_returns_under_another_name(mirror):
 @pytest.mark.parametrize("verb", [Verb.STOP, Verb.PAUSE])
 def test_an_idle_array_is_healthy_only_while_its_members_are_read(mirror, verb):
     rig = mirror.rig
-    mirror.must(verb)
+    mirror.must_succeed(verb)
     rig.lose_path(rig.writer(), rig.disks[0])
     check_health(rig, random.Random(1))
     assert rig.report.counts["faults reported"] == 1
@@ -96,24 +96,24 @@ def test_a_silent_node_stops_a_shutdown_until_every_node_shows_it_as_fenced(mirr
 
 
 @extended
-def test_growing_names_a_small_spare_and_how_to_go_on(mirror):
+def test_a_refused_grow_names_the_small_spare_and_a_cure(mirror):
     rig, (d0, d1, d2, *_) = mirror.rig, mirror.rig.disks
-    mirror.must(Verb.ADD, d2)
+    mirror.must_succeed(Verb.ADD, d2)
     for disk in (d0, d1):
         disk.write((IMAGE_BYTES, bytes(SIZE_BYTES)))
     refused = rig.run("a", Verb.GROW, size_max=True)
     assert refused.code == Code.CONFLICT and f"mdcadm r --remove {d2.path} " in f"{refused.text} "
-    mirror.must(Verb.REMOVE, d2)
-    mirror.must(Verb.GROW, size_max=True)
+    mirror.must_succeed(Verb.REMOVE, d2)
+    mirror.must_succeed(Verb.GROW, size_max=True)
     assert rig.size_bytes("b") == 2 * SIZE_BYTES
 
 
 @extended
 def test_a_single_member_gets_its_mirror_by_the_printed_cure(mirror):
     rig, d1 = mirror.rig, mirror.rig.disks[1]
-    mirror.must(Verb.FAIL, d1)
-    mirror.must(Verb.REMOVE, d1)
-    mirror.must(Verb.GROW, raid_disks=1, force=True)
+    mirror.must_succeed(Verb.FAIL, d1)
+    mirror.must_succeed(Verb.REMOVE, d1)
+    mirror.must_succeed(Verb.GROW, raid_disks=1, force=True)
     until_all_exit_with(rig, (1, 1))
     assert Administrator(rig, mirror.new_disk).restore_health()
     assert len(mirror.intact()) == 2
@@ -124,27 +124,29 @@ def test_every_verb_has_done_its_work_when_it_returns(mirror):
     """`Rig.run` checks the result on every node after each command."""
     rig, (d0, d1, d2, d3, _) = mirror.rig, mirror.rig.disks
     for verb in (Verb.READONLY, Verb.READWRITE, Verb.PAUSE, Verb.RESUME):
-        mirror.must(verb)
+        mirror.must_succeed(verb)
     for args in ({"bitmap": "none"}, {"bitmap": "internal"}, {"bitmap_chunk_sectors": 256}):
-        mirror.must(Verb.GROW, **args)
-    mirror.must(Verb.GROW, raid_disks=3, devices=(str(d2.path),))
+        mirror.must_succeed(Verb.GROW, **args)
+    mirror.must_succeed(Verb.GROW, raid_disks=3, devices=(str(d2.path),))
     mirror.settle()
-    mirror.must(Verb.SPLIT, name="snap")
-    mirror.must(Verb.REJOIN, array="snap")
+    mirror.must_succeed(Verb.SPLIT, name="snap")
+    mirror.must_succeed(Verb.REJOIN, array="snap")
     mirror.settle()
-    mirror.must(Verb.ATTACH, d3)
-    mirror.must(Verb.REPLACE, d0)
+    mirror.must_succeed(Verb.ATTACH, d3)
+    mirror.must_succeed(Verb.REPLACE, d0)
     mirror.settle()
     steps = (Verb.REMOVE, d0), (Verb.FAIL, d1)
-    mirror.must(Verb.MANAGE, steps=tuple(MemberStep(verb, str(x.path)) for verb, x in steps))
-    mirror.must(Verb.READD, d1)
-    mirror.must(Verb.ERASE, d0)
+    mirror.must_succeed(
+        Verb.MANAGE, steps=tuple(MemberStep(verb, str(x.path)) for verb, x in steps)
+    )
+    mirror.must_succeed(Verb.READD, d1)
+    mirror.must_succeed(Verb.ERASE, d0)
     mirror.settle()
-    mirror.must(Verb.RELEASE)
-    mirror.must(Verb.ADOPT, devices=tuple(str(disk.path) for disk in (d1, d2, d3)))
+    mirror.must_succeed(Verb.RELEASE)
+    mirror.must_succeed(Verb.ADOPT, devices=tuple(str(disk.path) for disk in (d1, d2, d3)))
     for verb in (Verb.STOP, Verb.EXCLUSIVE, Verb.ACTIVATE, Verb.DEACTIVATE, Verb.SHARED):
-        assert rig.does("b", verb)
-    mirror.must(Verb.ASSEMBLE)
+        assert rig.succeeds("b", verb)
+    mirror.must_succeed(Verb.ASSEMBLE)
 
 
 @extended
@@ -155,10 +157,10 @@ def test_the_doctor_warns_of_mismatches_and_a_dead_spare(mirror):
         checkup = rig.admin.query("a", Verb.CHECKUP, CheckupArgs("a"), Checkup)
         return "\n".join(one.text for one in getattr(checkup, "findings", ()))
 
-    mirror.must(Verb.ADD, d2)
-    mirror.must(Verb.FAIL, d2)
+    mirror.must_succeed(Verb.ADD, d2)
+    mirror.must_succeed(Verb.FAIL, d2)
     d1.write((DATA_OFFSET_BYTES, b"differs"))  # The walk's data model tracks no block there.
-    mirror.must(Verb.ACTION, action="check")
+    mirror.must_succeed(Verb.ACTION, action="check")
     warnings = "its copies differ", "member 2 is faulty, so it is no spare"
     rig.until("both are named", lambda: all(words in findings() for words in warnings))
     administrator = Administrator(rig, mirror.new_disk)

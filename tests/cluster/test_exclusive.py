@@ -4,12 +4,12 @@ import json
 
 import pytest
 
-from tests.blocks import BLOCK_BYTES, spread
-from tests.cluster.images import assert_holds, assert_identical, superblock
+from tests.blocks import BLOCK_BYTES, scattered_blocks
+from tests.cluster.images import assert_has_writes, assert_identical, superblock
 from tests.cluster.pattern_io import pattern_io
-from tests.cluster.proof import FAST, PACED, ProofCluster
-from tests.cluster.test_adoption import done, mdcadm
+from tests.cluster.test_adoption import assert_succeeded, mdcadm
 from tests.cluster.test_per_node import noisy_images, serving
+from tests.cluster.traced import FULL_SPEED, PACED, TracedCluster
 from tests.cluster.workload import Workload
 from tests.nbd_client import NbdClient
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.cluster
 
 
 def create(cluster, node, name, images, *options):
-    done(mdcadm(cluster, node, "-CR", name, "-l1", "-n2", *options, *map(str, images)))
+    assert_succeeded(mdcadm(cluster, node, "-CR", name, "-l1", "-n2", *options, *map(str, images)))
 
 
 def refusal(cluster, node, *words):
@@ -27,7 +27,7 @@ def refusal(cluster, node, *words):
 
 
 async def test_conversion_moves_and_refusals(tmp_path):
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         create(cluster, "a", "r", noisy_images(cluster), "--assume-clean")
         cluster.until_running("r", "abc")
@@ -35,7 +35,7 @@ async def test_conversion_moves_and_refusals(tmp_path):
         async with await NbdClient.connect(cluster.sockets("r")["b"], "r"):
             assert "in use" in refusal(cluster, "a", "--exclusive", "r")
             assert serving(cluster) == "abc"
-            done(mdcadm(cluster, "b", "--exclusive", "r"))
+            assert_succeeded(mdcadm(cluster, "b", "--exclusive", "r"))
             assert "in use" in refusal(cluster, "b", "--deactivate", "r")
         for words in (("--activate",), ("--assemble", "--local", "--force", "--run")):
             assert "active on b" in refusal(cluster, "a", *words, "r")
@@ -44,72 +44,72 @@ async def test_conversion_moves_and_refusals(tmp_path):
         assert "runs on: b -> a, b" in plan.stdout
         assert serving(cluster) == "b"
 
-        done(mdcadm(cluster, "a", "--activate", "/dev/md/r", "--migrate"))
+        assert_succeeded(mdcadm(cluster, "a", "--activate", "/dev/md/r", "--migrate"))
         assert "Exclusive : yes, migrating" in mdcadm(cluster, "a", "--detail", "r").stdout
         third = mdcadm(cluster, "c", "--activate", "--migrate", "--json", "r")
         assert json.loads(third.stdout)["results"][0]["code"] == "conflict"
-        done(mdcadm(cluster, "b", "--deactivate", "r"))
+        assert_succeeded(mdcadm(cluster, "b", "--deactivate", "r"))
         assert serving(cluster) == "a"
-        done(mdcadm(cluster, "a", "--deactivate", "r"))
-        done(mdcadm(cluster, "a", "--assemble", "--scan", "--local"))
+        assert_succeeded(mdcadm(cluster, "a", "--deactivate", "r"))
+        assert_succeeded(mdcadm(cluster, "a", "--assemble", "--scan", "--local"))
         assert serving(cluster) == ""
 
-        done(mdcadm(cluster, "c", "--shared", "r"))
-        done(mdcadm(cluster, "c", "--assemble", "r"))
+        assert_succeeded(mdcadm(cluster, "c", "--shared", "r"))
+        assert_succeeded(mdcadm(cluster, "c", "--assemble", "r"))
         cluster.until_running("r", "abc")
 
 
 def test_failover_and_resync_away_from_the_writer(tmp_path):
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         first, second = "abc".replace(cluster.writer().name, "")
         images = noisy_images(cluster)
         create(cluster, first, "r", images, "--exclusive")
         assert serving(cluster) == first
-        blocks = spread(100, cluster.detail("r").size_sectors * 512 // BLOCK_BYTES, 1, 1)
+        blocks = scattered_blocks(100, cluster.detail("r").size_sectors * 512 // BLOCK_BYTES, 1, 1)
         with Workload(cluster.sockets("r", first), blocks, 1) as load:
-            load.progress(first)
+            load.await_progress(first)
             cluster[first].kill()
-        done(mdcadm(cluster, second, "--activate", "r"))
+        assert_succeeded(mdcadm(cluster, second, "--activate", "r"))
         cluster[first].start()
         assert cluster.until_in_sync("r").running == (second,)
         cluster.writer()
         assert f"active on {second}" in refusal(cluster, first, "--activate", "r")
-        done(mdcadm(cluster, second, "--deactivate", "r"))
+        assert_succeeded(mdcadm(cluster, second, "--deactivate", "r"))
         assert_identical(images)
-        assert_holds(images[1], blocks)
+        assert_has_writes(images[1], blocks)
 
 
 def test_a_spectator_has_no_device(tmp_path):
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.clusterips.write_text(
             cluster.clusterips.read_text().replace(" c\n", " c spectator\n")
         )
         cluster.start_all()
         create(cluster, "a", "r", noisy_images(cluster), "--assume-clean")
         cluster.until(lambda: serving(cluster) == "abc", "the spectator serves it")
-        done(mdcadm(cluster, "a", "--exclusive", "r"))
+        assert_succeeded(mdcadm(cluster, "a", "--exclusive", "r"))
         cluster.until(lambda: serving(cluster) == "a", "the spectator has stopped it")
         assert "spectator" in refusal(cluster, "c", "--activate", "r")
-        done(mdcadm(cluster, "a", "--exclusive", "r", "--deactivate", "r"))
+        assert_succeeded(mdcadm(cluster, "a", "--exclusive", "r", "--deactivate", "r"))
         assert serving(cluster) == ""
 
 
 def test_without_an_owner_it_recovers_and_is_checked(tmp_path):
-    with ProofCluster(tmp_path, settings=PACED) as cluster:
+    with TracedCluster(tmp_path, settings=PACED) as cluster:
         cluster.start_all()
         *legs, new = [cluster.image(f"m{leg}", 37) for leg in range(3)]
         create(cluster, "a", "r", legs, "--exclusive", "--assume-clean")
         assert pattern_io(cluster, "write -P 7 0 24M")
         cluster.until(lambda: mdcadm(cluster, "a", "--deactivate", "r").returncode == 0, "closed")
-        done(mdcadm(cluster, "b", "r", "--fail", str(legs[1]), "--add", str(new)))
+        assert_succeeded(mdcadm(cluster, "b", "r", "--fail", str(legs[1]), "--add", str(new)))
         writer = cluster.until_synced_to("r", 4096)
         detail = cluster.detail("r")
         assert (detail.running, detail.nbd_uri, detail.stopped_here) == ((), "", True)
         assert not any(path.exists() for path in cluster.sockets("r").values())
         writer.kill()
         other = cluster.writer().name
-        done(mdcadm(cluster, other, "--wait", "r"))
+        assert_succeeded(mdcadm(cluster, other, "--wait", "r"))
         assert_identical([legs[0], new])
         writer.start()
 
@@ -117,28 +117,28 @@ def test_without_an_owner_it_recovers_and_is_checked(tmp_path):
             file.seek(superblock(new).data_offset_sectors * 512)
             file.write(bytes(4096))
         assert "sectors differ" in mdcadm(cluster, other, "--scheduled-check").stderr
-        done(mdcadm(cluster, "a", "--action=repair", "r"))
+        assert_succeeded(mdcadm(cluster, "a", "--action=repair", "r"))
         cluster.until_synced_to("r", 4096)
         for node in "abc":
             plan = mdcadm(cluster, node, "--activate", "--dry-run", "-v", "r")
             assert f"runs on: no node -> {node}" in plan.stdout, plan
         assert "stopped" in refusal(cluster, "a", "--readonly", "r")
-        done(mdcadm(cluster, other, "--activate", "r"))
+        assert_succeeded(mdcadm(cluster, other, "--activate", "r"))
         assert pattern_io(cluster, "read -P 7 0 24M", other)
         assert_identical([legs[0], new])
 
 
 @pytest.mark.parametrize("verb", ["--stop", "--release", "--zero-superblock", "-CR"])
-def test_a_sync_without_an_owner_gives_way(tmp_path, verb):
-    with ProofCluster(tmp_path, 1, settings="[resync]\nspeed_max_kib = 256") as cluster:
+def test_a_sync_without_an_owner_yields_to_commands(tmp_path, verb):
+    with TracedCluster(tmp_path, 1, settings="[resync]\nspeed_max_kib = 256") as cluster:
         cluster.start_all()
         legs = [str(cluster.image(f"m{leg}", 37)) for leg in range(2)]
         create(cluster, "a", "r", legs, "--exclusive", "--assume-clean")
-        done(mdcadm(cluster, "a", "--deactivate", "r"))
-        done(mdcadm(cluster, "a", "--action=check", "r"))
+        assert_succeeded(mdcadm(cluster, "a", "--deactivate", "r"))
+        assert_succeeded(mdcadm(cluster, "a", "--action=check", "r"))
         assert cluster.detail("r").sync.state == "running"
         words = {"--stop": ["--scan"], "--release": ["r"], "-CR": ["r", "-l1", "-n2", *legs]}
-        done(mdcadm(cluster, "a", verb, *words.get(verb, legs)))
+        assert_succeeded(mdcadm(cluster, "a", verb, *words.get(verb, legs)))
         if verb == "--stop":
             assert "mdcadm --activate r first" in refusal(cluster, "a", "--action=check", "r")
         else:
@@ -147,17 +147,17 @@ def test_a_sync_without_an_owner_gives_way(tmp_path, verb):
 
 
 def test_without_an_owner_a_missing_member_is_named_and_a_stop_lasts(tmp_path):
-    with ProofCluster(tmp_path, 1, settings='[policy]\nstop = "node"') as cluster:
+    with TracedCluster(tmp_path, 1, settings='[policy]\nstop = "node"') as cluster:
         cluster.start_all()
         legs = [cluster.image(f"m{leg}", 13) for leg in range(2)]
         create(cluster, "a", "r", legs, "--exclusive", "--assume-clean")
-        done(mdcadm(cluster, "a", "--deactivate", "r"))
+        assert_succeeded(mdcadm(cluster, "a", "--deactivate", "r"))
         away = legs[1].rename(cluster.base / "away")
         assert "missing" in refusal(cluster, "a", "--action=check", "r")
         assert "a is missing" in cluster.why()
         assert [m.state for m in cluster.detail("r").members] == ["in_sync"] * 2
         away.rename(legs[1])
-        done(mdcadm(cluster, "a", "--stop", "--all-nodes", "r"))
+        assert_succeeded(mdcadm(cluster, "a", "--stop", "--all-nodes", "r"))
         assert "mdcadm --activate r first" in refusal(cluster, "a", "--action=check", "r")
         for verb in ("--activate", "--deactivate", "--action=check"):
-            done(mdcadm(cluster, "a", verb, "r"))
+            assert_succeeded(mdcadm(cluster, "a", verb, "r"))

@@ -11,8 +11,8 @@ import pytest
 
 from mdcluster.control.status import WhyData
 from mdcluster.control.verbs import NoArgs, Verb
-from tests.cluster.harness import LIMIT_S, Cluster, Daemon
-from tests.cluster.proof import ProofCluster
+from tests.cluster.harness import TIMEOUT_S, Cluster, Daemon
+from tests.cluster.traced import TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster
@@ -48,13 +48,13 @@ def agent(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, agent: Path) -> Iterator[ProofCluster]:
+def cluster(tmp_path: Path, agent: Path) -> Iterator[TracedCluster]:
     """Three daemons that run the array `r`, with the agent as their only fence provider."""
     nodes = "".join(f"[fence.agent.nodes.{x}]\nplug = '{tmp_path}/{x}.pid'\n" for x in "abc")
     settings = (
         f"[fence]\norder = ['agent']\n[fence.agent]\ncommand = '{agent}'\nsettle_ms = 0\n{nodes}"
     )
-    with ProofCluster(tmp_path, settings=settings) as made:
+    with TracedCluster(tmp_path, settings=settings) as made:
         made.start_all()
         for daemon in made.daemons.values():
             (tmp_path / f"{daemon.name}.pid").write_text(str(daemon.pid))
@@ -63,46 +63,46 @@ def cluster(tmp_path: Path, agent: Path) -> Iterator[ProofCluster]:
         yield made
 
 
-def test_a_frozen_node_is_switched_off(cluster: ProofCluster, agent: Path) -> None:
+def test_a_frozen_node_is_switched_off(cluster: TracedCluster, agent: Path) -> None:
     """A change that waits for the frozen node completes, and the node can rejoin afterwards."""
     writer = cluster.writer()
-    victim, other = (d for d in cluster.living if d is not writer)
+    victim, other = (d for d in cluster.live_daemons if d is not writer)
     victim.freeze()
-    cluster.change(Verb.FAIL, "r", str(cluster.images / "m1"), other)
-    assert "agent: fence_process has switched" in writer.until("node_fenced")["how"]
-    victim.wait_end()
+    cluster.change_member(Verb.FAIL, "r", str(cluster.images / "m1"), other)
+    assert "agent: fence_process has switched" in writer.until_event("node_fenced")["how"]
+    victim.wait_exit()
     runs = agent.with_name("fence_process.log").read_text().splitlines()
     assert runs[0] == f"off {victim.pid}" and f"status {victim.pid}" in runs
     victim.start()
     cluster.until_running("r", "abc")
 
 
-def test_a_node_that_answers_while_it_is_switched_off(cluster: ProofCluster, agent: Path) -> None:
+def test_a_node_that_answers_while_it_is_switched_off(cluster: TracedCluster, agent: Path) -> None:
     """A node that resumes while the agent is running gets no I/O lease, and is still fenced."""
     slow, log = agent.with_name("fence_process.slow"), agent.with_name("fence_process.log")
     slow.touch()
     agent.with_name("fence_process.late").touch()
     writer = cluster.writer()
-    victim = next(d for d in cluster.living if d is not writer)
+    victim = next(d for d in cluster.live_daemons if d is not writer)
     victim.freeze()
     cluster.until(lambda: log.exists() and "fencing" in why(writer), "the agent is asked")
     victim.thaw()
     cluster.until(lambda: "lease" in why(victim), "the node runs, without an I/O lease")
     assert f"{victim.name} is kept out" in why(writer)
     slow.unlink()
-    victim.wait_end()
-    assert "agent: fence_process has switched" in writer.until("node_fenced")["how"]
+    victim.wait_exit()
+    assert "agent: fence_process has switched" in writer.until_event("node_fenced")["how"]
     history = mdcadm(writer, "--history").stdout
     assert "fence_process is switching it off" in history and "exit code 0" in history
 
 
 def mdcadm(daemon, *words):
     command = [sys.executable, "-m", "mdcluster.tools.mdcadm", f"--socket={daemon.socket}", *words]
-    return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
 
 @pytest.mark.extended
-def test_the_harmless_test_requires_power_on(cluster: ProofCluster, tmp_path: Path) -> None:
+def test_test_fencing_requires_every_node_to_be_on(cluster: TracedCluster, tmp_path: Path) -> None:
     nodes = "".join(f"nodes.{x}.status_file = '{tmp_path}/{x}.power'\n" for x in "ab")
     config = tmp_path / "dummy.toml"
     config.write_text(f"[fence.agent]\ncommand = '/usr/sbin/fence_dummy'\n{nodes}")
@@ -118,23 +118,23 @@ def test_the_harmless_test_requires_power_on(cluster: ProofCluster, tmp_path: Pa
 def why(daemon: Daemon) -> str:
     """Return the daemon's answer to --why, as a string for substring searches."""
     with daemon.client() as client:
-        return str(client.ask(Verb.WHY, NoArgs(), WhyData))
+        return str(client.query(Verb.WHY, NoArgs(), WhyData))
 
 
-def test_an_agent_that_fails_is_told_and_tried_again(cluster: ProofCluster, agent: Path) -> None:
+def test_a_failing_agent_is_reported_and_retried(cluster: TracedCluster, agent: Path) -> None:
     broken = agent.with_name("fence_process.broken")
     broken.touch()
     writer = cluster.writer()
-    victim, other = (d for d in cluster.living if d is not writer)
+    victim, other = (d for d in cluster.live_daemons if d is not writer)
     victim.freeze()
-    with cluster.changing(Verb.FAIL, "r", str(cluster.images / "m1"), other):
+    with cluster.changing_member(Verb.FAIL, "r", str(cluster.images / "m1"), other):
         said = f"could not switch {victim.name} off: exit code 1 (no route to the power switch)"
         try:
             cluster.until(lambda: said in why(writer), "the failure of the agent is told")
             assert victim.alive
         finally:
             broken.unlink()
-    victim.wait_end()
+    victim.wait_exit()
 
 
 @pytest.mark.parametrize(
@@ -149,10 +149,10 @@ def test_without_its_watchdog_a_daemon_does_not_run(tmp_path: Path, device: str,
     with Cluster(tmp_path, nodes=1, settings=settings) as cluster:
         daemon = cluster["a"]
         daemon.start()
-        assert daemon.wait_end() == 7
-        assert f"watchdog {device}: " in daemon.text
-        assert why in daemon.text
-        assert "Traceback" not in daemon.text
+        assert daemon.wait_exit() == 7
+        assert f"watchdog {device}: " in daemon.log_text
+        assert why in daemon.log_text
+        assert "Traceback" not in daemon.log_text
 
 
 def test_a_host_that_is_in_no_clusterips_is_never_switched_off(tmp_path: Path) -> None:
@@ -162,7 +162,7 @@ def test_a_host_that_is_in_no_clusterips_is_never_switched_off(tmp_path: Path) -
             cluster["a"].command("--check"),
             capture_output=True,
             text=True,
-            timeout=LIMIT_S,
+            timeout=TIMEOUT_S,
             check=False,
         )
     assert done.returncode == 1

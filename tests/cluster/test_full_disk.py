@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import Verb
-from tests.cluster.proof import ProofCluster, ProofDaemon
 from tests.cluster.test_old_site import write
+from tests.cluster.traced import TracedCluster, TracedDaemon
 
 pytestmark = pytest.mark.cluster
 
@@ -22,7 +22,7 @@ def fill(path):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts take root")
 def test_changes_and_writes_go_on(tmp_path, monkeypatch):
-    command = ProofDaemon.command
+    command = TracedDaemon.command
 
     def on_small_disk(daemon, *options):
         script = 'mkdir "$0" && mount -t tmpfs -o size=16m,mode=700 none "$0" && exec "$@"'
@@ -36,18 +36,18 @@ def test_changes_and_writes_go_on(tmp_path, monkeypatch):
             *command(daemon, *options),
         ]
 
-    monkeypatch.setattr(ProofDaemon, "command", on_small_disk)
-    with ProofCluster(tmp_path, 2) as cluster:
+    monkeypatch.setattr(TracedDaemon, "command", on_small_disk)
+    with TracedCluster(tmp_path, 2) as cluster:
         cluster.start_all()
         legs = [cluster.image(f"m{leg}", 13) for leg in range(2)]
         cluster.create("r", legs)
         cluster.until_in_sync("r")
-        fillers = [Path(f"/proc/{d.pid}/root{d.state_dir}/filler") for d in cluster.living]
+        fillers = [Path(f"/proc/{d.pid}/root{d.state_dir}/filler") for d in cluster.live_daemons]
         for filler in fillers:
             fill(filler)
 
         for verb in (Verb.FAIL, Verb.READD) * 5:  # These commits fill several journal blocks.
-            cluster.change(verb, "r", str(legs[1]))
+            cluster.change_member(verb, "r", str(legs[1]))
             write(cluster, 7)
             cluster.until_in_sync("r")
         cluster.until(lambda: cluster.why().count("is full") == 2, "both nodes warn")

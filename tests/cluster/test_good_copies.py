@@ -6,10 +6,10 @@ import shutil
 
 import pytest
 
-from mdcluster.control.arrays import Health, MemberWord
+from mdcluster.control.arrays import Health, MemberStateName
 from mdcluster.control.verbs import Verb
-from mdcluster.core.reasons import Code
-from mdcluster.core.rules.bad_sectors import UNREADABLE_MAX
+from mdcluster.core.model.reasons import Code
+from mdcluster.core.rules.sync.bad_sectors import UNREADABLE_MAX
 from tests.walk.admin import DONE
 from tests.walk.copies import checks
 from tests.walk.copies.disks import BLOCKS, FOREIGN_WRITES, SIZE_BYTES
@@ -31,7 +31,7 @@ class Mirror(Steps):
         self.start_anew()
         self.settle()
 
-    def must(self, verb, disk=None, **args):
+    def must_succeed(self, verb, disk=None, **args):
         command = self.rig.run(
             self.node, verb, **args, **{"device": str(disk.path)} if disk else {}
         )
@@ -39,24 +39,24 @@ class Mirror(Steps):
         return command.text
 
     def settle(self):
-        self.rig.until("the syncs end", self.rig.is_at_rest)
+        self.rig.until("the syncs end", self.rig.is_sync_idle)
 
     def overwrite(self, disk, how):
         self.fault(how, lambda: disk.write(*FOREIGN_WRITES[how]))
         disk.damaged = True
 
-    def spoil(self, disk, *blocks):
-        self.fault("bad sectors", lambda: list(map(disk.spoil, blocks)))
+    def make_unreadable(self, disk, *blocks):
+        self.fault("bad sectors", lambda: list(map(disk.make_bad_block, blocks)))
 
     def lose_block(self, block):
         """Remove d1, then recover d2 from d0 while d0 cannot read `block`."""
         d0, d1, d2, *_ = self.rig.disks
-        self.must(Verb.FAIL, d1)
-        self.must(Verb.REMOVE, d1)
-        self.spoil(d0, block)
-        self.must(Verb.ADD, d2)
+        self.must_succeed(Verb.FAIL, d1)
+        self.must_succeed(Verb.REMOVE, d1)
+        self.make_unreadable(d0, block)
+        self.must_succeed(Verb.ADD, d2)
         self.settle()
-        assert self.listed() == [block]
+        assert self.unreadable_blocks() == [block]
 
     def verify(self):
         checks.check_all(self.rig, self.rng)
@@ -74,39 +74,41 @@ def mirror(tmp_path, request):
 
 
 exclusive = pytest.mark.parametrize("mirror", [True], indirect=True, ids=["exclusive"])
-EVERY_WRITE = [pytest.param(x, marks=extended if x != "formatted" else ()) for x in FOREIGN_WRITES]
+FOREIGN_WRITE_CASES = [
+    pytest.param(x, marks=extended if x != "formatted" else ()) for x in FOREIGN_WRITES
+]
 
 
 @extended
 def test_a_member_that_is_overwritten_inside_a_window_is_not_copied(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
     (rig.nodes[rig.writer()].base / "zero-d0").touch()
-    mirror.must(Verb.ACTION, action="repair")
+    mirror.must_succeed(Verb.ACTION, action="repair")
     d0.damaged = True
-    rig.until("it is failed", lambda: mirror.members(MemberWord.IN_SYNC) == [d1])
+    rig.until("it is failed", lambda: mirror.members(MemberStateName.IN_SYNC) == [d1])
 
 
-@pytest.mark.parametrize("how", EVERY_WRITE)
+@pytest.mark.parametrize("how", FOREIGN_WRITE_CASES)
 def test_an_overwritten_member_is_failed_and_never_copied(mirror, how):
     d0, d1, *_ = mirror.rig.disks
     mirror.overwrite(d0, how)
-    mirror.does(Verb.ACTION, action="repair")
-    mirror.rig.until("it is failed", lambda: mirror.members(MemberWord.IN_SYNC) == [d1])
-    assert not mirror.does(Verb.READD, device=str(d0.path))
+    mirror.succeeds(Verb.ACTION, action="repair")
+    mirror.rig.until("it is failed", lambda: mirror.members(MemberStateName.IN_SYNC) == [d1])
+    assert not mirror.succeeds(Verb.READD, device=str(d0.path))
     assert mirror.rig.detail().health is Health.DEGRADED
 
 
 @extended
 def test_an_overwritten_last_copy_is_reported_until_it_is_accepted(mirror):
     d0, d1, *_ = mirror.rig.disks
-    mirror.must(Verb.FAIL, d1)
+    mirror.must_succeed(Verb.FAIL, d1)
     front = FOREIGN_WRITES["partitioned"][0]
     d0.write(front)
     d0.damaged = True
     mirror.verify()
-    mirror.must(Verb.STOP)
+    mirror.must_succeed(Verb.STOP)
     assert d0.superblock is None and not mirror.start(run=True)
-    mirror.must(Verb.ASSEMBLE, force=True, run=True, devices=(str(d0.path),))
+    mirror.must_succeed(Verb.ASSEMBLE, force=True, run=True, devices=(str(d0.path),))
     d0.damaged = False
 
 
@@ -114,37 +116,37 @@ def test_an_overwritten_last_copy_is_reported_until_it_is_accepted(mirror):
 @pytest.mark.parametrize("how", ["partitioned", "overwritten behind the superblock"])
 def test_a_forced_start_recovers_an_overwritten_member(mirror, how):
     d0, d1, *_ = mirror.rig.disks
-    mirror.must(Verb.STOP)
+    mirror.must_succeed(Verb.STOP)
     mirror.overwrite(d0, how)
     alone = mirror.rig.run("a", Verb.ASSEMBLE, force=True, run=True, devices=(str(d0.path),))
     assert alone.code == Code.CONFLICT
-    mirror.must(Verb.ASSEMBLE, force=True, devices=(str(d0.path), str(d1.path)))
+    mirror.must_succeed(Verb.ASSEMBLE, force=True, devices=(str(d0.path), str(d1.path)))
     mirror.settle()
     d0.damaged = False
-    assert d0.blocks() == d1.blocks() and mirror.members(MemberWord.IN_SYNC) == [d0, d1]
+    assert d0.blocks() == d1.blocks() and mirror.members(MemberStateName.IN_SYNC) == [d0, d1]
 
 
 @pytest.mark.parametrize("verb", [Verb.READD, pytest.param(Verb.ADD, marks=extended)])
 def test_a_returning_members_only_copy_is_saved(mirror, verb):
     d0, d1, *_ = mirror.rig.disks
-    mirror.must(Verb.FAIL, d1)
-    mirror.must(Verb.REMOVE, d1)
-    mirror.spoil(d0, 4)
+    mirror.must_succeed(Verb.FAIL, d1)
+    mirror.must_succeed(Verb.REMOVE, d1)
+    mirror.make_unreadable(d0, 4)
     mirror.rig.write("a", [5])
     mirror.rig.read("a", [4])
-    mirror.rig.until("it is listed", mirror.listed)
-    mirror.must(verb, d1)
+    mirror.rig.until("it is listed", mirror.unreadable_blocks)
+    mirror.must_succeed(verb, d1)
     mirror.settle()
     assert [name.split(".")[0] for name in mirror.model.holders()[4]] == ["r"]
 
 
 @extended
-def test_zeroing_the_wrong_disk_is_told_and_can_be_undone(mirror):
+def test_zeroing_the_wrong_disk_is_reported_and_can_be_undone(mirror):
     d0, d1, *_ = mirror.rig.disks
-    mirror.must(Verb.FAIL, d0)
+    mirror.must_succeed(Verb.FAIL, d0)
     mirror.rig.write("a", range(BLOCKS))
-    mirror.must(Verb.STOP)
-    assert "array r no longer exists" in mirror.must(Verb.ERASE, d1)
+    mirror.must_succeed(Verb.STOP)
+    assert "array r no longer exists" in mirror.must_succeed(Verb.ERASE, d1)
     assert not mirror.create([d0, d1])
     assert mirror.create([d1, d0])
     mirror.settle()
@@ -157,7 +159,7 @@ def test_restored_state_directories_do_not_overwrite_the_newer_member(mirror):
     daemons = [rig.nodes[name] for name in rig.nodes.awake]
     for daemon in daemons:
         shutil.copytree(daemon.state_dir, daemon.base / "backup")
-    mirror.must(Verb.FAIL, d0)
+    mirror.must_succeed(Verb.FAIL, d0)
     rig.write(mirror.node, [1, 2, 3])
     for daemon in daemons:
         rig.nodes.kill(daemon.name)
@@ -172,26 +174,26 @@ def test_restored_state_directories_do_not_overwrite_the_newer_member(mirror):
 @extended
 def test_create_with_a_blank_mirror_invents_no_sector(mirror):
     d0, d1, d2, *_ = mirror.rig.disks
-    mirror.must(Verb.FAIL, d1)
-    mirror.spoil(d0, 7)
-    mirror.must(Verb.STOP)
+    mirror.must_succeed(Verb.FAIL, d1)
+    mirror.make_unreadable(d0, 7)
+    mirror.must_succeed(Verb.STOP)
     assert mirror.create([d0, d2])
     mirror.settle()
-    assert mirror.listed() == [7]
+    assert mirror.unreadable_blocks() == [7]
 
 
 @extended
 def test_a_lost_sector_outlasts_create_shrink_and_growth(mirror):
     d0, _, d2, d3, _ = mirror.rig.disks
     mirror.lose_block(LAST)
-    mirror.must(Verb.FAIL, d0)
-    mirror.must(Verb.STOP)
+    mirror.must_succeed(Verb.FAIL, d0)
+    mirror.must_succeed(Verb.STOP)
     assert mirror.create([d2, d3])
     mirror.settle()
     half, whole = SIZE_BYTES // 1024, SIZE_BYTES // 512
-    mirror.rig.until("it shrinks", lambda: mirror.does(Verb.GROW, size_sectors=half))
+    mirror.rig.until("it shrinks", lambda: mirror.succeeds(Verb.GROW, size_sectors=half))
     mirror.rig.until("nothing is reported", lambda: mirror.rig.detail().health is Health.HEALTHY)
-    mirror.rig.until("it grows", lambda: mirror.does(Verb.GROW, size_sectors=whole))
+    mirror.rig.until("it grows", lambda: mirror.succeeds(Verb.GROW, size_sectors=whole))
     mirror.rig.until("the read fails", lambda: mirror.rig.read("a", [LAST]) == [(LAST, None)])
 
 
@@ -199,30 +201,30 @@ def test_a_lost_sector_outlasts_create_shrink_and_growth(mirror):
 def test_a_forced_release_names_the_lost_sectors(mirror):
     d0, _, d2, *_ = mirror.rig.disks
     mirror.lose_block(0)
-    assert "unreadable sectors 56-63" in mirror.must(Verb.RELEASE, force=True)
-    assert mirror.rig.does("a", Verb.ADOPT, devices=(str(d0.path), str(d2.path)))
+    assert "unreadable sectors 56-63" in mirror.must_succeed(Verb.RELEASE, force=True)
+    assert mirror.rig.succeeds("a", Verb.ADOPT, devices=(str(d0.path), str(d2.path)))
     mirror.rewrite([0], may_be_filler=True)
 
 
 @extended
 def test_data_that_looks_like_filler_stays_readable(mirror):
     mirror.rig.write("a", [3], like_filler=True)
-    mirror.spoil(mirror.rig.disks[0], 4)
-    mirror.must(Verb.ACTION, action="check")
+    mirror.make_unreadable(mirror.rig.disks[0], 4)
+    mirror.must_succeed(Verb.ACTION, action="check")
     mirror.settle()
-    assert mirror.listed() == []
+    assert mirror.unreadable_blocks() == []
 
 
 @extended
 def test_a_recovery_ends_once_the_listed_sectors_are_overwritten(mirror):
     d0, d1, d2, *_ = mirror.rig.disks
-    mirror.must(Verb.FAIL, d1)
-    mirror.spoil(d0, *range(UNREADABLE_MAX + 2))
-    mirror.must(Verb.ADD, d2)
-    mirror.rig.until("the list is full", lambda: len(mirror.listed()) == UNREADABLE_MAX)
-    mirror.rig.write("a", mirror.listed())
+    mirror.must_succeed(Verb.FAIL, d1)
+    mirror.make_unreadable(d0, *range(UNREADABLE_MAX + 2))
+    mirror.must_succeed(Verb.ADD, d2)
+    mirror.rig.until("the list is full", lambda: len(mirror.unreadable_blocks()) == UNREADABLE_MAX)
+    mirror.rig.write("a", mirror.unreadable_blocks())
     mirror.settle()
-    mirror.rig.until("the rest is listed", lambda: len(mirror.listed()) == 2)
+    mirror.rig.until("the rest is listed", lambda: len(mirror.unreadable_blocks()) == 2)
 
 
 @exclusive
@@ -230,7 +232,7 @@ def test_a_failure_reaches_the_survivor_that_the_writer_cannot_reach(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
     assert mirror.transfer()
     rig.lose_path(rig.writer(), d1)
-    mirror.must(Verb.FAIL, d0)
+    mirror.must_succeed(Verb.FAIL, d0)
     checks.check_superblocks(rig, rig.write(mirror.node, [1, 2]))
     assert d1.superblock.events > d0.superblock.events
     rig.restore_paths()
@@ -240,7 +242,7 @@ def test_a_failure_reaches_the_survivor_that_the_writer_cannot_reach(mirror):
 @exclusive
 def test_a_failure_that_the_owner_cannot_apply_says_why_it_waits(mirror):
     rig, (d0, d1, d2, *_) = mirror.rig, mirror.rig.disks
-    mirror.must(Verb.ADD, d2)
+    mirror.must_succeed(Verb.ADD, d2)
     assert mirror.transfer()
     rig.lose_path(mirror.node, d0)
     command = rig.send(mirror.node, Verb.FAIL, 0, device=str(d1.path))
@@ -262,6 +264,8 @@ def test_a_stalled_writer_does_not_wipe_a_new_member_late(mirror, write):
 @exclusive
 def test_a_release_waits_for_a_stalled_writer(mirror):
     assert mirror.transfer()
-    command = mirror.stalled(Verb.RELEASE, mirror.used_by_mdadm, 1, force=True)
+    command = mirror.run_with_stalled_writer(
+        Verb.RELEASE, mirror.overwrite_released_disks, 1, force=True
+    )
     assert command.outcome == DONE and mirror.rig.report.counts["stalls"] == 1
-    assert not any(disk.superblock.guarded for disk in mirror.rig.disks[:2])
+    assert not any(disk.superblock.has_guard_bit for disk in mirror.rig.disks[:2])

@@ -8,9 +8,9 @@ import pytest
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import CreateArgs, GrowArgs, Verb
-from tests.blocks import BLOCK_BYTES, Block, spread
-from tests.cluster.images import assert_holds, assert_identical, fill_with_noise, superblock
-from tests.cluster.proof import FAST, ProofCluster, copying, marks
+from tests.blocks import BLOCK_BYTES, Block, scattered_blocks
+from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise, superblock
+from tests.cluster.traced import FULL_SPEED, TracedCluster, sync_writes, trace_positions
 from tests.cluster.workload import Workload, verify_everywhere
 from tests.nbd_client import NbdClient, NbdRequestError
 
@@ -22,46 +22,46 @@ SMALL_SECTORS = 8192
 SMALL_BLOCKS = SMALL_SECTORS * 512 // BLOCK_BYTES
 
 
-def grow(cluster: ProofCluster, **asked: object) -> None:
+def grow(cluster: TracedCluster, **asked: object) -> None:
     args = GrowArgs(str(uuid.uuid4()), "r", **asked)  # type: ignore[arg-type]
-    with cluster.living[-1].client() as client:
+    with cluster.live_daemons[-1].client() as client:
         client.call(Verb.GROW, args)
 
 
-def states(cluster: ProofCluster) -> list[str]:
+def states(cluster: TracedCluster) -> list[str]:
     return [member.state.value for member in cluster.detail("r").members]
 
 
-def settled(cluster: ProofCluster, images: list[Path], known: list[Block]) -> None:
+def verify_and_stop(cluster: TracedCluster, images: list[Path], known: list[Block]) -> None:
     """Wait for the sync, verify the data on all nodes, stop the array and compare the members."""
     cluster.until_in_sync("r")
     verify_everywhere(cluster.sockets("r"), known)
     cluster.stop_array("r")
     assert_identical(images)
     for image in images:
-        assert_holds(image, known)
+        assert_has_writes(image, known)
 
 
 def test_one_member_more_then_one_less(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
         new = cluster.image("new", IMAGE_MIB)
         fill_with_noise(new, 1)
         size = cluster.create("r", images).size_sectors
         cluster.until_in_sync("r")
-        blocks = spread(120, size * 512 // BLOCK_BYTES, len(NAMES))
+        blocks = scattered_blocks(120, size * 512 // BLOCK_BYTES, len(NAMES))
         with Workload(cluster.sockets("r"), blocks) as load:
-            load.progress(NAMES)
+            load.await_progress(NAMES)
             grow(cluster, raid_disks=3, devices=(str(new),))
             cluster.until(lambda: states(cluster) == ["in_sync"] * 3, "three members are in sync")
-            load.progress(NAMES)
+            load.await_progress(NAMES)
             with pytest.raises(RefusedError, match="3 members are in use"):
                 grow(cluster, raid_disks=2)
-            cluster.change(Verb.FAIL, "r", str(images[0]))
-            cluster.change(Verb.REMOVE, "r", str(images[0]))
+            cluster.change_member(Verb.FAIL, "r", str(images[0]))
+            cluster.change_member(Verb.REMOVE, "r", str(images[0]))
             grow(cluster, raid_disks=2)
-            load.progress(NAMES)
+            load.await_progress(NAMES)
             for name in NAMES:
                 seen = cluster.detail("r", cluster[name])
                 assert seen.raid_disks == 2
@@ -69,28 +69,28 @@ def test_one_member_more_then_one_less(tmp_path: Path) -> None:
                     (0, str(images[1])),
                     (1, str(new)),
                 ]
-        settled(cluster, [images[1], new], load.known)
+        verify_and_stop(cluster, [images[1], new], load.blocks)
         for image in (images[1], new):
             assert superblock(image).raid_disks == 2
 
 
-def test_more_of_each_member(tmp_path: Path) -> None:
+def test_growing_the_size(tmp_path: Path) -> None:
     """Only the new space is resynced, and all nodes can then use it."""
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
         for image in images:
             fill_with_noise(image, 1)
         paths = tuple(map(str, images))
         args = CreateArgs(str(uuid.uuid4()), "r", 1, 2, paths, size_sectors=SMALL_SECTORS)
-        cluster.living[0].ask(Verb.CREATE, args)
+        cluster.live_daemons[0].request(Verb.CREATE, args)
         cluster.until_running("r", NAMES)
         cluster.until_in_sync("r")
-        since = marks(map(cluster.proof, NAMES))
-        with Workload(cluster.sockets("r"), spread(60, SMALL_BLOCKS, len(NAMES))) as load:
-            load.progress(NAMES)
+        since = trace_positions(map(cluster.traced, NAMES))
+        with Workload(cluster.sockets("r"), scattered_blocks(60, SMALL_BLOCKS, len(NAMES))) as load:
+            load.await_progress(NAMES)
             grow(cluster, size_max=True)
-            load.progress(NAMES)
+            load.await_progress(NAMES)
             for name in NAMES:
                 cluster.until(
                     lambda name=name: (
@@ -101,42 +101,42 @@ def test_more_of_each_member(tmp_path: Path) -> None:
                 )
             cluster.until_in_sync("r")
         size = cluster.detail("r").size_sectors
-        resynced = copying(map(cluster.proof, NAMES), "resync", since)
-        assert resynced.covered(images[1].name) == size - SMALL_SECTORS
-        blocks = spread(240, size * 512 // BLOCK_BYTES, len(NAMES), 7)
+        resynced = sync_writes(map(cluster.traced, NAMES), "resync", since)
+        assert resynced.covered_sectors(images[1].name) == size - SMALL_SECTORS
+        blocks = scattered_blocks(240, size * 512 // BLOCK_BYTES, len(NAMES), 7)
         new = [block for block in blocks if block.number >= SMALL_BLOCKS]
         with Workload(cluster.sockets("r"), new, 7) as behind:
-            behind.progress(NAMES)
-        settled(cluster, images, [*load.known, *behind.known])
+            behind.await_progress(NAMES)
+        verify_and_stop(cluster, images, [*load.blocks, *behind.blocks])
         for image in images:
             assert superblock(image).size_sectors == size
 
 
-def test_less_of_each_member(tmp_path: Path) -> None:
+def test_shrinking_the_size(tmp_path: Path) -> None:
     """Writes continue during a shrink. On every node, open clients get errors past the new end."""
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
         size = cluster.create("r", images).size_sectors
         cluster.until_in_sync("r")
         behind = size * 512 - BLOCK_BYTES
-        with Workload(cluster.sockets("r"), spread(60, SMALL_BLOCKS, len(NAMES))) as load:
-            load.progress(NAMES)
-            asyncio.run(_cut_off(cluster, behind))
-            load.progress(NAMES)
+        with Workload(cluster.sockets("r"), scattered_blocks(60, SMALL_BLOCKS, len(NAMES))) as load:
+            load.await_progress(NAMES)
+            asyncio.run(_shrink_under_clients(cluster, behind))
+            load.await_progress(NAMES)
             for name in NAMES:
                 seen = cluster.detail("r", cluster[name])
                 assert (seen.array_sectors, seen.size_sectors) == (SMALL_SECTORS, SMALL_SECTORS)
             for image in images:
                 assert superblock(image).size_sectors == SMALL_SECTORS
-            cluster.until(lambda: _grows(cluster), "the smaller size is settled")
-            cluster.until(lambda: _shown(cluster) == {size}, "all show the whole again")
+            cluster.until(lambda: _try_grow(cluster), "the smaller size is settled")
+            cluster.until(lambda: _reported_sizes(cluster) == {size}, "all show the whole again")
             assert asyncio.run(_read(cluster, behind)) == b"x" * BLOCK_BYTES
-            load.progress(NAMES)
-        settled(cluster, images, load.known)
+            load.await_progress(NAMES)
+        verify_and_stop(cluster, images, load.blocks)
 
 
-async def _cut_off(cluster: ProofCluster, behind: int) -> None:
+async def _shrink_under_clients(cluster: TracedCluster, behind: int) -> None:
     """Shrink the array under a client on each node. Assert that I/O at offset `behind` fails."""
     clients = [await NbdClient.connect(path) for path in cluster.sockets("r").values()]
     for client in clients:
@@ -149,12 +149,12 @@ async def _cut_off(cluster: ProofCluster, behind: int) -> None:
         await client.close()
 
 
-async def _read(cluster: ProofCluster, at: int) -> bytes:
+async def _read(cluster: TracedCluster, at: int) -> bytes:
     async with await NbdClient.connect(cluster.sockets("r")["a"]) as client:
         return bytes(await client.read(at, BLOCK_BYTES))
 
 
-def _grows(cluster: ProofCluster) -> bool:
+def _try_grow(cluster: TracedCluster) -> bool:
     try:
         grow(cluster, size_max=True)
     except RefusedError as error:
@@ -163,5 +163,5 @@ def _grows(cluster: ProofCluster) -> bool:
     return True
 
 
-def _shown(cluster: ProofCluster) -> set[int]:
+def _reported_sizes(cluster: TracedCluster) -> set[int]:
     return {cluster.detail("r", cluster[name]).array_sectors for name in NAMES}

@@ -7,8 +7,8 @@ import socket
 import pytest
 
 from tests.cluster.pattern_io import pattern_io
-from tests.cluster.proof import ProofCluster
-from tests.cluster.test_dry_run import Said
+from tests.cluster.test_dry_run import InProcessMdcadm
+from tests.cluster.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster
 
@@ -17,11 +17,11 @@ CODES = {"healthy": 0, "degraded": 1, "blocked": 2}
 
 class Admin:
     def __init__(self, cluster, capsys):
-        self.cluster, self._said = cluster, Said(capsys)
+        self.cluster, self._mdcadm = cluster, InProcessMdcadm(capsys)
         self.legs = [cluster.image(f"m{leg}", 13) for leg in range(3)]
 
     def __call__(self, node, *words, code=0):
-        got, out, err = self._said(self.cluster[node], *map(str, words))
+        got, out, err = self._mdcadm(self.cluster[node], *map(str, words))
         assert code in (None, got), out + err
         return out + err
 
@@ -32,7 +32,7 @@ class Admin:
 
     def _shows(self, node, health):
         def code(*words):
-            return self._said(self.cluster[node], *words)[0]
+            return self._mdcadm(self.cluster[node], *words)[0]
 
         detail = json.loads(self(node, "--detail", "r", "--json"))["arrays"][0]
         return (
@@ -45,7 +45,7 @@ class Admin:
         )
 
     def until_all_show(self, health):
-        for daemon in self.cluster.living:
+        for daemon in self.cluster.live_daemons:
             self.cluster.until(lambda d=daemon: self._shows(d.name, health), f"all say {health}")
 
     def waits(self, node):
@@ -72,7 +72,7 @@ class Admin:
 
 @pytest.fixture
 def admin(tmp_path, capsys):
-    with ProofCluster(tmp_path) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         yield Admin(cluster, capsys)
 
 
@@ -80,9 +80,9 @@ def test_after_a_power_cut(admin):
     cluster = admin.cluster
     admin.create()
     admin.until_all_show("healthy")
-    for daemon in cluster.living:
+    for daemon in cluster.live_daemons:
         daemon.freeze()
-    for daemon in cluster.living:
+    for daemon in cluster.live_daemons:
         daemon.kill()
     shutil.rmtree(cluster.base / "lock")  # A reboot clears /run, so no lock proves a daemon dead.
     for name in "ab":
@@ -150,21 +150,21 @@ def test_a_cleanly_stopped_node_needs_no_fencing(admin, one_command):
     admin.create()
     if one_command:
         with socket.socket(socket.AF_UNIX) as client:
-            client.connect(str(cluster.proof("c").nbd("r")))
+            client.connect(str(cluster.traced("c").nbd_socket("r")))
             assert "cannot shut down: c: r: " in admin("a", "--shutdown", code=1)
         cluster.until(
             lambda: "Would stop the" in admin("a", "--shutdown", "--dry-run", code=None), "closed"
         )
         assert "a, b, c" in admin("b", "--shutdown")
     for name in "abc":
-        assert (cluster[name].wait_end() if one_command else cluster[name].stop()) == 0
+        assert (cluster[name].wait_exit() if one_command else cluster[name].stop()) == 0
     shutil.rmtree(cluster.base / "lock")
     for name in "ab":
         cluster[name].start()
     admin.verify(*"ab")
     assert pattern_io(cluster, "write -P 7 0 4k")
     assert "c: does not answer" in admin("a", "--cluster", "--test", code=1)
-    assert all(line["event"] != "node_fenced" for d in cluster.living for line in d.lines)
+    assert all(line["event"] != "node_fenced" for d in cluster.live_daemons for line in d.log_lines)
     cluster["c"].start()
     admin.verify(*"abc")
     admin.until_all_show("healthy")

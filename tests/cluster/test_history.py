@@ -10,7 +10,7 @@ import pytest
 from mdcluster.control.credentials import own_credentials, safe_name, user_name
 from mdcluster.tools import mdcadm
 from tests.cluster.harness import Daemon
-from tests.cluster.proof import FAST, ProofCluster
+from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 
@@ -19,32 +19,32 @@ IMAGE_MIB = 13
 ME = f"{user_name(own_credentials().login_uid)}@{safe_name(os.uname().nodename)}"
 
 
-def ran(daemon: Daemon, capsys: Capture, *words: str) -> str:
+def run_mdcadm(daemon: Daemon, capsys: Capture, *words: str) -> str:
     assert mdcadm.main([*words, f"--socket={daemon.socket}"]) == 0, capsys.readouterr().err
     return capsys.readouterr().out
 
 
 def entries(daemon: Daemon, capsys: Capture, *words: str) -> list[dict[str, Any]]:
-    document = json.loads(ran(daemon, capsys, "--history", "--json", *words))
+    document = json.loads(run_mdcadm(daemon, capsys, "--history", "--json", *words))
     assert document["dropped"] == 0
     found: list[dict[str, Any]] = document["entries"]
     return found
 
 
-def test_what_was_done_is_told_on_every_node_and_after_restarts(
+def test_every_node_shows_the_same_history_even_after_a_restart(
     tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         writer = cluster.writer()
-        follower, other = (daemon for daemon in cluster.living if daemon is not writer)
+        follower, other = (daemon for daemon in cluster.live_daemons if daemon is not writer)
         images = [str(cluster.image(f"m{leg}", IMAGE_MIB)) for leg in range(2)]
         monkeypatch.setenv("SUDO_USER", "ann")  # The history must not trust this variable.
-        ran(follower, capsys, "--create", "/dev/md/r", "-l1", "-n2", *images)
+        run_mdcadm(follower, capsys, "--create", "/dev/md/r", "-l1", "-n2", *images)
         cluster.until_in_sync("r")
-        ran(other, capsys, "/dev/md/r", "--fail", images[0])
+        run_mdcadm(other, capsys, "/dev/md/r", "--fail", images[0])
         told = {}
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             daemon.until_line(lambda line: "-> faulty" in line.get("what", ""), "the failure")
             found = [e for e in entries(daemon, capsys, "r") if e["event"] == "changed"]
             told[daemon.name] = [(e["term"], e["by"], e["text"]) for e in found]
@@ -65,10 +65,10 @@ def test_what_was_done_is_told_on_every_node_and_after_restarts(
         before = entries(follower, capsys)
         follower.kill()
         follower.start()
-        follower.until("writer_changed")
+        follower.until_event("writer_changed")
         after = entries(follower, capsys)
         assert after[: len(before)] == before
         assert [e["number"] for e in after] == list(range(1, len(after) + 1))
         assert [e["event"] for e in after].count("daemon_started") == 2
-        lines = ran(follower, capsys, "--history", "/dev/md/r").splitlines()
+        lines = run_mdcadm(follower, capsys, "--history", "/dev/md/r").splitlines()
         assert sum(f"(requested by {ME})" in line and "faulty" in line for line in lines) == 1

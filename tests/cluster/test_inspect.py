@@ -6,8 +6,8 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from mdcluster.tools import mdcinspect
-from tests.blocks import BLOCK_BYTES, spread
-from tests.cluster.proof import FAST, ProofCluster
+from tests.blocks import BLOCK_BYTES, scattered_blocks
+from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.cluster.workload import Workload
 
 pytestmark = pytest.mark.cluster
@@ -18,7 +18,7 @@ ROUNDS = 5
 
 def test_live_members_are_sound(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Inspect the members during a resync, under writes, after a failure, and after a stop."""
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", 13) for leg in range(2)]
         paths = [str(image) for image in images]
@@ -26,13 +26,13 @@ def test_live_members_are_sound(tmp_path: Path, capsys: pytest.CaptureFixture[st
         for _ in range(ROUNDS):
             assert mdcinspect.main(["verify", *paths]) == 0, capsys.readouterr().err
         cluster.until_in_sync("r")
-        blocks = spread(60, size * 512 // BLOCK_BYTES, len(NAMES))
+        blocks = scattered_blocks(60, size * 512 // BLOCK_BYTES, len(NAMES))
         with Workload(cluster.sockets("r"), blocks) as load:
-            load.progress(NAMES)
+            load.await_progress(NAMES)
             for view in mdcinspect.VIEWS:
                 assert mdcinspect.main([view, *paths]) == 0, capsys.readouterr().err
-            cluster.change(Verb.FAIL, "r", paths[1])
-            load.progress(NAMES)
+            cluster.change_member(Verb.FAIL, "r", paths[1])
+            load.await_progress(NAMES)
         assert mdcinspect.main(["compare", *paths]) == 1
         assert "lists it as failed" in capsys.readouterr().out
         assert mdcinspect.main(["verify", paths[0]]) == 0, capsys.readouterr().err

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Daemon
-from tests.cluster.proof import FAST, ProofCluster
+from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster
@@ -61,14 +61,14 @@ def mdcadm(daemon: Daemon, words: list[str]) -> list[str]:
 
 
 def test_every_document_fits_its_schema(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = {name: str(cluster.image(name, 16)) for name in "ABC"}
         source = cluster.writer()
         events = subprocess.Popen(mdcadm(source, ["--events"]), stdout=subprocess.PIPE, text=True)
         assert events.stdout is not None
         told = [json.loads(events.stdout.readline())]
-        nodes = cycle(cluster.living)
+        nodes = cycle(cluster.live_daemons)
         for line in SCRIPT.strip().splitlines():
             name, *words = (images.get(word, word) for word in line.split())
             done = subprocess.run(
@@ -86,7 +86,7 @@ def test_every_document_fits_its_schema(tmp_path: Path) -> None:
                 line,
                 done.stderr,
             )
-        next(daemon for daemon in cluster.living if daemon is not source).kill()
+        next(daemon for daemon in cluster.live_daemons if daemon is not source).kill()
         while told[-1]["event"] != "node_down":
             told.append(json.loads(events.stdout.readline()))
         events.terminate()

@@ -16,9 +16,9 @@ from mdcluster.config.keystore import keygen
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import ReloadArgs, Verb
 from mdcluster.tools import mdcadm
-from tests.blocks import BLOCK_BYTES, spread
-from tests.cluster.proof import ProofCluster
+from tests.blocks import BLOCK_BYTES, scattered_blocks
 from tests.cluster.relay import relay
+from tests.cluster.traced import TracedCluster
 from tests.cluster.workload import Workload, verify_everywhere
 from tests.unit.tools import schemas
 
@@ -50,16 +50,16 @@ def create(cluster, name):
 
 def until_newest_keys(cluster):
     def reached():
-        found = [item for daemon in cluster.living for item in links(daemon).items()]
+        found = [item for daemon in cluster.live_daemons for item in links(daemon).items()]
         return all(link.key == cluster.keys[name][-1] and link.rtt_us for name, link in found)
 
     cluster.until(reached, "all links use the newest keys")
-    assert not any(daemon.status().warnings for daemon in cluster.living)
+    assert not any(daemon.status().warnings for daemon in cluster.live_daemons)
 
 
 def connect_idle_and_garbage(cluster, daemon):
     before, rng = sum(refused(daemon).values()), random.Random(1)
-    logged = daemon.text.count("refused (")
+    logged = daemon.log_text.count("refused (")
     with ExitStack() as owned:
         for number in range(200):
             sock = owned.enter_context(socket.create_connection(("127.0.0.1", daemon.port)))
@@ -67,23 +67,23 @@ def connect_idle_and_garbage(cluster, daemon):
                 with suppress(ConnectionError):
                     sock.sendall(rng.randbytes(200))
         cluster.until(lambda: sum(refused(daemon).values()) >= before + 200, "all are counted")
-    assert daemon.text.count("refused (") <= logged + 6
+    assert daemon.log_text.count("refused (") <= logged + 6
 
 
 def test_switch_on_rotate_and_revoke_under_writers(tmp_path, capsys):
-    with ProofCluster(tmp_path, default_timings=True) as cluster:
+    with TracedCluster(tmp_path, default_timings=True) as cluster:
         cluster.start_all()
-        blocks = spread(60, create(cluster, "r").size_sectors * 512 // BLOCK_BYTES, 3)
+        blocks = scattered_blocks(60, create(cluster, "r").size_sectors * 512 // BLOCK_BYTES, 3)
         cluster.until_in_sync("r")
         writer = cluster.writer()
-        follower, lost = (daemon for daemon in cluster.living if daemon is not writer)
+        follower, lost = (daemon for daemon in cluster.live_daemons if daemon is not writer)
         term, sockets = writer.status().term, cluster.sockets("r")
 
         def roll_out(*daemons):
             cluster.write_clusterips()
             for daemon in daemons:
                 reload(daemon)
-                load.progress(cluster.daemons, writes=10)
+                load.await_progress(cluster.daemons, writes=10)
 
         with Workload(sockets, blocks, writers=1, pause_s=0.02) as load:
             cluster.use_keys()
@@ -102,21 +102,23 @@ def test_switch_on_rotate_and_revoke_under_writers(tmp_path, capsys):
             roll_out(follower, writer, lost)
             until_newest_keys(cluster)
             cluster.keys[writer.name] = [new]
-            roll_out(*cluster.living)
-            assert not [x for d in cluster.living for x in d.lines if x["event"] == "node_down"]
-            assert load.tally.reconnects == load.tally.in_doubt == 0
+            roll_out(*cluster.live_daemons)
+            assert not [
+                x for d in cluster.live_daemons for x in d.log_lines if x["event"] == "node_down"
+            ]
+            assert load.stats.reconnects == load.stats.in_doubt == 0
 
             cluster.keys[lost.name] = ["revoked"]
             cluster.write_clusterips()
             for daemon in (writer, follower):
                 reload(daemon)
                 assert not links(daemon)[lost.name].up
-            load.progress([writer.name, follower.name])
+            load.await_progress([writer.name, follower.name])
             for daemon in (writer, lost):
                 cluster.until(lambda d=daemon: "revoked" in report(d, capsys), "both say why")
             lost.kill()
             sockets = cluster.sockets("r", [writer.name, follower.name])
-            load.progress(sockets)
+            load.await_progress(sockets)
         verify_everywhere(sockets, blocks)
         assert writer.status().term == term
         schemas.check("cluster", json.loads(report(writer, capsys, "--json")))
@@ -127,12 +129,12 @@ def test_switch_on_rotate_and_revoke_under_writers(tmp_path, capsys):
 
 
 def test_a_deleted_line_loses_its_key_once_the_node_has_left(tmp_path):
-    with ProofCluster(tmp_path, default_timings=True) as cluster:
+    with TracedCluster(tmp_path, default_timings=True) as cluster:
         cluster.use_keys()
         cluster.start_all()
         create(cluster, "r")
         writer = cluster.writer()
-        stays = next(daemon for daemon in cluster.living if daemon is not writer)
+        stays = next(daemon for daemon in cluster.live_daemons if daemon is not writer)
         cluster.write_clusterips([writer.name, stays.name])
         assert "key=revoked" in reload(stays)
         reload(writer)
@@ -141,7 +143,7 @@ def test_a_deleted_line_loses_its_key_once_the_node_has_left(tmp_path):
 
 
 def test_each_refusal_is_explained_on_both_sides(tmp_path, capsys):
-    with ProofCluster(tmp_path, default_timings=True) as cluster:
+    with TracedCluster(tmp_path, default_timings=True) as cluster:
         plain = cluster.clusterips.read_text()
         cluster.use_keys()
         keyed, (a, b, c) = cluster.clusterips.read_text(), cluster.daemons.values()
@@ -150,7 +152,7 @@ def test_each_refusal_is_explained_on_both_sides(tmp_path, capsys):
         (c.state_dir / "keys/1.secret").rename(b.state_dir / "keys/3.secret")
         b.clusterips = tmp_path / "other"
         a.start()
-        a.until("daemon_started")
+        a.until_event("daemon_started")
         for text, at_a, at_b in (
             (plain, "uses plain text", "requires keys"),
             (keyed.replace(key_b, unknown), f"key={unknown} is not in", "not in its clusterips"),
@@ -163,15 +165,15 @@ def test_each_refusal_is_explained_on_both_sides(tmp_path, capsys):
                 cluster.until(lambda d=daemon, why=why: why in report(d, capsys), why)
             b.kill()
         assert {"unknown-key", "wrong-key"} <= set(refused(a))
-        assert not [line for line in a.lines if line["event"] == "node_up"]
+        assert not [line for line in a.log_lines if line["event"] == "node_up"]
 
 
 def test_array_names_are_on_the_wire_only_without_keys(tmp_path):
     seen = bytearray()
-    with ExitStack() as owned, ProofCluster(tmp_path, 2, default_timings=True) as cluster:
+    with ExitStack() as owned, TracedCluster(tmp_path, 2, default_timings=True) as cluster:
         cluster.start_all()  # The bootstrap needs identical clusterips files, so relays come later.
         create(cluster, "formed")
-        a, b = cluster.living
+        a, b = cluster.live_daemons
         ports = {d.port: owned.enter_context(relay(d.port, seen)) for d in (a, b)}
 
         def write_files():
@@ -197,7 +199,7 @@ def test_array_names_are_on_the_wire_only_without_keys(tmp_path):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="acting as another user needs root")
-def test_the_read_group_may_look_but_not_change(capsys):
+def test_the_read_group_may_query_but_not_change(capsys):
     def run(gid, *words):
         os.setegid(gid)
         os.seteuid(NOBODY)
@@ -212,7 +214,7 @@ def test_the_read_group_may_look_but_not_change(capsys):
     settings = f"[control]\nread_group = '{grp.getgrgid(NOBODY).gr_name}'\n"
     with (
         tempfile.TemporaryDirectory() as base,
-        ProofCluster(Path(base), 1, settings=settings) as cluster,
+        TracedCluster(Path(base), 1, settings=settings) as cluster,
     ):
         cluster.start_all()
         for folder in cluster["a"].socket.parents[:3]:

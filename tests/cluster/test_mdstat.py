@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import LIMIT_S
-from tests.cluster.proof import PACED, ProofCluster
+from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.test_bad_input import create, mdcadm
+from tests.cluster.traced import PACED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 
@@ -24,11 +24,11 @@ unused devices: <none>
 """
 
 
-def test_each_node_keeps_a_copy_that_is_true_of_the_cluster(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path, settings=PACED) as cluster:
+def test_each_node_keeps_an_up_to_date_copy(tmp_path: Path) -> None:
+    with TracedCluster(tmp_path, settings=PACED) as cluster:
         cluster.start_all()
         cluster.create("r", [cluster.image(f"m{leg}", 29) for leg in range(2)])
-        copies = [daemon.base / "run/mdstat" for daemon in cluster.living]
+        copies = [daemon.base / "run/mdstat" for daemon in cluster.live_daemons]
 
         def all_show(pattern: str) -> bool:
             return all(c.exists() and re.search(pattern, c.read_text()) for c in copies)
@@ -43,7 +43,7 @@ def test_each_node_keeps_a_copy_that_is_true_of_the_cluster(tmp_path: Path) -> N
         assert not copies[0].exists()
 
 
-class Inside:
+class NamespaceShell:
     """A shell in its own PID and mount namespaces, so that its mounts are invisible outside."""
 
     def __init__(self, shell: "subprocess.Popen[str]") -> None:
@@ -58,21 +58,21 @@ class Inside:
 
 
 @contextmanager
-def inside() -> Iterator[Inside]:
+def namespace_shell() -> Iterator[NamespaceShell]:
     command = ["unshare", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child", "sh"]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, bufsize=1) as shell:
-        yield Inside(shell)
+        yield NamespaceShell(shell)
         assert shell.stdin is not None
         shell.stdin.close()
-        shell.wait(LIMIT_S)
+        shell.wait(TIMEOUT_S)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts take root")
 def test_bound_over_the_kernels_file_as_long_as_it_is_kept_up_to_date(tmp_path: Path) -> None:
     target = tmp_path / "proc-mdstat"
     settings = f"[mdstat]\nbind = '{target}'\n"
-    with ProofCluster(tmp_path, 1, settings=settings) as cluster, inside() as sh:
+    with TracedCluster(tmp_path, 1, settings=settings) as cluster, namespace_shell() as sh:
         daemon = cluster["a"]
 
         def start() -> str:

@@ -14,7 +14,7 @@ from mdcluster.control.verbs import Verb
 from mdcluster.hostfiles import SHARE
 from mdcluster.tools.mdcadm import main
 from tests.cluster.harness import free_ports
-from tests.cluster.proof import ProofCluster
+from tests.cluster.traced import TracedCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
@@ -62,7 +62,7 @@ def test_prometheus_alerts_on_a_failed_member(tmp_path):
     ports = free_ports(3)
     with (
         prometheus(tmp_path, ports) as query,
-        ProofCluster(tmp_path, default_timings=True) as cluster,
+        TracedCluster(tmp_path, default_timings=True) as cluster,
     ):
         for daemon, port in zip(cluster.daemons.values(), ports, strict=True):
             with daemon.config.open("a") as config:
@@ -83,12 +83,12 @@ def test_prometheus_alerts_on_a_failed_member(tmp_path):
 
         # A slow recovery gives the sync panels something to show.
         grow = ["--grow", "r", "-n3", "--add", str(cluster.image("m2", 13))]
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             with daemon.config.open("a") as config:
                 config.write("[resync]\nspeed_max_kib = 16\nwindow_max_kib = 1024\n")
             assert main(["--reload", f"--socket={daemon.socket}"]) == 0
         assert main([*grow, socket]) == 0
-        cluster.change(Verb.FAIL, "r", member.path)
+        cluster.change_member(Verb.FAIL, "r", member.path)
         (alert,) = query("ALERTS{alertname='MdclusterMemberFailed', alertstate='firing'}")
         assert (alert["array"], alert["member"]) == ("r", member.uuid)
         for panel in json.loads((SHARE / "monitoring/dashboard.json").read_text())["panels"]:

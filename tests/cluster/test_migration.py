@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from mdcluster.tools import mdcinspect
-from tests import foreign, md_cluster_images, plain
+from tests import foreign_images, md_cluster_images, plain_images
 from tests.cluster.images import superblock
-from tests.cluster.proof import FAST, ProofCluster
-from tests.cluster.test_dry_run import Said
-from tests.plain import MIB
+from tests.cluster.test_dry_run import InProcessMdcadm
+from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.plain_images import MIB
 
 pytestmark = pytest.mark.cluster
 
@@ -20,7 +20,7 @@ MIRROR = ("-l1", "-n2", "--assume-clean")
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ProofCluster(tmp_path_factory.mktemp("c"), 2, settings=FAST) as made:
+    with TracedCluster(tmp_path_factory.mktemp("c"), 2, settings=FULL_SPEED) as made:
         made.start_all()
         yield made
 
@@ -28,7 +28,7 @@ def cluster(tmp_path_factory):
 @pytest.fixture
 def mdcadm(cluster, capsys):
     def run(*words, code=0):
-        got, out, err = Said(capsys)(cluster["b"], *map(str, words))
+        got, out, err = InProcessMdcadm(capsys)(cluster["b"], *map(str, words))
         assert got == code, err
         return out + err
 
@@ -36,7 +36,7 @@ def mdcadm(cluster, capsys):
 
 
 @pytest.fixture
-def stopped(cluster, mdcadm):
+def make_stopped_array(cluster, mdcadm):
     def make(name):
         legs = [cluster.image(f"{name}-{leg}", 13) for leg in range(2)]
         mdcadm("-C", name, *MIRROR, *legs)
@@ -46,18 +46,18 @@ def stopped(cluster, mdcadm):
     return make
 
 
-def test_a_vmfs_disk_is_asked_about(cluster, mdcadm, stopped, monkeypatch):
-    disk = Path(foreign.image(cluster.images / "vmfs", (MIB, bytes.fromhex("0dd001c0"))))
+def test_a_vmfs_disk_needs_confirmation(cluster, mdcadm, make_stopped_array, monkeypatch):
+    disk = Path(foreign_images.image(cluster.images / "vmfs", (MIB, bytes.fromhex("0dd001c0"))))
     before = disk.stat().st_mtime_ns
     monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
     assert "VMFS" in mdcadm("-C", "v", *MIRROR, disk, "missing", code=1)
-    stopped("v")
+    make_stopped_array("v")
     assert "VMFS" in mdcadm("v", "--add", disk, code=1)
     assert disk.stat().st_mtime_ns == before
 
 
-def test_an_unlisted_member_is_not_touched(cluster, mdcadm, stopped, tmp_path):
-    first, second = stopped("u")
+def test_an_unlisted_member_is_not_touched(cluster, mdcadm, make_stopped_array, tmp_path):
+    first, second = make_stopped_array("u")
     before = superblock(second).events
     assert str(second) in mdcadm("-A", "u", first, code=1)
     assert "a copy" in mdcadm("-AR", "u", shutil.copy(first, tmp_path), code=1)
@@ -70,8 +70,8 @@ def test_an_unlisted_member_is_not_touched(cluster, mdcadm, stopped, tmp_path):
     mdcadm("-G", "u", "-l1", "-n3", "--force")
 
 
-def test_assemble_follows_the_config_file(cluster, mdcadm, stopped, tmp_path):
-    first, second = stopped("x")
+def test_assemble_follows_the_config_file(cluster, mdcadm, make_stopped_array, tmp_path):
+    first, second = make_stopped_array("x")
     uuid, conf = cluster.detail("x").uuid, tmp_path / "conf"
     assert "No such file" in mdcadm("-A", "/dev/md/x", "-c", conf, code=1)
     for text in (
@@ -89,8 +89,10 @@ def test_assemble_follows_the_config_file(cluster, mdcadm, stopped, tmp_path):
         mdcadm("--stop", "x", "--config", conf)
 
 
-def test_an_array_without_a_line_in_the_config_file_starts(cluster, mdcadm, stopped, tmp_path):
-    stopped("y")
+def test_an_array_without_a_line_in_the_config_file_starts(
+    cluster, mdcadm, make_stopped_array, tmp_path
+):
+    make_stopped_array("y")
     conf = tmp_path / "conf"
     for text, option in (
         ("", "-A"),
@@ -105,21 +107,23 @@ def test_an_array_without_a_line_in_the_config_file_starts(cluster, mdcadm, stop
     mdcadm("-A", "/dev/md/unknown", f"--config={conf}", code=1)
 
 
-def test_a_numbered_array_is_named_as_by_mdadm(mdcadm, stopped):
-    stopped("401")
+def test_a_numbered_array_is_named_as_by_mdadm(mdcadm, make_stopped_array):
+    make_stopped_array("401")
     assert "/dev/md401 has been started" in mdcadm("-A", "/dev/md401")
     assert "\nmd401 : active" in mdcadm("--mdstat")
     assert "ARRAY /dev/md401 " in mdcadm("-Ds")
 
 
-def test_create_over_a_stopped_array(cluster, mdcadm, stopped, monkeypatch, capsys):
-    (a, b), c = stopped("r"), cluster.image("r-c", 13)
+def test_create_over_a_stopped_array(cluster, mdcadm, make_stopped_array, monkeypatch, capsys):
+    (a, b), c = make_stopped_array("r"), cluster.image("r-c", 13)
     old = cluster.detail("r").uuid
     mdcadm("-A", "r")
     mdcadm("r", "--add", c, "--replace", a)
     cluster.until_in_sync("r")
     mdcadm("-CR", "r", *MIRROR, a, b, code=1)
-    cluster.until(lambda: Said(capsys)(cluster["b"], "--stop", "r")[0] == 0, "r is stopped")
+    cluster.until(
+        lambda: InProcessMdcadm(capsys)(cluster["b"], "--stop", "r")[0] == 0, "r is stopped"
+    )
     monkeypatch.setattr("sys.stdin", io.StringIO("n\ny\n"))
     assert "would be replaced" in mdcadm("-C", "r", *MIRROR, a, b, code=1)
     mdcadm("-CR", "r", *MIRROR, a, b, "--uuid", old, code=1)
@@ -143,7 +147,7 @@ def test_only_the_dirty_chunks_of_md_cluster_are_resynced(cluster, mdcadm, kind)
         md_cluster_images.set_bits(path, 0, 3)
     md_cluster_images.set_bits(paths[1], 3, 29)
     start = superblock(Path(paths[0])).data_offset_sectors * 512
-    plain.patch(paths[0], start, b"x" * 30 * MIB)
+    plain_images.patch(paths[0], start, b"x" * 30 * MIB)
     mdcadm("--adopt", f"--name={kind}", *paths)
     cluster.until(lambda: not cluster.detail(kind).bitmap.slots_dirty, "the bits are resynced")
     data = Path(paths[1]).read_bytes()[start:]

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import Verb
-from tests.cluster.harness import LIMIT_S, Daemon
-from tests.cluster.proof import FAST, ProofCluster
-from tests.cluster.test_bad_input import create, mdcadm_of
+from tests.cluster.harness import TIMEOUT_S, Daemon
+from tests.cluster.test_bad_input import create, mdcadm_command
+from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 
@@ -30,7 +30,7 @@ class Monitor:
         program.write_text(f'#!/bin/sh\necho "$@" >>{shlex.quote(str(self._sent))}\n')
         program.chmod(0o755)
         words = ("--monitor", "--scan", "--test", "--delay=1", "--json", f"--program={program}")
-        self.command = mdcadm_of(daemon, *words)
+        self.command = mdcadm_command(daemon, *words)
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -39,7 +39,7 @@ class Monitor:
                 yield
             finally:
                 process.terminate()
-                process.wait(LIMIT_S)
+                process.wait(TIMEOUT_S)
 
     def shown(self, event: str) -> bool:
         lines = self._shown.read_text().splitlines(keepends=True)
@@ -49,13 +49,13 @@ class Monitor:
         return self._sent.read_text().splitlines() if self._sent.exists() else []
 
 
-def test_one_alert_an_event_and_none_again_when_a_daemon_restarts(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path, settings=FAST) as cluster, ExitStack() as running:
+def test_one_alert_per_event_even_when_a_daemon_restarts(tmp_path: Path) -> None:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster, ExitStack() as running:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", 13) for leg in range(2)]
         assert create(cluster["a"], "r", *images).code == 0
         cluster.until_running("r", cluster.daemons)
-        monitors = {d.name: Monitor(d, tmp_path) for d in cluster.living}
+        monitors = {d.name: Monitor(d, tmp_path) for d in cluster.live_daemons}
         for monitor in monitors.values():
             running.enter_context(monitor.running())
 
@@ -65,8 +65,8 @@ def test_one_alert_an_event_and_none_again_when_a_daemon_restarts(tmp_path: Path
 
         all_show("TestMessage")
         writer = cluster.writer()
-        follower = next(d for d in cluster.living if d is not writer)
-        cluster.change(Verb.FAIL, "r", str(images[1]))
+        follower = next(d for d in cluster.live_daemons if d is not writer)
+        cluster.change_member(Verb.FAIL, "r", str(images[1]))
         all_show("Fail")
 
         assert follower.stop() == 0
@@ -75,7 +75,7 @@ def test_one_alert_an_event_and_none_again_when_a_daemon_restarts(tmp_path: Path
         cluster.until_running("r", cluster.daemons)
         all_show("NodeBack", writer.name)
 
-        cluster.change(Verb.READD, "r", str(images[1]))
+        cluster.change_member(Verb.READD, "r", str(images[1]))
         all_show("SpareActive")
         cluster.stop_array("r")
         all_show("DeviceDisappeared")  # By now, each monitor has sent all earlier alerts.
@@ -98,21 +98,21 @@ def test_one_alert_an_event_and_none_again_when_a_daemon_restarts(tmp_path: Path
 def test_alerts_in_syslog(tmp_path: Path) -> None:
     """The monitor runs in its own mount namespace, where /dev/log leads to the test's socket."""
     with (
-        ProofCluster(tmp_path, 1) as cluster,
+        TracedCluster(tmp_path, 1) as cluster,
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as log,
     ):
         log.bind(str(tmp_path / "log"))
-        log.settimeout(LIMIT_S)
+        log.settimeout(TIMEOUT_S)
         cluster.start_all()
         images = [cluster.image(f"m{leg}", 13) for leg in range(2)]
         assert create(cluster["a"], "r", *images).code == 0
-        cluster.change(Verb.FAIL, "r", str(images[1]))
-        words = mdcadm_of(cluster["a"], "--monitor", "--oneshot", "--syslog", "--test", "r")
+        cluster.change_member(Verb.FAIL, "r", str(images[1]))
+        words = mdcadm_command(cluster["a"], "--monitor", "--oneshot", "--syslog", "--test", "r")
         script = (
             "mount -t tmpfs none /dev && mknod -m 666 /dev/null c 1 3 && "
             f"ln -s {shlex.quote(str(tmp_path))}/log /dev/log && {shlex.join(words)}"
         )
-        subprocess.run(["unshare", "--mount", "sh", "-c", script], timeout=LIMIT_S, check=True)
+        subprocess.run(["unshare", "--mount", "sh", "-c", script], timeout=TIMEOUT_S, check=True)
         said = [log.recv(4096).decode() for _ in range(2)]
     for line, (level, event) in zip(said, ((6, "TestMessage"), (2, "DegradedArray")), strict=True):
         assert line.startswith(f"<{3 << 3 | level}>"), "facility daemon, by severity"

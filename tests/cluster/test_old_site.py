@@ -6,21 +6,22 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.cluster.proof import ProofCluster
-from tests.cluster.test_dry_run import Said
-from tests.nbd_client import NbdClient, NbdError
+from mdcluster.md.nbd.protocol import NbdError
+from tests.cluster.test_dry_run import InProcessMdcadm
+from tests.cluster.traced import TracedCluster
+from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster
 
-ADOPTED = "which has adopted it"
+ADOPTED_MESSAGE = "which has adopted it"
 AUTO_RE_ADD = "[policy]\nauto_re_add = true\nre_add_delay_ms = 1000\ndegraded_wait_ms = 1000\n"
 
 
-class Sites:
+class OldAndNewCluster:
     """Two clusters. The old one mirrors `own` and `taken`, and the new one sees only `taken`."""
 
     def __init__(self, old, new, capsys):
-        self.old, self.new, self._said = old, new, Said(capsys)
+        self.old, self.new, self._run_mdcadm = old, new, InProcessMdcadm(capsys)
         self.own, self.taken = old.image("own", 13), old.images / "taken"
         self._disk = new.image("taken", 13)
         self.taken.symlink_to(self._disk)
@@ -31,7 +32,7 @@ class Sites:
         write(old, 1)
 
     def mdcadm(self, *words, code=0, on=None):
-        got, out, err = self._said((on or self.old)["a"], *map(str, words))
+        got, out, err = self._run_mdcadm((on or self.old)["a"], *map(str, words))
         assert got == code, out + err
         return out + err
 
@@ -48,11 +49,15 @@ class Sites:
 
     def until_stopped_for_adoption(self):
         old = self.old
-        old.until(lambda: ADOPTED in old.why() and not old.detail("r").running, "r is given up")
+        old.until(
+            lambda: ADOPTED_MESSAGE in old.why() and not old.detail("r").running, "r is given up"
+        )
         assert not old.serving("r")
         self.mdcadm("--detail", "--test", "r", code=2)
         self.mdcadm("--cluster", "--test", code=2)
-        assert any(ADOPTED in str(line) for daemon in old.living for line in daemon.lines)
+        assert any(
+            ADOPTED_MESSAGE in str(line) for daemon in old.live_daemons for line in daemon.log_lines
+        )
         assert [m.state for m in old.detail("r").members] == ["in_sync", "in_sync"]
 
     def hide(self):
@@ -64,7 +69,7 @@ class Sites:
 
 def write(cluster, value):
     async def run():
-        async with await NbdClient.connect(cluster.proof("a").nbd("r")) as client:
+        async with await NbdClient.connect(cluster.traced("a").nbd_socket("r")) as client:
             await client.write(0, bytes([value]) * 4096)
 
     asyncio.run(run())
@@ -75,10 +80,10 @@ def sites(request, tmp_path, capsys):
     for name in ("old", "new"):
         (tmp_path / name).mkdir()
     with (
-        ProofCluster(tmp_path / "old", getattr(request, "param", 1), settings=AUTO_RE_ADD) as old,
-        ProofCluster(tmp_path / "new", 1) as new,
+        TracedCluster(tmp_path / "old", getattr(request, "param", 1), settings=AUTO_RE_ADD) as old,
+        TracedCluster(tmp_path / "new", 1) as new,
     ):
-        yield Sites(old, new, capsys)
+        yield OldAndNewCluster(old, new, capsys)
 
 
 @pytest.mark.parametrize("sites", [2], indirect=True)
@@ -90,14 +95,14 @@ def test_the_old_site_boots_and_gives_its_half_up(sites):
     sites.adopt()
     old["a"].start()
     old["a"].until_line(lambda line: "incarnation" in str(line), "its start")
-    assert ADOPTED in mdcadm("--continue-without", "b", code=1)
+    assert ADOPTED_MESSAGE in mdcadm("--continue-without", "b", code=1)
     old["b"].start()
     sites.until_stopped_for_adoption()
     assert "--forget" in old.why()
-    assert ADOPTED in mdcadm("--release", "r", "--force", code=1)
+    assert ADOPTED_MESSAGE in mdcadm("--release", "r", "--force", code=1)
     mdcadm("--stop", "r")
-    assert ADOPTED in mdcadm("-A", "r", "--run", "--force", code=1)
-    assert ADOPTED in mdcadm("--zero-superblock", "--force", taken, code=2)
+    assert ADOPTED_MESSAGE in mdcadm("-A", "r", "--run", "--force", code=1)
+    assert ADOPTED_MESSAGE in mdcadm("--zero-superblock", "--force", taken, code=2)
     assert "--forget" in mdcadm("--adopt", "--force", taken, code=1)
     assert "another cluster" in mdcadm("-CR", "r", "-l1", "-n2", own, taken, code=1)
     mdcadm("--forget", "r")
@@ -125,10 +130,10 @@ def test_the_outdated_half_starts_only_once_the_adopted_member_is_failed(sites):
 
 
 def test_a_frozen_daemon_drops_the_write_that_waited_for_it(sites):
-    daemon = sites.old.proof("a")
+    daemon = sites.old.traced("a")
 
     async def write_while_frozen():
-        async with await NbdClient.connect(daemon.nbd("r")) as client:
+        async with await NbdClient.connect(daemon.nbd_socket("r")) as client:
             daemon.freeze()
             writing = asyncio.create_task(client.write(0, b"\3" * 4096))
             with ThreadPoolExecutor(1) as pool:
@@ -151,15 +156,16 @@ def test_a_member_that_was_lost_and_adopted_is_not_added_again(sites):
     old.until_running("r", "a")
     sites.show()
     old["a"].until_line(
-        lambda line: line["event"] == "refused" and ADOPTED in str(line), "the automatic attempt"
+        lambda line: line["event"] == "refused" and ADOPTED_MESSAGE in str(line),
+        "the automatic attempt",
     )
     assert "each cluster may have writes" in old.why()
     for verb in ("--re-add", "--add"):
-        assert ADOPTED in mdcadm("r", verb, taken, "--force", code=1)
+        assert ADOPTED_MESSAGE in mdcadm("r", verb, taken, "--force", code=1)
     mdcadm("r", "--remove", taken)
-    assert ADOPTED in mdcadm("r", "--re-add", taken, "--force", code=1)
+    assert ADOPTED_MESSAGE in mdcadm("r", "--re-add", taken, "--force", code=1)
     assert "another cluster" in mdcadm("r", "--add", taken, code=1)
     assert "--force" in mdcadm("--zero-superblock", taken, code=2)
     write(old, 3)
-    assert ADOPTED not in old.why()
+    assert ADOPTED_MESSAGE not in old.why()
     sites.assert_untouched()

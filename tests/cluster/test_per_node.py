@@ -3,10 +3,10 @@
 import pytest
 
 from mdcluster.metadata.scan import read_member
-from tests.blocks import BLOCK_BYTES, spread
-from tests.cluster.images import assert_holds, assert_identical, fill_with_noise, superblock
-from tests.cluster.proof import FAST, PACED, ProofCluster
-from tests.cluster.test_adoption import done, mdcadm
+from tests.blocks import BLOCK_BYTES, scattered_blocks
+from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise, superblock
+from tests.cluster.test_adoption import assert_succeeded, mdcadm
+from tests.cluster.traced import FULL_SPEED, PACED, TracedCluster
 from tests.cluster.workload import Workload
 from tests.nbd_client import NbdClient
 
@@ -25,32 +25,32 @@ def serving(cluster):
 
 
 def test_the_copying_node_stops_and_starts_alone(tmp_path):
-    with ProofCluster(tmp_path, settings=PACED) as cluster:
+    with TracedCluster(tmp_path, settings=PACED) as cluster:
         cluster.start_all()
         images = noisy_images(cluster, 41)
         size_sectors = cluster.create("r", images).size_sectors
         writer = cluster.until_synced_to("r", 1)
         others = "abc".replace(writer.name, "")
-        blocks = spread(100, size_sectors * 512 // BLOCK_BYTES, 2, 1)
+        blocks = scattered_blocks(100, size_sectors * 512 // BLOCK_BYTES, 2, 1)
         with Workload(cluster.sockets("r", others), blocks, 1) as load:
-            done(mdcadm(cluster, writer.name, "--stop", "--local", "r"))
+            assert_succeeded(mdcadm(cluster, writer.name, "--stop", "--local", "r"))
             assert serving(cluster) == others
             writer.stop()
             writer.start()
             cluster.until_in_sync("r")
-            load.progress(others)
+            load.await_progress(others)
             cluster.writer()
             assert mdcadm(cluster, writer.name, "--detail", "--test", "r").returncode == 4
             assert serving(cluster) == others
-            done(mdcadm(cluster, writer.name, "--assemble", "--scan", "--local"))
+            assert_succeeded(mdcadm(cluster, writer.name, "--assemble", "--scan", "--local"))
             assert serving(cluster) == "abc"
         cluster.stop_array("r")
         assert_identical(images)
-        assert_holds(images[1], blocks)
+        assert_has_writes(images[1], blocks)
 
 
 async def test_policy_node_and_a_refused_stop(tmp_path):
-    with ProofCluster(tmp_path, settings=f'{FAST}\n[policy]\nstop = "node"\n') as cluster:
+    with TracedCluster(tmp_path, settings=f'{FULL_SPEED}\n[policy]\nstop = "node"\n') as cluster:
         cluster.start_all()
         cluster.create("r", noisy_images(cluster))
         cluster.until_in_sync("r")
@@ -60,33 +60,35 @@ async def test_policy_node_and_a_refused_stop(tmp_path):
             assert mdcadm(cluster, "a", "--stop", "--all-nodes", "r").returncode == 1
             assert sockets["a"].stat().st_ctime_ns == created_ns, "it was stopped meanwhile"
             assert mdcadm(cluster, "b", "--stop", "r").returncode == 1
-            done(mdcadm(cluster, "a", "--stop", "r"))
+            assert_succeeded(mdcadm(cluster, "a", "--stop", "r"))
             assert serving(cluster) == "bc"
-        done(mdcadm(cluster, "c", "--stop", "--all-nodes", "r"))
+        assert_succeeded(mdcadm(cluster, "c", "--stop", "--all-nodes", "r"))
         assert mdcadm(cluster, "c", "--detail", "--test", "r").returncode == 4
-        done(mdcadm(cluster, "c", "--assemble", "r"))
+        assert_succeeded(mdcadm(cluster, "c", "--assemble", "r"))
         assert serving(cluster) == "c"
         for words in (("--readonly", "r"), ("--stop", "--all-nodes", "r"), ("r", "--fail", "x")):
             assert mdcadm(cluster, "c", "--local", *words).returncode == 2
-        done(mdcadm(cluster, "a", "--assemble", "--all-nodes", "r"))
+        assert_succeeded(mdcadm(cluster, "a", "--assemble", "--all-nodes", "r"))
         cluster.until_running("r", "abc")
 
 
 def test_a_crash_without_a_bitmap_resyncs_everything(tmp_path):
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = noisy_images(cluster)
-        done(mdcadm(cluster, "a", "-CR", "r", "-l1", "-n2", "--bitmap=none", *map(str, images)))
+        assert_succeeded(
+            mdcadm(cluster, "a", "-CR", "r", "-l1", "-n2", "--bitmap=none", *map(str, images))
+        )
         cluster.until_running("r", "abc")
         size_sectors = cluster.until_in_sync("r").size_sectors
         assert "Consistency Policy : resync" in mdcadm(cluster, "b", "--detail", "r").stdout
         assert mdcadm(cluster, "b", "--grow", "r", "--bitmap=none").returncode == 1
-        blocks = spread(100, size_sectors * 512 // BLOCK_BYTES - 1, 3, 1)
+        blocks = scattered_blocks(100, size_sectors * 512 // BLOCK_BYTES - 1, 3, 1)
         with Workload(cluster.sockets("r"), blocks, 1) as load:
             for kind in ("internal", "none"):
-                done(mdcadm(cluster, "b", "--grow", "r", f"--bitmap={kind}"))
+                assert_succeeded(mdcadm(cluster, "b", "--grow", "r", f"--bitmap={kind}"))
                 assert (cluster.detail("r").bitmap is None) == (kind == "none")
-                load.progress("abc")
+                load.await_progress("abc")
             with images[1].open("r+b") as file:  # Corrupt a sector that no client writes.
                 file.seek((superblock(images[1]).data_offset_sectors + size_sectors - 1) * 512)
                 file.write(b"torn")
@@ -95,25 +97,27 @@ def test_a_crash_without_a_bitmap_resyncs_everything(tmp_path):
             cluster.until_in_sync("r")
         cluster.stop_array("r")
         assert_identical(images)
-        assert_holds(images[1], blocks)
+        assert_has_writes(images[1], blocks)
 
 
 def test_the_bitmap_chunk_changes_under_load(tmp_path):
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = noisy_images(cluster)
-        done(mdcadm(cluster, "a", "-CR", "r", "-l1", "-n2", *map(str, images)))
+        assert_succeeded(mdcadm(cluster, "a", "-CR", "r", "-l1", "-n2", *map(str, images)))
         cluster.until_running("r", "abc")
-        blocks = spread(100, cluster.until_in_sync("r").size_sectors * 512 // BLOCK_BYTES, 3, 1)
+        blocks = scattered_blocks(
+            100, cluster.until_in_sync("r").size_sectors * 512 // BLOCK_BYTES, 3, 1
+        )
         refused = mdcadm(cluster, "b", "--grow", "r", "--bitmap-chunk=4G")
         assert (refused.returncode, "at most 2G" in refused.stderr) == (1, True)
         grow = (cluster, "b", "--grow", "r", "--bitmap-chunk=2M")
         assert "bitmap chunk: 64K -> 2048K" in mdcadm(*grow, "--dry-run", "-v").stdout
         assert cluster.detail("r").bitmap.chunk_sectors == 128
         with Workload(cluster.sockets("r"), blocks, 1) as load:
-            load.progress("abc")
-            done(mdcadm(*grow))
-            load.progress("abc")
+            load.await_progress("abc")
+            assert_succeeded(mdcadm(*grow))
+            load.await_progress("abc")
             cluster["c"].kill()
             cluster.until_running("r", "ab")
             cluster.until_in_sync("r")
@@ -121,4 +125,4 @@ def test_the_bitmap_chunk_changes_under_load(tmp_path):
         cluster.stop_array("r")
         assert read_member(str(images[1])).header.bitmap_chunk_sectors == 4096
         assert_identical(images)
-        assert_holds(images[1], blocks)
+        assert_has_writes(images[1], blocks)

@@ -11,38 +11,38 @@ import pytest
 from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import CreateArgs, Verb
 from mdcluster.metadata.scan import read_member
-from tests.cluster.proof import FAST, ProofCluster
+from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 
 IMAGE_MIB = 13
 
 
-def cut_in_creation(cluster: ProofCluster, images: list[Path]) -> None:
+def cut_power_during_create(cluster: TracedCluster, images: list[Path]) -> None:
     """Start a --create, freeze the writer before its first superblock, and kill all daemons."""
-    writer = cluster.proof(cluster.writer().name)
+    writer = cluster.traced(cluster.writer().name)
     args = CreateArgs(str(uuid.uuid4()), "r", 1, 2, tuple(map(str, images)))
 
     def ask() -> None:
         with suppress(ControlError):  # The daemon dies before it replies.
-            writer.ask(Verb.CREATE, args)
+            writer.request(Verb.CREATE, args)
 
     writer.arm_freeze("superblock")
     with ThreadPoolExecutor(1) as pool:
         asked = pool.submit(ask)
         writer.until_frozen()
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             daemon.signal(signal.SIGKILL)
         for daemon in cluster.daemons.values():
-            daemon.wait_end()
+            daemon.wait_exit()
         asked.result()
 
 
 def test_an_array_without_superblocks_starts_by_itself(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
-        cut_in_creation(cluster, images)
+        cut_power_during_create(cluster, images)
         for daemon in cluster.daemons.values():
             daemon.start()
         cluster.until_running("r", cluster.daemons)
@@ -51,10 +51,10 @@ def test_an_array_without_superblocks_starts_by_itself(tmp_path: Path) -> None:
 
 
 def test_a_disk_that_was_used_for_something_else_since_is_left_alone(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
+    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
-        cut_in_creation(cluster, images)
+        cut_power_during_create(cluster, images)
         used = next(image for image in images if read_member(str(image)).superblock is None)
         with used.open("r+b") as file:
             file.seek(16 << 10)

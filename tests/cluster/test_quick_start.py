@@ -42,7 +42,7 @@ def install_wheel(home):
     (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
 
 
-class Terminal:
+class UserShell:
     """A shell that has run `setup`, with nothing of the test environment in its PATH."""
 
     def __init__(self, home, setup):
@@ -100,10 +100,10 @@ def check_host_files(home):
 def test_a_sandbox_loses_a_site_and_gets_it_back():
     with tempfile.TemporaryDirectory() as folder:
         home = Path(folder)
-        first = Terminal(home, f"PATH={sysconfig.get_path('scripts')}:$PATH")
+        first = UserShell(home, f"PATH={sysconfig.get_path('scripts')}:$PATH")
         with first.running("mdclusterd --sandbox trial --sites", until="Ctrl-C") as (_, printed):
             setup, create, off, write, detail, on, _ = re.findall(r"(?m)^  (.*)", printed)
-            second = Terminal(home, setup)
+            second = UserShell(home, setup)
             second.run(create)
             assert re.search(r"beta .* west ", second.run("mdcadm --cluster"))
             second.run(off)
@@ -122,8 +122,8 @@ def test_quick_start(home):
     blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     start = blocks[0].splitlines()[-1]
     setup, create, write, replace, read, watch = blocks[1].splitlines()
-    first = Terminal(home, "cd source; . ~/mdcluster-env/bin/activate")
-    second = Terminal(home, setup)
+    first = UserShell(home, "cd source; . ~/mdcluster-env/bin/activate")
+    second = UserShell(home, setup)
     root = home / "sandbox"
 
     with first.running(start, until="Ctrl-C") as (sandbox, printed):

@@ -6,7 +6,7 @@ from contextlib import redirect_stderr, redirect_stdout
 
 import pytest
 
-from mdcluster.core.cures import DEVICE
+from mdcluster.core.model.cures import DEVICE
 from mdcluster.tools import mdcadm
 from tests.cluster.test_good_copies import Mirror
 from tests.walk.copies.rig import Rig
@@ -14,21 +14,21 @@ from tests.walk.report import Report
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
-THREE = "--grow r -n3 --add d2; --wait r"
+THREE_WAY = "--grow r -n3 --add d2; --wait r"
 DEGRADED = "r --fail d1"
-SPLIT = f"{THREE}; --split r d2 --name snap"
-NEW = "--create other -l1 -n2 --run --data-offset=4M"
+SPLIT = f"{THREE_WAY}; --split r d2 --name snap"
+CREATE_OTHER = "--create other -l1 -n2 --run --data-offset=4M"
 
 # Each row has the set-up commands, the refused command, and the disk to substitute for `DEVICE`.
-FIRST = [
+CURE_THEN_RETRY = [
     ("", "--zero-superblock d1", ""),
     (DEGRADED, "--zero-superblock d1", ""),
     (DEGRADED, "--zero-superblock d0", ""),
-    ("", f"{NEW} d1 d2", ""),
-    ("--stop r --all-nodes", f"{NEW} d0 d2", "d0"),
+    ("", f"{CREATE_OTHER} d1 d2", ""),
+    ("--stop r --all-nodes", f"{CREATE_OTHER} d0 d2", "d0"),
     ("", "r --replace d0", "d2"),
     ("", "--activate r", ""),
-    (THREE, "--grow r -n2", "d2"),
+    (THREE_WAY, "--grow r -n2", "d2"),
     (DEGRADED, "--grow r -n3", ""),
     (DEGRADED, "--action=check r", ""),
     (f"{DEGRADED}; wipe d1; r --remove faulty", "--action=check r", "d2"),
@@ -44,7 +44,7 @@ FIRST = [
 ]
 """Cases in which the refused command succeeds after the cure."""
 
-INSTEAD = [
+CURE_INSTEAD = [
     (DEGRADED, "r --add d1", ""),
     (f"{DEGRADED}; wipe d1", "r --re-add d1", ""),
     (f"{DEGRADED}; scribble d1", "r --re-add d1", ""),
@@ -85,13 +85,13 @@ class Shell:
         assert refusal
         return refusal
 
-    def follow(self, refusal, device, depth=0):
+    def follow_cure(self, refusal, device, depth=0):
         assert refusal.get("cures") and depth < CURES_MAX, refusal
         cure = refusal["cures"][0]
         for _, *arguments in cure["commands"]:
             words = [device if word == DEVICE else word for word in arguments]
             if next_one := self.run(words, cure["node"]):
-                self.follow(next_one, device, depth + 1)
+                self.follow_cure(next_one, device, depth + 1)
                 return
 
 
@@ -101,20 +101,20 @@ def shell(tmp_path):
         yield Shell(rig)
 
 
-@pytest.mark.parametrize(("setup", "command", "device"), FIRST)
+@pytest.mark.parametrize(("setup", "command", "device"), CURE_THEN_RETRY)
 def test_the_cure_removes_the_refusal(shell, setup, command, device):
     refusal, seen = shell.refusal_after(setup, command), []
     while refusal:
         assert refusal["text"] not in seen and len(seen) < CURES_MAX, refusal
         seen.append(refusal["text"])
-        shell.follow(refusal, device)
+        shell.follow_cure(refusal, device)
         shell.mirror.settle()
         refusal = shell.run(command.split())
 
 
-@pytest.mark.parametrize(("setup", "command", "device"), INSTEAD)
+@pytest.mark.parametrize(("setup", "command", "device"), CURE_INSTEAD)
 def test_the_cure_succeeds_in_place_of_the_command(shell, setup, command, device):
-    shell.follow(shell.refusal_after(setup, command), device)
+    shell.follow_cure(shell.refusal_after(setup, command), device)
 
 
 def test_a_start_names_the_nodes_that_it_did_not_reach(shell, capsys):
@@ -122,7 +122,7 @@ def test_a_start_names_the_nodes_that_it_did_not_reach(shell, capsys):
     assert not shell.run(["--stop", "r"])
     absent = next(node for node in "bc" if node != rig.writer())
     rig.nodes.kill(absent)
-    create = [shell.paths.get(word, word) for word in f"{NEW} d2 d3".split()]
+    create = [shell.paths.get(word, word) for word in f"{CREATE_OTHER} d2 d3".split()]
     for words in (["--assemble", "r"], create):
         assert mdcadm.main([*words, "--json", f"--socket={rig.nodes['a'].socket}"]) == 0
         out, err = capsys.readouterr()
@@ -131,7 +131,7 @@ def test_a_start_names_the_nodes_that_it_did_not_reach(shell, capsys):
 
 
 def test_add_takes_a_disk_of_a_forgotten_array_and_says_what_is_lost(shell, capsys):
-    assert not shell.run(f"{NEW} d2 d3".split())
+    assert not shell.run(f"{CREATE_OTHER} d2 d3".split())
     assert shell.run(["r", "--add", "d3"])
     assert not shell.run(["--stop", "other"])
     for disk in (disks := shell.rig.disks[2:4]):
@@ -145,7 +145,7 @@ def test_add_takes_a_disk_of_a_forgotten_array_and_says_what_is_lost(shell, caps
 
 
 def test_add_asks_before_it_overwrites_a_plain_array(shell, monkeypatch):
-    assert not shell.run(f"{NEW} --assume-clean d2 d3".split())
+    assert not shell.run(f"{CREATE_OTHER} --assume-clean d2 d3".split())
     assert not shell.run(["--release", "other"])
     words = ["r", "--add", shell.paths["d3"], f"--socket={shell.rig.nodes['a'].socket}"]
     for on_terminal, answer, code in ((False, "y", 1), (True, "n", 1), (True, "y", 0)):

@@ -11,13 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model import CLUSTER_KEY, Entry, Stamp
-from mdcluster.members.area import ENTRY_CODEC
-from mdcluster.members.survivor import shows_newer
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion
+from mdcluster.members.records import ENTRY_CODEC
+from mdcluster.members.survivor import has_newer_commit
 from mdcluster.metadata.scan import read_member
 from mdcluster.runtime.store import Store
-from mdcluster.witness.port import CODEC
-from tests.cluster.test_two_nodes import Pair, mdcadm
+from mdcluster.witness.client import CODEC
+from tests.cluster.test_two_nodes import TwoNodeCluster, mdcadm
 from tests.etcd import Etcd
 from tests.unit.witness import kit
 from tests.unit.witness.test_etcd import connect
@@ -40,7 +41,9 @@ def journal(node):
     """Return the term and the entries, by key, from the journal of a recorded node."""
     store = Store.open(node / "state", fresh=False)
     store.close()
-    return store.memory.promise.term, {key: r.entry for key, r in store.memory.entries.items()}
+    return store.contents.hard_state.term, {
+        key: r.entry for key, r in store.contents.entries.items()
+    }
 
 
 @pytest.mark.extended
@@ -48,7 +51,7 @@ def test_the_keys_in_etcd_are_the_same_witness_with_all_commits(recorded, monkey
     dump = json.loads((recorded / "etcd/keys.json").read_text())
     (term_a, _), (term_b, entries) = (journal(recorded / "etcd" / name) for name in "ab")
     cluster = entries[CLUSTER_KEY].state
-    a, b = (cluster.named(name).node for name in "ab")
+    a, b = (cluster.voter_named(name).node for name in "ab")
     with Etcd(recorded / "server") as etcd:
         client = connect(etcd.url, cluster=cluster.uuid)
         post = client.backend._post
@@ -76,7 +79,7 @@ def test_the_keys_in_etcd_are_the_same_witness_with_all_commits(recorded, monkey
 def test_the_marks_of_continue_without_hold_back_only_the_other_node(recorded):
     (term_a, _), (term_b, entries) = (journal(recorded / "marks" / name) for name in "ab")
     cluster = entries[CLUSTER_KEY]
-    a, b = (cluster.state.named(name).node for name in "ab")
+    a, b = (cluster.state.voter_named(name).node for name in "ab")
     for image, terms in (("m0", [term_a + 1]), ("m1", [term_a + 1, term_b + 1])):
         member = read_member(str(recorded / "marks/images" / image))
         assert not member.all_problems
@@ -86,17 +89,17 @@ def test_the_marks_of_continue_without_hold_back_only_the_other_node(recorded):
         ]
         for mark in marks:
             entry = ENTRY_CODEC.decode_as(Entry, mark.payload)
-            assert (entry.stamp, entry.state) == (Stamp(mark.term, 0), cluster.state)
+            assert (entry.version, entry.state) == (CommitVersion(mark.term, 0), cluster.state)
     # When both nodes know every commit, only b's last mark stops a from continuing.
     path = str(recorded / "marks/images/m1")
-    assert (shows_newer(path, entries, a), shows_newer(path, entries, b)) == (True, False)
+    assert (has_newer_commit(path, entries, a), has_newer_commit(path, entries, b)) == (True, False)
 
 
 @pytest.mark.extended
 def test_upgraded_daemons_let_only_the_marked_node_continue(recorded):
     base = recorded / "upgraded"
     base.mkdir()
-    with Pair(base, 2, default_timings=True) as cluster:
+    with TwoNodeCluster(base, 2, default_timings=True) as cluster:
         shutil.copytree(recorded / "marks", base, dirs_exist_ok=True)
         for name, other, outcome in (("a", "b", "conflict"), ("b", "a", "done")):
             daemon = cluster[name]
@@ -107,5 +110,5 @@ def test_upgraded_daemons_let_only_the_marked_node_continue(recorded):
             if outcome != "done":
                 daemon.kill()
         cluster.rejoin(cluster["a"])
-        address = f"nbd+unix:///?socket={cluster['a'].nbd('r')}"
+        address = f"nbd+unix:///?socket={cluster['a'].nbd_socket('r')}"
         subprocess.run(["qemu-io", "-fraw", "-cread -P 0x5a 0 64k", address], check=True)

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.gate import boottime_ms
 from mdcluster.tools.mdcadm import main
 from mdcluster.tools.serve.relay import Relay
+from mdcluster.write_gate import boottime_ms
 from tests.cluster.harness import free_ports
-from tests.cluster.proof import ProofCluster
+from tests.cluster.traced import TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
@@ -26,7 +26,7 @@ LIMIT_S = 60
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ProofCluster(tmp_path_factory.mktemp("s"), default_timings=True) as made:
+    with TracedCluster(tmp_path_factory.mktemp("s"), default_timings=True) as made:
         for daemon in made.daemons.values():
             daemon.start()
         made.writer(LIMIT_S)
@@ -39,7 +39,7 @@ def cluster(tmp_path_factory):
         yield made
 
 
-def words_for(daemon):
+def serve_arguments(daemon):
     return ["--serve", f"--socket={daemon.socket}", f"--config={daemon.config}", "--json"]
 
 
@@ -47,7 +47,7 @@ class Server:
     def __init__(self, daemon, *words):
         (self.port,) = free_ports(1)
         self.image = f"driver=nbd,host=127.0.0.1,port={self.port},export={words[0]}"
-        line = [*words_for(daemon), *words, f"--listen=127.0.0.1:{self.port}"]
+        line = [*serve_arguments(daemon), *words, f"--listen=127.0.0.1:{self.port}"]
         self.process = subprocess.Popen(
             [sys.executable, "-m", "mdcluster.tools.mdcadm", *line],
             stdout=subprocess.PIPE,
@@ -113,7 +113,7 @@ def qemu_io(server, command, retry_s=0):
 def test_wrong_requests_and_the_dry_run_change_nothing(cluster, capsys, tmp_path, monkeypatch):
     listen = f"--listen=127.0.0.1:{free_ports(1)[0]}"
     before = cluster.detail("r").events
-    start = [*words_for(cluster["a"]), "--dry-run"]
+    start = [*serve_arguments(cluster["a"]), "--dry-run"]
     for words, code, text in (
         (["r"], 2, "no default address"),
         (["r", "--listen=:10809"], 2, "one address of this host"),
@@ -188,10 +188,10 @@ def test_a_missing_member_delays_a_client_but_does_not_lock_it_out(cluster):
 @pytest.mark.parametrize("fault", ["freeze", "kill"])
 def test_a_write_left_on_a_failed_node_never_lands_on_newer_data(cluster, fault, capsys):
     writer = cluster.writer(LIMIT_S)
-    victim = next(daemon for daemon in cluster.living if daemon is not writer)
+    victim = next(daemon for daemon in cluster.live_daemons if daemon is not writer)
     with Server(victim, "r") as first, Server(writer, "r") as second:
         first.until("listening")
-        assert main([*words_for(victim), "r", f"--listen=127.0.0.1:{first.port}"]) == 1
+        assert main([*serve_arguments(victim), "r", f"--listen=127.0.0.1:{first.port}"]) == 1
         assert "already served" in capsys.readouterr().err
         with first.connection() as client:
             second.until("standby")
@@ -213,16 +213,18 @@ def test_a_write_left_on_a_failed_node_never_lands_on_newer_data(cluster, fault,
 
 def follower(cluster):
     writer = cluster.writer(LIMIT_S)
-    return next(daemon for daemon in cluster.living if daemon is not writer)
+    return next(daemon for daemon in cluster.live_daemons if daemon is not writer)
 
 
-def adm(daemon, verb):
+def mdcadm_succeeds(daemon, verb):
     return main([verb, "r", f"--socket={daemon.socket}"]) == 0
 
 
 def local_io(daemon, *commands):
     words = [word for command in commands for word in ("-c", command)]
-    return succeeds("qemu-io", "-f", "raw", *words, f"nbd+unix:///r?socket={daemon.nbd('r')}")
+    return succeeds(
+        "qemu-io", "-f", "raw", *words, f"nbd+unix:///r?socket={daemon.nbd_socket('r')}"
+    )
 
 
 def test_a_surviving_qemu_nbd_cannot_reach_a_later_activation(cluster):
@@ -237,7 +239,9 @@ def test_a_surviving_qemu_nbd_cannot_reach_a_later_activation(cluster):
             signal.pidfd_send_signal(child, signal.SIGSTOP)
             victim.kill()
             victim.start()
-            cluster.until(lambda: adm(victim, "--activate"), "the next activation", LIMIT_S)
+            cluster.until(
+                lambda: mdcadm_succeeds(victim, "--activate"), "the next activation", LIMIT_S
+            )
             assert local_io(victim, "write -P 2 0 4k")
             signal.pidfd_send_signal(child, signal.SIGCONT)  # qemu-nbd reconnects now and in 1 s.
             assert local_io(victim, "sleep 1500", "read -P 2 0 4k")
@@ -267,9 +271,11 @@ def test_qemu_nbd_dies_with_its_parent_and_the_next_server_cleans_up(cluster):
 def test_a_clean_daemon_stop_gives_the_client_no_error(cluster):
     """Without an I/O lease, the write waits in the daemon, so it is in flight during the stop."""
     node = follower(cluster)
-    others = [daemon for daemon in cluster.living if daemon is not node]
-    assert adm(node, "--activate")
-    image = f"driver=nbd,server.type=unix,server.path={node.nbd('r')},reconnect-delay={LIMIT_S}"
+    others = [daemon for daemon in cluster.live_daemons if daemon is not node]
+    assert mdcadm_succeeds(node, "--activate")
+    image = (
+        f"driver=nbd,server.type=unix,server.path={node.nbd_socket('r')},reconnect-delay={LIMIT_S}"
+    )
     with subprocess.Popen(
         ["qemu-io", "--image-opts", image], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
     ) as client:
@@ -285,9 +291,9 @@ def test_a_clean_daemon_stop_gives_the_client_no_error(cluster):
             for daemon in others:
                 daemon.thaw()
         node.start()
-        cluster.until(lambda: adm(node, "--activate"), "the next activation", LIMIT_S)
+        cluster.until(lambda: mdcadm_succeeds(node, "--activate"), "the next activation", LIMIT_S)
         assert b"wrote 4096/4096" in client.communicate(timeout=LIMIT_S)[0]
-    cluster.until(lambda: adm(node, "--deactivate"), "the client has gone")
+    cluster.until(lambda: mdcadm_succeeds(node, "--deactivate"), "the client has gone")
 
 
 def test_a_client_under_load_survives_a_restart_of_the_daemon(cluster):

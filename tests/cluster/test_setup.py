@@ -64,7 +64,7 @@ def test_setup_finishes_after_each_interruption(hosts):
         ("b", '"start'),
         ("a", "doctor"),
     ]:
-        hosts.interrupted("c", words, host, op)
+        hosts.run_interrupted("c", words, host, op)
     report = json.loads(hosts.mdcadm("c", *words, "--json"))
     schemas.check("setup", report)
     assert report["state"] == "done" and report["doctor"]["examined"] == ["a", "b"]
@@ -94,7 +94,7 @@ def test_a_node_is_added_and_removed(hosts):
 
     add = ["--add-node", hosts.spec("c"), "--yes"]
     for host, op in [("c", "keygen"), ("b", "write.*toml"), ("b", "reload"), ("c", '"start')]:
-        hosts.interrupted("a", add, host, op)
+        hosts.run_interrupted("a", add, host, op)
     assert "(examined: a, b, c)" in hosts.mdcadm("a", *add)
     assert hosts.files("a") == hosts.files("b") == hosts.files("c")
     hosts.mdcadm("c", "--wait-ready", "/dev/md/r")
@@ -102,7 +102,7 @@ def test_a_node_is_added_and_removed(hosts):
     hosts.mdcadm("a", "--transfer", "c")
     remove = ["--remove-node", "c", "--yes"]
     for host, op in [("c", '"op": "stop'), ("b", "write.*clusterips"), ("b", "reload")]:
-        hosts.interrupted("a", remove, host, op)
+        hosts.run_interrupted("a", remove, host, op)
     assert "(examined: a, b)" in hosts.mdcadm("a", *remove)
     assert not (hosts.base / "c/pid").exists()
     assert [text.strip() for text in hosts.files("b")] == [text.strip() for text in before]

@@ -11,10 +11,10 @@ import pytest
 
 from mdcluster.hostfiles import SHARE
 from mdcluster.tools import ocf
-from tests.cluster.proof import FAST, ProofCluster
-from tests.cluster.test_adoption import done, mdcadm
+from tests.cluster.test_adoption import assert_succeeded, mdcadm
 from tests.cluster.test_exclusive import create, refusal
 from tests.cluster.test_per_node import noisy_images, serving
+from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.cluster
 
 def test_placement_and_write_mostly(tmp_path):
     sites = "".join(f"{at} = ['{tmp_path}/images/{at[0]}?']\n" for at in ("east", "west"))
-    with ProofCluster(tmp_path, settings=f"{FAST}\n[sites]\n{sites}") as cluster:
+    with TracedCluster(tmp_path, settings=f"{FULL_SPEED}\n[sites]\n{sites}") as cluster:
         lines = cluster.clusterips.read_text()
         for name, site in zip("abc", ("east", "west", "third"), strict=True):
             lines = lines.replace(f" {name}\n", f" {name} site={site}\n")
@@ -38,30 +38,32 @@ def test_placement_and_write_mostly(tmp_path):
 
         create(cluster, "a", "r", [e1, "--write-mostly", w1], "--assume-clean")
         assert f"active sync writemostly   {w1}" in mdcadm(cluster, "a", "-D", "r").stdout
-        done(mdcadm(cluster, "a", "r", "--fail", w1, "--add", e2))
+        assert_succeeded(mdcadm(cluster, "a", "r", "--fail", w1, "--add", e2))
         assert "needed for the copy at west" in mdcadm(cluster, "a", "--why").stdout
         assert "west: NO full copy, member 1\n" in mdcadm(cluster, "a", "-D", "r").stdout
 
-        done(mdcadm(cluster, "a", "r", "--re-add", "--readwrite", w1))
+        assert_succeeded(mdcadm(cluster, "a", "r", "--re-add", "--readwrite", w1))
         cluster.until_in_sync("r")
         detail = json.loads(mdcadm(cluster, "a", "-D", "--json", "r").stdout)
         schemas.check("detail", detail)
         (array,) = detail["arrays"]
         assert array["write_mostly"] == [] and [x["complete"] for x in array["sites"]] == [True] * 2
-        done(mdcadm(cluster, "b", "r", "--add", "-W", w2))
+        assert_succeeded(mdcadm(cluster, "b", "r", "--add", "-W", w2))
         assert f"spare writemostly   {w2}" in mdcadm(cluster, "b", "-D", "r").stdout
 
 
 @pytest.mark.parametrize("by", ["agent", "hook"])
 def test_an_exclusive_array_fails_over_without_a_member(tmp_path, monkeypatch, by):
-    with ProofCluster(tmp_path, settings=f"{FAST}\n[policy]\ndegraded_wait_ms = 1000\n") as cluster:
+    with TracedCluster(
+        tmp_path, settings=f"{FULL_SPEED}\n[policy]\ndegraded_wait_ms = 1000\n"
+    ) as cluster:
         cluster.start_all()
         images = noisy_images(cluster)
         create(cluster, "c", "r", images, "--exclusive", "--assume-clean")
-        done(mdcadm(cluster, "c", "--deactivate", "r"))
+        assert_succeeded(mdcadm(cluster, "c", "--deactivate", "r"))
         cluster["c"].kill()
         images[1].unlink()
-        cluster.writer_among(cluster.living)
+        cluster.writer_among(cluster.live_daemons)
         assert "missing" in refusal(cluster, "a", "--activate", "r")
         if by == "agent":
             monkeypatch.setenv("OCF_RESKEY_array", "r")

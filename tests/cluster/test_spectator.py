@@ -4,45 +4,45 @@ import asyncio
 
 import pytest
 
-from tests.cluster.proof import ProofCluster
-from tests.cluster.test_adoption import done, mdcadm
+from tests.cluster.test_adoption import assert_succeeded, mdcadm
+from tests.cluster.traced import TracedCluster
 from tests.nbd_client import NbdClient, NbdRequestError
-from tests.timings import short
+from tests.timings import short_timing
 
 pytestmark = pytest.mark.cluster
 
-BOUND_S = 4 * short().election_max_ms / 1000
+BOUND_S = 4 * short_timing().election_max_ms / 1000
 OLD, NEW = b"1" * 4096, b"2" * 4096
 
 
 async def write(cluster, data):
-    async with await NbdClient.connect(cluster.proof("a").nbd("r")) as client:
+    async with await NbdClient.connect(cluster.traced("a").nbd_socket("r")) as client:
         await client.write(0, data)
 
 
 async def test_reads_stop_while_cut_off_and_resume(tmp_path):
-    with ProofCluster(tmp_path) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         lines = cluster.clusterips.read_text()
         cluster.clusterips.write_text(lines.replace(" c\n", " c spectator\n"))
         cluster.start_all()
         images = [str(cluster.image(f"m{leg}", 24)) for leg in range(3)]
-        done(mdcadm(cluster, "a", "-CR", "r", "-l1", "-n3", "--assume-clean", *images))
+        assert_succeeded(mdcadm(cluster, "a", "-CR", "r", "-l1", "-n3", "--assume-clean", *images))
         cluster.until(lambda: cluster.serving("r") == set("abc"), "the spectator serves it")
         await write(cluster, OLD)
-        done(mdcadm(cluster, "a", "--split", "r", "--name=snap", images[2]))
-        done(mdcadm(cluster, "c", "--assemble", "snap"))
-        spectator, voters = cluster.proof("c"), [cluster["a"], cluster["b"]]
+        assert_succeeded(mdcadm(cluster, "a", "--split", "r", "--name=snap", images[2]))
+        assert_succeeded(mdcadm(cluster, "c", "--assemble", "snap"))
+        spectator, voters = cluster.traced("c"), [cluster["a"], cluster["b"]]
 
         def blocked():
             return any(wait.cause == "lease" for wait in spectator.status().waiting)
 
         async with (
-            await NbdClient.connect(spectator.nbd("r")) as live,
-            await NbdClient.connect(spectator.nbd("snap")) as snapshot,
+            await NbdClient.connect(spectator.nbd_socket("r")) as live,
+            await NbdClient.connect(spectator.nbd_socket("snap")) as snapshot,
         ):
             assert await live.read(0, 4096) == OLD
             spectator.freeze()
-            done(mdcadm(cluster, "a", "r", "--fail", images[0]))
+            assert_succeeded(mdcadm(cluster, "a", "r", "--fail", images[0]))
             await write(cluster, NEW)
             await asyncio.sleep(BOUND_S)
             for voter in voters:

@@ -5,9 +5,9 @@ import json
 import pytest
 
 from mdcluster.tools.mdcadm import main
-from tests.cluster.chain import Chain, point_in_time
+from tests.cluster.chain import WriteChain, newest_write
 from tests.cluster.images import assert_identical
-from tests.cluster.proof import ProofCluster, copying, marks
+from tests.cluster.traced import TracedCluster, sync_writes, trace_positions
 from tests.nbd_client import NbdClient, NbdRequestError
 from tests.unit.tools.schemas import check
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.cluster
 SPLIT = "--split /dev/md/r --name=snap"
 
 
-class Admin:
+class SplitAdmin:
     """Starts the cluster with an array `r`, and runs mdcadm command lines on its nodes."""
 
     def __init__(self, cluster, capsys, legs, voters):
@@ -43,26 +43,28 @@ class Admin:
 
 
 async def test_a_spectator_reads_one_point_in_time(tmp_path, capsys):
-    with ProofCluster(tmp_path) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         lines = cluster.clusterips.read_text()
         cluster.clusterips.write_text(lines.replace(" c\n", " c spectator\n"))
-        admin = Admin(cluster, capsys, legs=3, voters=2)
-        leg, daemons = admin.images[0], cluster.living
-        with Chain(cluster.sockets("r", "ab").values()) as chain:
-            chain.progress()
+        admin = SplitAdmin(cluster, capsys, legs=3, voters=2)
+        leg, daemons = admin.images[0], cluster.live_daemons
+        with WriteChain(cluster.sockets("r", "ab").values()) as chain:
+            chain.await_progress()
             assert "suspend writes" in admin.run("a", f"{SPLIT} --dry-run -v")
             assert cluster.detail("r").snapshot is None
             first = chain.acknowledged
             snapshot = admin.json("c", f"{SPLIT} {leg}")["snapshot"]
             last, frozen = chain.acknowledged, leg.read_bytes()
             assert snapshot["ready"] and snapshot["by_bitmap"] and snapshot["pause_ms"] > 0
-            chain.progress()
+            chain.await_progress()
             for node in "ca":
                 admin.run(node, "--assemble /dev/md/snap")
-                assert first <= await point_in_time(cluster.proof(node).nbd("snap")) <= last + 1
+                assert (
+                    first <= await newest_write(cluster.traced(node).nbd_socket("snap")) <= last + 1
+                )
         assert admin.json("a", "--detail snap", "detail")["running"] == ["a", "c"]
         assert f"split   {leg}" in admin.run("a", "--detail r")
-        async with await NbdClient.connect(cluster.proof("c").nbd("snap")) as client:
+        async with await NbdClient.connect(cluster.traced("c").nbd_socket("snap")) as client:
             with pytest.raises(NbdRequestError):
                 await client.write(0, bytes(4096))
             admin.refused("c", "--stop snap", "in use")
@@ -72,17 +74,17 @@ async def test_a_spectator_reads_one_point_in_time(tmp_path, capsys):
         assert admin.json("b", "--rejoin snap --dry-run")["state"] == "planned"
         assert leg.read_bytes() == frozen
 
-        before = marks(daemons)
+        before = trace_positions(daemons)
         admin.run("c", "--rejoin snap")
         assert cluster.until_in_sync("r").snapshot is None
-        copied = copying(daemons, "recover", before)
-        assert [copied.covered(member) for member in copied.sectors_by_member] == [2048]
+        copied = sync_writes(daemons, "recover", before)
+        assert [copied.covered_sectors(member) for member in copied.sectors_by_member] == [2048]
         assert_identical(admin.images)
 
 
 def test_wrong_requests_change_nothing(tmp_path, capsys):
-    with ProofCluster(tmp_path, nodes=1) as cluster:
-        admin = Admin(cluster, capsys, legs=2, voters=1)
+    with TracedCluster(tmp_path, nodes=1) as cluster:
+        admin = SplitAdmin(cluster, capsys, legs=2, voters=1)
         (kept, leg), spare = admin.images, cluster.image("spare", 24)
         assert "--name=SNAP" in admin.run("a", "--split r", 2)
         admin.refused("a", SPLIT, "no redundancy")
@@ -121,21 +123,21 @@ def test_wrong_requests_change_nothing(tmp_path, capsys):
 
 async def test_the_writer_dies_and_a_reader_is_lost(tmp_path, capsys):
     """The dead writer's bitmap bits are kept for --rejoin, even with only one member in sync."""
-    with ProofCluster(tmp_path) as cluster:
-        admin = Admin(cluster, capsys, legs=2, voters=3)
+    with TracedCluster(tmp_path) as cluster:
+        admin = SplitAdmin(cluster, capsys, legs=2, voters=3)
         writer = cluster.writer()
         one, other = "abc".replace(writer.name, "")
-        with Chain(cluster.sockets("r", (one, other)).values()) as chain:
-            chain.progress()
+        with WriteChain(cluster.sockets("r", (one, other)).values()) as chain:
+            chain.await_progress()
             admin.run(writer.name, f"{SPLIT} --force")
             admin.run(writer.name, "--assemble snap")
-            newest = await point_in_time(writer.nbd("snap"))
+            newest = await newest_write(writer.nbd_socket("snap"))
             writer.kill()
             cluster.until_running("r", (one, other))
-            chain.progress()
+            chain.await_progress()
         assert cluster.until_in_sync("r").snapshot.by_bitmap
         admin.run(one, "--assemble snap")
-        assert await point_in_time(cluster.proof(one).nbd("snap")) == newest
+        assert await newest_write(cluster.traced(one).nbd_socket("snap")) == newest
         admin.refused(other, "--forget snap --force", f"in use on {one};")
         admin.run(one, "--stop snap")
         admin.refused(one, "--rejoin snap", "not connected")

@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.blocks import BLOCK_BYTES, spread
-from tests.cluster.images import assert_holds, assert_identical, fill_with_noise
-from tests.cluster.proof import (
-    FAST,
+from tests.blocks import BLOCK_BYTES, scattered_blocks
+from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise
+from tests.cluster.traced import (
+    FULL_SPEED,
     PACED,
     SLOW_COPY_MS,
-    ProofCluster,
+    TracedCluster,
     assert_copied,
-    assert_one_gate,
-    marks,
+    assert_one_open_write_gate,
+    trace_positions,
 )
 from tests.cluster.workload import Workload, verify_everywhere
 
@@ -29,50 +29,52 @@ WINDOW_S = 0.06
 
 
 @pytest.mark.parametrize(
-    "settings", [pytest.param(PACED, marks=pytest.mark.extended), FAST], ids=["paced", "full speed"]
+    "settings",
+    [pytest.param(PACED, marks=pytest.mark.extended), FULL_SPEED],
+    ids=["paced", "full speed"],
 )
 def test_writer_killed_in_mid_resync(tmp_path: Path, settings: str) -> None:
     """A paced resync suspends one window at a time. At full speed, it announces a window ahead."""
     rng = random.Random(settings)
-    with ProofCluster(tmp_path, settings=settings) as cluster:
+    with TracedCluster(tmp_path, settings=settings) as cluster:
         for name in cluster.daemons:
-            if settings == FAST:
-                (cluster.proof(name).faults / "slow-copy").write_text(str(SLOW_COPY_MS))
+            if settings == FULL_SPEED:
+                (cluster.traced(name).faults / "slow-copy").write_text(str(SLOW_COPY_MS))
         cluster.start_all()
         for number in range(ROUNDS):
             one_round(cluster, number, rng)
-        assert assert_one_gate(map(cluster.proof, cluster.daemons)) > ROUNDS
+        assert assert_one_open_write_gate(map(cluster.traced, cluster.daemons)) > ROUNDS
 
 
-def one_round(cluster: ProofCluster, number: int, rng: random.Random) -> None:
+def one_round(cluster: TracedCluster, number: int, rng: random.Random) -> None:
     """Create an array, kill the writer during the resync, and check that its successor finishes."""
     array = f"r{number}"
     images = [cluster.image(f"{array}-{leg}", IMAGE_MIB) for leg in range(2)]
     for image in images:
         fill_with_noise(image, number)
-    daemons = [cluster.proof(name) for name in cluster.daemons]
-    since = marks(daemons)
+    daemons = [cluster.traced(name) for name in cluster.daemons]
+    since = trace_positions(daemons)
     made = cluster.create(array, images)
     size = made.size_sectors
-    blocks = spread(240, size * 512 // BLOCK_BYTES, len(daemons), number)
+    blocks = scattered_blocks(240, size * 512 // BLOCK_BYTES, len(daemons), number)
     sockets = cluster.sockets(array)
     with Workload(sockets, blocks, number) as load:
         moment = rng.randrange(size)
         writer = cluster.until_synced_to(array, moment)
         time.sleep(rng.uniform(0, WINDOW_S))  # Kill at a random point within a window.
         writer.kill()
-        cluster.writer(TAKEOVER_S, not_=writer.name)
-        load.progress([daemon.name for daemon in cluster.living])
+        cluster.writer(TAKEOVER_S, other_than=writer.name)
+        load.await_progress([daemon.name for daemon in cluster.live_daemons])
         writer.start()
         cluster.until_running(array, cluster.daemons)
-        load.progress(cluster.daemons)
+        load.await_progress(cluster.daemons)
         cluster.until_in_sync(array)
     verify_everywhere(sockets, blocks)
     cluster.stop_array(array)
     assert_identical(images)
     for image in images:
-        assert_holds(image, blocks)
+        assert_has_writes(image, blocks)
     twice = assert_copied(daemons, images[1], made, blocks, since)
-    print(f"round {number}: killed at {moment} of {size}, copied twice: {twice}; {load.tally}")
+    print(f"round {number}: killed at {moment} of {size}, copied twice: {twice}; {load.stats}")
     for image in images:
         image.unlink()

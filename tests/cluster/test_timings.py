@@ -3,8 +3,8 @@
 import pytest
 
 from mdcluster.control.verbs import ReloadArgs, Verb
-from tests.blocks import spread
-from tests.cluster.proof import ProofCluster, assert_one_gate
+from tests.blocks import scattered_blocks
+from tests.cluster.traced import TracedCluster, assert_one_open_write_gate
 from tests.cluster.workload import Workload, verify_everywhere
 
 pytestmark = pytest.mark.cluster
@@ -20,22 +20,22 @@ def edit(daemon, lease_ms):
 
 def until_lease(cluster, old_ms, new_ms):
     change = f"lease_ms {old_ms} -> {new_ms}"
-    for daemon in cluster.living:
+    for daemon in cluster.live_daemons:
         daemon.until_line(lambda line: change in line.get("what", ""), change)
 
 
 def test_timings_change_once_every_file_agrees_and_can_be_reset(tmp_path):
-    with ProofCluster(tmp_path, default_timings=True) as cluster:
+    with TracedCluster(tmp_path, default_timings=True) as cluster:
         cluster.start_all()
         made = cluster.create("data", [cluster.image(name, 8) for name in ("d0", "d1")])
-        blocks = spread(60, made.size_sectors // 8, 3, 1)
+        blocks = scattered_blocks(60, made.size_sectors // 8, 3, 1)
         writer = cluster.writer()
         term = writer.status().term
-        second, last = (daemon for daemon in cluster.living if daemon is not writer)
+        second, last = (daemon for daemon in cluster.live_daemons if daemon is not writer)
         with Workload(cluster.sockets("data"), blocks, pause_s=0.05) as load:
             for daemon in (second, writer):
                 edit(daemon, 1500)
-                daemon.ask(Verb.RELOAD, ReloadArgs("reload"))
+                daemon.request(Verb.RELOAD, ReloadArgs("reload"))
             cluster.until(
                 lambda: (
                     ("timing", (last.name,)) in [(w.cause, w.by) for w in writer.status().waiting]
@@ -46,16 +46,16 @@ def test_timings_change_once_every_file_agrees_and_can_be_reset(tmp_path):
             last.stop()
             last.start()  # A restart reads the new timings, just as a reload does.
             until_lease(cluster, 2000, 1500)
-            load.progress(cluster.daemons)
+            load.await_progress(cluster.daemons)
         assert writer.status().term == term
         assert writer.status().lease_ms_left <= 1500
         verify_everywhere(cluster.sockets("data"), blocks)
 
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             daemon.kill()
             edit(daemon, 1800)
             words = daemon.command("--reset-timing")
             daemon.command = words.copy
         cluster.start_all()
         until_lease(cluster, 1500, 1800)
-        assert_one_gate(cluster.living)
+        assert_one_open_write_gate(cluster.live_daemons)

@@ -8,13 +8,13 @@ from contextlib import contextmanager
 import pytest
 
 from mdcluster.control.verbs import Verb
-from mdcluster.members.survivor import mark
+from mdcluster.members.survivor import write_survivor_mark
 from mdcluster.runtime.store import Store
 from mdcluster.tools import mdcinspect
 from mdcluster.witness.initialize import initialize
-from tests.blocks import BLOCK_BYTES, ContentError, spread
-from tests.cluster.images import assert_holds, assert_identical
-from tests.cluster.proof import ProofCluster, assert_one_gate
+from tests.blocks import BLOCK_BYTES, ContentError, scattered_blocks
+from tests.cluster.images import assert_has_writes, assert_identical
+from tests.cluster.traced import TracedCluster, assert_one_open_write_gate
 from tests.cluster.workload import Workload, verify_everywhere
 from tests.etcd import Etcd
 from tests.unit.tools.schemas import check
@@ -22,7 +22,7 @@ from tests.unit.tools.schemas import check
 pytestmark = pytest.mark.cluster
 
 
-class Disk:
+class QuorumDisk:
     """A quorum disk. Like `Etcd`, it has `kill` and `start`, which hide and restore the disk."""
 
     def __init__(self, path):
@@ -41,25 +41,25 @@ class Disk:
 @pytest.fixture(params=["disk", pytest.param("etcd", marks=pytest.mark.extended)])
 def witness(request, tmp_path):
     if request.param == "disk":
-        yield Disk(tmp_path / "quorum")
+        yield QuorumDisk(tmp_path / "quorum")
         return
     with Etcd(tmp_path / "etcd") as etcd:
         etcd.settings = f"[quorum]\netcd = ['{etcd.url}']\n"
         yield etcd
 
 
-class Pair(ProofCluster):
-    def begin(self):
+class TwoNodeCluster(TracedCluster):
+    def start_with_array(self):
         self.start_all()
         self.legs = [self.image(f"m{leg}", 13) for leg in range(2)]
         size = self.create("r", self.legs).size_sectors
-        self.blocks = spread(60, size * 512 // BLOCK_BYTES, 2)
+        self.blocks = scattered_blocks(60, size * 512 // BLOCK_BYTES, 2)
         self.until_in_sync("r")
 
     def load(self):
         return Workload(self.sockets("r"), self.blocks, pause_s=0.02)
 
-    def roles(self):
+    def writer_and_follower(self):
         writer = self.writer()
         return writer, self["b" if writer.name == "a" else "a"]
 
@@ -68,7 +68,7 @@ class Pair(ProofCluster):
             seen = daemon.status().witness
             return seen and seen.votes == 1 and not seen.warning and uuid in (None, seen.uuid)
 
-        self.until(lambda: all(map(votes, self.living)), "the witness votes")
+        self.until(lambda: all(map(votes, self.live_daemons)), "the witness votes")
 
     def until_no_writer(self, daemon, why):
         def told():
@@ -85,21 +85,23 @@ class Pair(ProofCluster):
     def b_fails_a_member_and_dies(self):
         self.until_running("r", "b")
         self.until_in_sync("r")
-        self.change(Verb.FAIL, "r", str(self.legs[0]))
+        self.change_member(Verb.FAIL, "r", str(self.legs[0]))
         with self.load() as load:
-            load.progress("b", writes=20)
+            load.await_progress("b", writes=20)
         self["b"].kill()
         with pytest.raises(ContentError):
-            assert_holds(self.legs[0], self.blocks)
+            assert_has_writes(self.legs[0], self.blocks)
 
 
 @contextmanager
 def pair(base, settings=""):
-    with Pair(base, 2, settings=settings) as cluster:
-        cluster.begin()
+    with TwoNodeCluster(base, 2, settings=settings) as cluster:
+        cluster.start_with_array()
         yield cluster
-        verify_everywhere(cluster.sockets("r", [d.name for d in cluster.living]), cluster.blocks)
-        assert_one_gate(cluster.daemons.values())
+        verify_everywhere(
+            cluster.sockets("r", [d.name for d in cluster.live_daemons]), cluster.blocks
+        )
+        assert_one_open_write_gate(cluster.daemons.values())
 
 
 def mdcadm(daemon, *words):
@@ -128,25 +130,27 @@ def test_each_failure_in_turn(tmp_path, witness):
 
 def kill_either_node(cluster, load):
     for role in (0, 1):
-        victim = cluster.roles()[role]
+        victim = cluster.writer_and_follower()[role]
         victim.kill()
         survivor = cluster.writer().name
         cluster.until_running("r", survivor)
-        load.progress(survivor)
+        load.await_progress(survivor)
         cluster.rejoin(victim)
 
 
 def cut_the_link(cluster, load):
     def waiting_for(cause):
-        return [d for d in cluster.living if any(w.cause == cause for w in d.status().waiting)]
+        return [
+            d for d in cluster.live_daemons if any(w.cause == cause for w in d.status().waiting)
+        ]
 
-    for daemon in cluster.living:
+    for daemon in cluster.live_daemons:
         (daemon.faults / "cut").touch()
     cluster.until(lambda: waiting_for("fencing"), "one side wants the other fenced")
     (winner,) = waiting_for("fencing")
-    (loser,) = (daemon for daemon in cluster.living if daemon is not winner)
+    (loser,) = (daemon for daemon in cluster.live_daemons if daemon is not winner)
     cluster.until(lambda: loser in waiting_for("lease"), "the other side suspends its writes")
-    load.progress(winner.name)
+    load.await_progress(winner.name)
     assert waiting_for("fencing") == [winner]
     loser.kill()
     for daemon in (winner, loser):
@@ -157,10 +161,10 @@ def cut_the_link(cluster, load):
 def lose_the_witness(cluster, load, witness):
     witness.kill()
     cluster.until(lambda: cluster.writer().status().witness.warning, "a warning")
-    cluster.change(Verb.ADD, "r", spare := str(cluster.image("spare", 13)))
-    cluster.change(Verb.REMOVE, "r", spare)
-    load.progress("ab")
-    writer, follower = cluster.roles()
+    cluster.change_member(Verb.ADD, "r", spare := str(cluster.image("spare", 13)))
+    cluster.change_member(Verb.REMOVE, "r", spare)
+    load.await_progress("ab")
+    writer, follower = cluster.writer_and_follower()
     follower.kill()
     cluster.until_no_writer(writer, "the witness cannot be used")
     witness.start()
@@ -170,21 +174,23 @@ def lose_the_witness(cluster, load, witness):
 
 def test_a_witness_is_added_replaced_and_removed_online(tmp_path):
     with pair(tmp_path) as cluster, cluster.load() as load:
-        plain = {daemon.name: daemon.config.read_text() for daemon in cluster.living}
+        plain = {daemon.name: daemon.config.read_text() for daemon in cluster.live_daemons}
 
         def configure(settings):
-            for daemon in cluster.living:
+            for daemon in cluster.live_daemons:
                 daemon.config.write_text(plain[daemon.name] + settings)
                 assert mdcadm(daemon, "--reload")["results"][0]["state"] == "done"
 
         for name in ("first", "second"):
-            disk = Disk(tmp_path / name)
+            disk = QuorumDisk(tmp_path / name)
             configure(disk.settings)
             cluster.until_witness(disk.id)
         disk.kill()
         configure("")
-        cluster.until(lambda: not any(d.status().witness for d in cluster.living), "no witness")
-        load.progress("ab")
+        cluster.until(
+            lambda: not any(d.status().witness for d in cluster.live_daemons), "no witness"
+        )
+        load.await_progress("ab")
 
 
 def test_continue_without_a_witness(tmp_path):
@@ -194,7 +200,7 @@ def test_continue_without_a_witness(tmp_path):
         return document["results"][0].get("code") or document["results"][0]["state"]
 
     with pair(tmp_path) as cluster:
-        a, b = cluster.living
+        a, b = cluster.live_daemons
         assert (continues(b, "a"), continues(b, "b")) == ("conflict", "invalid")
         a.kill()
         cluster.until_no_writer(b, "--continue-without a")
@@ -223,9 +229,9 @@ def test_continue_without_a_witness(tmp_path):
         b.kill()
         store = Store.open(b.state_dir, fresh=False)
         store.close()
-        entry = store.memory.entries["cluster"].entry
-        node = entry.state.named("b").node
-        mark(str(cluster.legs[1]), entry, node, store.memory.promise.term + 1)
+        entry = store.contents.entries["cluster"].entry
+        node = entry.state.voter_named("b").node
+        write_survivor_mark(str(cluster.legs[1]), entry, node, store.contents.hard_state.term + 1)
         a.start()
         cluster.until_no_writer(a, "--continue-without b")
         assert continues(a, "b") == "conflict"

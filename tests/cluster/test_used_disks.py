@@ -7,11 +7,11 @@ import zlib
 
 import pytest
 
-from mdcluster.members.signatures import probe
+from mdcluster.members.discovery.signatures import probe
 from mdcluster.metadata.scan import read_member
 from tests.cluster.pattern_io import pattern_io
-from tests.cluster.proof import ProofCluster
-from tests.cluster.test_create_over import runner
+from tests.cluster.test_create_over import mdcadm_runner
+from tests.cluster.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster
 
@@ -47,8 +47,8 @@ def write_gpt(path):
 
 
 def kill_writer_at_superblock(cluster, *words):
-    writer = cluster.proof(cluster.writer().name)
-    other = next(daemon for daemon in cluster.living if daemon is not writer)
+    writer = cluster.traced(cluster.writer().name)
+    other = next(daemon for daemon in cluster.live_daemons if daemon is not writer)
     command = [sys.executable, "-m", "mdcluster.tools.mdcadm", f"--socket={other.socket}"]
     writer.arm_freeze("superblock")
     with subprocess.Popen(
@@ -63,9 +63,9 @@ def kill_writer_at_superblock(cluster, *words):
 
 @pytest.mark.parametrize("option", ["--run", "--assume-clean"])
 def test_confirmed_signatures_are_erased(tmp_path, capsys, option):
-    with ProofCluster(tmp_path, 1) as cluster:
+    with TracedCluster(tmp_path, 1) as cluster:
         cluster.start_all()
-        mdcadm = runner(cluster, capsys)
+        mdcadm = mdcadm_runner(cluster, capsys)
         legs = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(3)]
         write_gpt(legs[0])
         subprocess.run(["mkswap", "-q", legs[1]], check=True)
@@ -81,14 +81,14 @@ def test_confirmed_signatures_are_erased(tmp_path, capsys, option):
 
 
 def test_overwritten_superblocks_are_rewritten_only_by_force(tmp_path, capsys):
-    with ProofCluster(tmp_path) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         cluster.start_all()
-        mdcadm = runner(cluster, capsys)
+        mdcadm = mdcadm_runner(cluster, capsys)
         legs = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
         mdcadm("-CR", "r", "-l1", "-n2", "--assume-clean", *legs)
         assert pattern_io(cluster, "write -P 7 0 4M")
         cluster.stop_array("r")
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             daemon.stop()
         for leg in legs:
             write_gpt(leg)
@@ -106,9 +106,9 @@ def test_overwritten_superblocks_are_rewritten_only_by_force(tmp_path, capsys):
 
 
 def test_create_keeps_the_data_offset_of_old_members(tmp_path, capsys):
-    with ProofCluster(tmp_path, 1) as cluster:
+    with TracedCluster(tmp_path, 1) as cluster:
         cluster.start_all()
-        mdcadm = runner(cluster, capsys)
+        mdcadm = mdcadm_runner(cluster, capsys)
         legs = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(3)]
         create = "-CR", "r", "-l1", "-n2", "--assume-clean"
         assert "at least 808K" in mdcadm(*create, "--data-offset=512K", *legs[:2], code=1)
@@ -125,9 +125,9 @@ def test_create_keeps_the_data_offset_of_old_members(tmp_path, capsys):
 
 
 def test_a_per_node_stop_frees_the_name(tmp_path, capsys):
-    with ProofCluster(tmp_path, 1, settings='[policy]\nstop = "node"\n') as cluster:
+    with TracedCluster(tmp_path, 1, settings='[policy]\nstop = "node"\n') as cluster:
         cluster.start_all()
-        mdcadm = runner(cluster, capsys)
+        mdcadm = mdcadm_runner(cluster, capsys)
         legs = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(3)]
         create = "r", "-l1", "-n2", *legs[:2]
         mdcadm("-CR", *create, "--assume-clean")

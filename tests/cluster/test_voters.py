@@ -8,15 +8,15 @@ import pytest
 
 from mdcluster.control.verbs import NodeArgs, Verb
 from tests.cluster.harness import free_ports
-from tests.cluster.proof import ProofCluster
-from tests.cluster.test_still import writes
+from tests.cluster.test_readonly_and_pause import can_write
+from tests.cluster.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster
 
 
 def test_a_node_is_added_and_removed_while_an_array_runs(tmp_path: Path) -> None:
     """The removed node stops the array and leaves cleanly, so it needs no fencing."""
-    with ProofCluster(tmp_path, nodes=4) as cluster:
+    with TracedCluster(tmp_path, nodes=4) as cluster:
         old = [cluster[name] for name in "abc"]
         cluster.write_clusterips("abc")
         for daemon in old:
@@ -37,13 +37,13 @@ def test_a_node_is_added_and_removed_while_an_array_runs(tmp_path: Path) -> None
         cluster.until_running("data", "abc")
         cluster.until(lambda: old[0].status().quorum.voters == 3, "three voters")
         cluster.until(lambda: not cluster.writer().status().waiting, "nothing waits")
-        assert "node_evicted" not in {line["event"] for daemon in old for line in daemon.lines}
+        assert "node_evicted" not in {line["event"] for daemon in old for line in daemon.log_lines}
         assert cluster["d"].stop() == 0
 
 
 def test_a_new_host_in_the_place_of_an_old_one_is_admitted(tmp_path: Path) -> None:
     """The new host has no vote until --admit, and the writer's status recommends that command."""
-    with ProofCluster(tmp_path) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         cluster.start_all()
         cluster.writer()
         new = cluster["c"]
@@ -64,19 +64,19 @@ def test_a_new_host_in_the_place_of_an_old_one_is_admitted(tmp_path: Path) -> No
 
 async def test_roles_change_with_a_restart(tmp_path: Path) -> None:
     """One of two voters becomes a spectator, and then a voter again."""
-    with ProofCluster(tmp_path, nodes=2) as cluster:
+    with TracedCluster(tmp_path, nodes=2) as cluster:
         cluster.start_all()
         old = cluster.writer()
         cluster.create("r", [cluster.image("one"), cluster.image("two")])
         both = cluster.clusterips.read_text()
 
         cluster.clusterips.write_text(both.replace(f" {old.name}\n", f" {old.name} spectator\n"))
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             daemon.signal(signal.SIGHUP)
         old.until_line(lambda line: "is now a spectator" in line.get("text", ""), "a restart")
         assert old.stop() == 0
         old.start()
-        new = cluster.writer(not_=old.name)
+        new = cluster.writer(other_than=old.name)
         cluster.until(lambda: new.status().quorum.voters == 1, "one voter")
 
         cluster.clusterips.write_text(both)
@@ -84,14 +84,14 @@ async def test_roles_change_with_a_restart(tmp_path: Path) -> None:
         assert old.stop() == 0
         old.start()
         cluster.until_running("r", "ab")
-        assert [await writes(path) for path in cluster.sockets("r").values()] == [True] * 2
+        assert [await can_write(path) for path in cluster.sockets("r").values()] == [True] * 2
 
 
-def test_the_last_but_one_voter_goes(tmp_path: Path) -> None:
+def test_one_of_two_voters_is_removed(tmp_path: Path) -> None:
     """The removed voter need not reload, and could not load a clusterips file that omits it."""
-    with ProofCluster(tmp_path, nodes=2) as cluster:
+    with TracedCluster(tmp_path, nodes=2) as cluster:
         cluster.start_all()
-        cluster["a"].ask(Verb.TRANSFER, NodeArgs("move", "a"))
+        cluster["a"].request(Verb.TRANSFER, NodeArgs("move", "a"))
         cluster.until(lambda: cluster.writer() is cluster["a"], "a is the writer")
         cluster.write_clusterips("a")
         cluster["a"].signal(signal.SIGHUP)
@@ -102,7 +102,7 @@ def test_the_last_but_one_voter_goes(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("moved", [1, 3])
 def test_nodes_without_names_change_their_addresses(tmp_path, moved):
-    with ProofCluster(tmp_path) as cluster:
+    with TracedCluster(tmp_path) as cluster:
 
         def start(ports):
             for daemon, port in zip(cluster.daemons.values(), ports, strict=False):
@@ -112,9 +112,9 @@ def test_nodes_without_names_change_their_addresses(tmp_path, moved):
             cluster.start_all()
 
         start(free_ports(3))
-        assert [daemon.stop() for daemon in cluster.living] == [0, 0, 0]
+        assert [daemon.stop() for daemon in cluster.live_daemons] == [0, 0, 0]
         start(free_ports(moved))
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             cluster.until(
                 lambda d=daemon: (
                     sorted(n.name for n in d.status().nodes) == sorted(cluster.daemons)

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from mdcluster.tools.mdcadm import main
-from tests.cluster.proof import ProofCluster
 from tests.cluster.test_fencing import mdcadm as run_mdcadm
+from tests.cluster.traced import TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster
@@ -24,7 +24,7 @@ def test_a_cold_start_with_a_late_node_and_a_late_member(tmp_path, capsys):
         assert document["ready"] or document["waited_ms"] >= timeout * 1000
         return {wait["cause"] for wait in document["waiting"]}
 
-    with ProofCluster(tmp_path, 2, settings="[policy]\ndegraded_wait_ms = 600000\n") as cluster:
+    with TracedCluster(tmp_path, 2, settings="[policy]\ndegraded_wait_ms = 600000\n") as cluster:
         assert causes(0) == {"daemon"}
         cluster.start_all()
         images = [cluster.image(f"m{leg}", 13) for leg in range(2)]
@@ -32,7 +32,7 @@ def test_a_cold_start_with_a_late_node_and_a_late_member(tmp_path, capsys):
         cluster.until_in_sync("r")
         assert causes(60) == set()
         assert "unknown" in causes(0, "typo")
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             daemon.kill()
         away = images[1].rename(tmp_path / "away")
         cluster["a"].start()
@@ -51,20 +51,20 @@ def test_usage_errors(words, tmp_path):
 
 
 def test_an_activation_at_boot_waits_for_the_daemon_and_a_quorum(tmp_path):
-    with ProofCluster(tmp_path) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         cluster.start_all()
         a, b = cluster["a"], cluster["b"]
         cluster.create("r", [cluster.image(f"m{leg}", 13) for leg in range(2)])
         assert run_mdcadm(a, "--exclusive", "r").returncode == 0
         assert "active on a" in run_mdcadm(b, "--activate", "r", "--timeout=infinity").stderr
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             daemon.kill()
         late = run_mdcadm(a, "--activate", "r", "--timeout=0")
         assert late.returncode == 1 and "timed out: no daemon" in late.stderr
         with ThreadPoolExecutor() as pool:
             activation = pool.submit(run_mdcadm, a, "--activate", "r", "--timeout=infinity")
             a.start()
-            a.until("daemon_started")
+            a.until_event("daemon_started")
             assert not activation.done()
             b.start()
             assert activation.result().returncode == 0, activation.result().stderr

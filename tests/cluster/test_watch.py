@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Daemon
-from tests.cluster.proof import PACED, ProofCluster
+from tests.cluster.traced import PACED, TracedCluster
 from tests.terminal import Terminal
 from tests.unit.tools import schemas
 
@@ -23,38 +23,44 @@ def command(daemon: Daemon, *words: str) -> list[str]:
 
 
 def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path, settings=PACED) as cluster:
+    with TracedCluster(tmp_path, settings=PACED) as cluster:
         cluster.start_all()
         writer = cluster.writer()
-        follower = next(daemon for daemon in cluster.living if daemon is not writer)
+        follower = next(daemon for daemon in cluster.live_daemons if daemon is not writer)
         with Terminal(command(follower)) as terminal:
-            terminal.until(lambda text: f"writer {writer.name}" in text)
-            terminal.until(lambda text: "Nodes: 3 of 3 alive" in text)
+            terminal.until_screen(lambda text: f"writer {writer.name}" in text)
+            terminal.until_screen(lambda text: "Nodes: 3 of 3 alive" in text)
             cluster.create("r", [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)])
-            terminal.until(lambda text: "/dev/md/r  raid1  2/2" in text and "on 3 nodes" in text)
-            terminal.until(lambda text: "resync [=" in text and "KiB/s" in text)
-            before = len(terminal.sent)
-            terminal.until(lambda text: "resync [===========" in text)
-            sent = terminal.sent[before:]  # --watch must redraw only the lines that change.
+            terminal.until_screen(
+                lambda text: "/dev/md/r  raid1  2/2" in text and "on 3 nodes" in text
+            )
+            terminal.until_screen(lambda text: "resync [=" in text and "KiB/s" in text)
+            before = len(terminal.output)
+            terminal.until_screen(lambda text: "resync [===========" in text)
+            sent = terminal.output[before:]  # --watch must redraw only the lines that change.
             assert sent.count(b"Nodes: ") < max(sent.count(b"resync ["), 2)
             cluster.until_in_sync("r")
-            terminal.until(lambda text: "resync" not in text.partition("Events")[0])
+            terminal.until_screen(lambda text: "resync" not in text.partition("Events")[0])
 
             follower.kill()
-            terminal.until(lambda text: "RECONNECTING: " in text)
+            terminal.until_screen(lambda text: "RECONNECTING: " in text)
             follower.start()
-            terminal.until(lambda text: "RECONNECTING" not in text and "3 of 3 alive" in text)
+            terminal.until_screen(
+                lambda text: "RECONNECTING" not in text and "3 of 3 alive" in text
+            )
             writer.kill()
-            new = cluster.writer(not_=writer.name)
-            terminal.until(lambda text: f"writer {new.name}, term" in text)
-            terminal.until(lambda text: "Nodes: 2 of 3 alive" in text and " fenced  " in text)
+            new = cluster.writer(other_than=writer.name)
+            terminal.until_screen(lambda text: f"writer {new.name}, term" in text)
+            terminal.until_screen(
+                lambda text: "Nodes: 2 of 3 alive" in text and " fenced  " in text
+            )
             terminal.press(b"q")
-            assert terminal.end() == 0
-            assert terminal.attributes() == terminal.mode
+            assert terminal.wait_exit() == 0
+            assert terminal.attributes() == terminal.initial_attributes
 
 
 def test_json_lines_of_a_real_daemon_fit_their_schema(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path, settings=PACED) as cluster:
+    with TracedCluster(tmp_path, settings=PACED) as cluster:
         cluster.start_all()
         process = subprocess.Popen(command(cluster["a"], "--json"), stdout=subprocess.PIPE)
         assert process.stdout is not None

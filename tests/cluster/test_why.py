@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Cluster
-from tests.cluster.proof import ProofCluster
 from tests.cluster.test_bad_input import create, mdcadm
+from tests.cluster.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster
 
 
-def test_an_array_of_a_cluster_that_forgot_it_is_told_until_it_is_taken_over(
+def test_a_forgotten_array_is_reported_until_it_is_adopted(
     tmp_path: Path,
 ) -> None:
     with Cluster(tmp_path) as cluster:
@@ -27,7 +27,7 @@ def test_an_array_of_a_cluster_that_forgot_it_is_told_until_it_is_taken_over(
             shutil.rmtree(daemon.state_dir)
         cluster.start_all()
 
-        for daemon in cluster.living:
+        for daemon in cluster.live_daemons:
             (told,) = json.loads(mdcadm(daemon, "--why", "--json").out)["waiting"]
             assert (told["subject"], told["cause"]) == ("r", "unknown")
             assert len(told["by"]) == 2 and "earlier cluster of this name" in told["reason"]
@@ -75,11 +75,11 @@ def test_a_cluster_put_back_to_old_state_directories_says_why_it_writes_nothing(
 
 
 def test_a_node_that_cannot_store_a_change_is_named_by_the_writer(tmp_path: Path) -> None:
-    with ProofCluster(tmp_path) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         images = [cluster.image(f"m{leg}", 13) for leg in range(2)]
         cluster.start_all()
         writer = cluster.writer()
-        full = next(daemon for daemon in cluster.living if daemon is not writer)
+        full = next(daemon for daemon in cluster.live_daemons if daemon is not writer)
         assert create(writer, "r", *images).code == 0
         room_bytes = (full.state_dir / "journal").stat().st_size + 10
         resource.prlimit(full.pid, resource.RLIMIT_FSIZE, (room_bytes, resource.RLIM_INFINITY))

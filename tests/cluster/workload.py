@@ -16,7 +16,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from tests.blocks import BLOCK_BYTES, Block, ContentError, encode_block, torn
+from tests.blocks import BLOCK_BYTES, Block, ContentError, encode_block, is_torn
 from tests.nbd_client import (
     NbdClient,
     NbdConnectError,
@@ -24,7 +24,7 @@ from tests.nbd_client import (
     NbdRequestError,
 )
 
-ANSWER_MAX_S = 30.0
+REQUEST_TIMEOUT_S = 30.0
 """The timeout of one request. Suspended writes resume much sooner, unless something is stuck."""
 RECONNECT_S = 0.05
 PAUSE_S = 0.004
@@ -32,7 +32,7 @@ PAUSE_S = 0.004
 
 
 @dataclass(slots=True)
-class Tally:
+class WorkloadStats:
     """The request counts of a workload, and its slowest request."""
 
     writes: int = 0
@@ -41,34 +41,34 @@ class Tally:
     torn_reads: int = 0
     reconnects: int = 0
     longest_ms: int = 0
-    longest: str = ""
+    longest_request: str = ""
 
-    def took(self, began_s: float, what: str) -> None:
+    def record_latency(self, began_s: float, what: str) -> None:
         ms = int((time.monotonic() - began_s) * 1000)
         if ms > self.longest_ms:
-            self.longest_ms, self.longest = ms, what
+            self.longest_ms, self.longest_request = ms, what
 
 
 @dataclass(slots=True)
 class Workload:
     """Writing and reading clients on each socket. They run in one thread during a `with` block.
 
-    The n-th node in name order writes the `known` blocks of owner n. If the array already holds
-    versions from an earlier workload, pass the same `known` objects again.
+    The n-th node in name order writes the `blocks` blocks of owner n. If the array already holds
+    versions from an earlier workload, pass the same `blocks` objects again.
     """
 
     sockets: dict[str, Path]
-    known: list[Block]
+    blocks: list[Block]
     seed: int = 0
     writers: int = 2
     pause_s: float = PAUSE_S
-    tally: Tally = field(default_factory=Tally)
+    stats: WorkloadStats = field(default_factory=WorkloadStats)
     problems: list[str] = field(default_factory=list)
     _thread: threading.Thread | None = None
     _loop: asyncio.AbstractEventLoop | None = None
     _stop: asyncio.Event = field(default_factory=asyncio.Event)
-    _news: threading.Condition = field(default_factory=threading.Condition)
-    _done: dict[str, int] = field(default_factory=dict)
+    _changed: threading.Condition = field(default_factory=threading.Condition)
+    _writes_by_node: dict[str, int] = field(default_factory=dict)
 
     # --- called in the test's thread -------------------------------------------------------
 
@@ -76,7 +76,7 @@ class Workload:
         started = threading.Event()
         self._thread = threading.Thread(target=self._main, args=(started,), daemon=True)
         self._thread.start()
-        assert started.wait(ANSWER_MAX_S)
+        assert started.wait(REQUEST_TIMEOUT_S)
         return self
 
     def __exit__(
@@ -87,7 +87,7 @@ class Workload:
     ) -> None:
         assert self._loop is not None and self._thread is not None
         self._loop.call_soon_threadsafe(self._stop.set)
-        self._thread.join(2 * ANSWER_MAX_S)
+        self._thread.join(2 * REQUEST_TIMEOUT_S)
         if kind is None:
             assert not self._thread.is_alive(), "clients do not end"
             self.check()
@@ -97,19 +97,20 @@ class Workload:
         if self.problems:
             raise ContentError("\n".join(self.problems[:10]))
 
-    def progress(self, names: Iterable[str], writes: int = 3, limit_s: float = 20.0) -> None:
+    def await_progress(self, names: Iterable[str], writes: int = 3, limit_s: float = 20.0) -> None:
         """Wait until each node in `names` has acknowledged another `writes` writes."""
-        with self._news:
-            wanted = {name: self._done.get(name, 0) + writes for name in names}
-            done = self._news.wait_for(
+        with self._changed:
+            wanted = {name: self._writes_by_node.get(name, 0) + writes for name in names}
+            done = self._changed.wait_for(
                 lambda: (
-                    bool(self.problems) or all(self._done.get(n, 0) >= w for n, w in wanted.items())
+                    bool(self.problems)
+                    or all(self._writes_by_node.get(n, 0) >= w for n, w in wanted.items())
                 ),
                 limit_s,
             )
         self.check()
-        behind = {n: w - self._done.get(n, 0) for n, w in wanted.items()}
-        assert done, f"writes do not go on within {limit_s} s, missing {behind}; {self.tally}"
+        behind = {n: w - self._writes_by_node.get(n, 0) for n, w in wanted.items()}
+        assert done, f"writes do not go on within {limit_s} s, missing {behind}; {self.stats}"
 
     # --- called in the clients' thread -------------------------------------------------------
 
@@ -120,7 +121,7 @@ class Workload:
             names = sorted(self.sockets)
             calls: list[Coroutine[Any, Any, None]] = []
             for index, name in enumerate(names):
-                mine = [block for block in self.known if block.owner == index]
+                mine = [block for block in self.blocks if block.owner == index]
                 parts = [mine[part :: self.writers] for part in range(self.writers)]
                 works = [*(self._writes(name, part) for part in parts), self._reads(name)]
                 calls += [self._client(name, n, work) for n, work in enumerate(works)]
@@ -132,9 +133,9 @@ class Workload:
             self._problem(f"the clients broke: {error!r}")
 
     def _problem(self, text: str) -> None:
-        with self._news:
+        with self._changed:
             self.problems.append(text)
-            self._news.notify_all()
+            self._changed.notify_all()
 
     async def _client(
         self, name: str, number: int, work: Callable[[NbdClient, random.Random], Awaitable[None]]
@@ -152,13 +153,13 @@ class Workload:
                     await work(client, rng)
                     await self._pause(self.pause_s)
             except NbdDisconnectedError:
-                self.tally.reconnects += 1
+                self.stats.reconnects += 1
             except ContentError as error:
                 self._problem(str(error))
                 return
             except (TimeoutError, NbdRequestError) as error:
                 if isinstance(error, NbdRequestError) and error.errno == errno.ESHUTDOWN:
-                    self.tally.reconnects += 1  # The array was stopped while the client used it.
+                    self.stats.reconnects += 1  # The array was stopped while the client used it.
                     continue
                 self._problem(f"{name}: {type(error).__name__}: {error}")
                 return
@@ -178,23 +179,23 @@ class Workload:
             version, began_s = block.issued, time.monotonic()
             data = encode_block(block.owner, block.number, version)
             try:
-                async with asyncio.timeout(ANSWER_MAX_S):
+                async with asyncio.timeout(REQUEST_TIMEOUT_S):
                     await client.write(block.number * BLOCK_BYTES, data)
             except BaseException:
-                self.tally.in_doubt += 1
+                self.stats.in_doubt += 1
                 raise
             block.acknowledged = version
-            self.tally.writes += 1
-            self.tally.took(began_s, f"write of block {block.number} on {name}")
-            with self._news:
-                self._done[name] = self._done.get(name, 0) + 1
-                self._news.notify_all()
+            self.stats.writes += 1
+            self.stats.record_latency(began_s, f"write of block {block.number} on {name}")
+            with self._changed:
+                self._writes_by_node[name] = self._writes_by_node.get(name, 0) + 1
+                self._changed.notify_all()
 
         return write
 
     def _reads(self, name: str) -> Callable[[NbdClient, random.Random], Awaitable[None]]:
         async def read(client: NbdClient, rng: random.Random) -> None:
-            await self._read(client, rng.choice(self.known), name)
+            await self._read(client, rng.choice(self.blocks), name)
 
         return read
 
@@ -202,18 +203,18 @@ class Workload:
         """Read and verify a block. Retry a torn read if a concurrent write can explain it."""
         while True:
             at_least, issued, began_s = block.acknowledged, block.issued, time.monotonic()
-            async with asyncio.timeout(ANSWER_MAX_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 data = await client.read(block.number * BLOCK_BYTES, BLOCK_BYTES)
-            self.tally.took(began_s, f"read of block {block.number} on {name}")
+            self.stats.record_latency(began_s, f"read of block {block.number} on {name}")
             try:
                 block.check(data, at_least, name)
             except ContentError:
                 undisturbed = at_least == issued == block.issued
-                if undisturbed or not torn(data):
+                if undisturbed or not is_torn(data):
                     raise
-                self.tally.torn_reads += 1
+                self.stats.torn_reads += 1
                 continue
-            self.tally.reads += 1
+            self.stats.reads += 1
             return
 
 
@@ -225,7 +226,7 @@ def verify_everywhere(sockets: dict[str, Path], known: Iterable[Block]) -> None:
         async with await NbdClient.connect(sockets[name]) as client:
             for start in range(0, len(blocks), 16):
                 part = blocks[start : start + 16]
-                async with asyncio.timeout(ANSWER_MAX_S):
+                async with asyncio.timeout(REQUEST_TIMEOUT_S):
                     answers = await asyncio.gather(
                         *(client.read(b.number * BLOCK_BYTES, BLOCK_BYTES) for b in part)
                     )
@@ -243,7 +244,7 @@ def write_now(socket: Path, block: Block) -> None:
     """Write the block's next version, and wait for the acknowledgement."""
 
     async def write() -> None:
-        async with await NbdClient.connect(socket) as client, asyncio.timeout(ANSWER_MAX_S):
+        async with await NbdClient.connect(socket) as client, asyncio.timeout(REQUEST_TIMEOUT_S):
             block.issued += 1
             data = encode_block(block.owner, block.number, block.issued)
             await client.write(block.number * BLOCK_BYTES, data)

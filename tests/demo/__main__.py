@@ -22,7 +22,7 @@ from tests.demo.view import View, make_view
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
 LOG_LINES = 8
-LOG_HEAD = ("time", "level", "on", "event")
+LOG_STANDARD_KEYS = ("time", "level", "on", "event")
 
 
 def main() -> int:
@@ -34,11 +34,11 @@ def main() -> int:
     keep: bool = parser.parse_args().keep
     signal.signal(signal.SIGTERM, _interrupt)
     signal.signal(signal.SIGHUP, _interrupt)
-    with make_view() as view, _place(keep, view) as base:
-        return _tell(base, view)
+    with make_view() as view, _work_directory(keep, view) as base:
+        return _run_story(base, view)
 
 
-def _tell(base: Path, view: View) -> int:
+def _run_story(base: Path, view: View) -> int:
     cluster = DemoCluster(base)
     try:
         with cluster:
@@ -56,14 +56,14 @@ def _tell(base: Path, view: View) -> int:
 def _logs(cluster: DemoCluster) -> Iterator[str]:
     """Yield the last log lines of each daemon."""
     for daemon in cluster.daemons.values():
-        for line in daemon.lines[-LOG_LINES:]:
-            facts = {key: value for key, value in line.items() if key not in LOG_HEAD}
+        for line in daemon.log_lines[-LOG_LINES:]:
+            facts = {key: value for key, value in line.items() if key not in LOG_STANDARD_KEYS}
             told = " ".join(f"{key}={value}" for key, value in facts.items())
             yield f"  {daemon.name}  {line.get('time', '')}  {line['event']}  {told}"
 
 
 @contextmanager
-def _place(keep: bool, view: View) -> Iterator[Path]:
+def _work_directory(keep: bool, view: View) -> Iterator[Path]:
     """Yield a temporary directory for the demo's files, and delete it afterwards unless `keep`."""
     base = Path(tempfile.mkdtemp(prefix="mdcluster-demo-"))
     try:

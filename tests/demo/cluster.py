@@ -21,7 +21,7 @@ from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.tools.mdcadm import main as mdcadm_main
-from tests.cluster.harness import Cluster, Daemon, TooLongError
+from tests.cluster.harness import Cluster, Daemon, WaitTimeoutError
 from tests.demo.errors import CheckError
 
 ARRAY: Final = "data"
@@ -38,13 +38,13 @@ window_max_kib = {WINDOW_KIB}
 """The resync is slow enough to watch, and all its windows have the same size."""
 IMAGE_MIB: Final = 40
 EVENTS_KEPT: Final = 2000
-LOOK_AGAIN_S: Final = 0.1
+POLL_S: Final = 0.1
 """The polling interval for changes that produce no event, such as the renewal of a lease."""
 LIMIT_S: Final = 20.0
 
 
 @dataclass(frozen=True, slots=True)
-class Happening:
+class NodeEvent:
     """An event from a node. `at_s` is its time of arrival on the monotonic clock."""
 
     at_s: float
@@ -53,12 +53,12 @@ class Happening:
     facts: dict[str, Any]
 
 
-class Feed:
+class EventFeed:
     """The merged event streams of all daemons. A stream that ends is reopened."""
 
     def __init__(self, daemons: list[Daemon]) -> None:
-        self._news = threading.Condition()
-        self._kept: deque[Happening] = deque(maxlen=EVENTS_KEPT)
+        self._new_event = threading.Condition()
+        self._history: deque[NodeEvent] = deque(maxlen=EVENTS_KEPT)
         self._closed = threading.Event()
         for daemon in daemons:
             threading.Thread(target=self._listen, args=(daemon,), daemon=True).start()
@@ -67,23 +67,25 @@ class Feed:
         """Stop reopening streams. The open streams end when their daemons exit."""
         self._closed.set()
 
-    def recent(self, count: int) -> list[Happening]:
+    def recent(self, count: int) -> list[NodeEvent]:
         """Return the last `count` events, leaving out the frequent `sync_moved`."""
-        with self._news:
-            told = (one for one in reversed(self._kept) if one.kind != "sync_moved")
+        with self._new_event:
+            told = (one for one in reversed(self._history) if one.kind != "sync_moved")
             return [one for _, one in zip(range(count), told, strict=False)][::-1]
 
-    def heard(self, wanted: Callable[[Happening], bool], since_s: float = 0.0) -> list[Happening]:
+    def matching(
+        self, wanted: Callable[[NodeEvent], bool], since_s: float = 0.0
+    ) -> list[NodeEvent]:
         """Return the events since `since_s` that satisfy `wanted`, oldest first."""
-        with self._news:
-            return [one for one in self._kept if one.at_s >= since_s and wanted(one)]
+        with self._new_event:
+            return [one for one in self._history if one.at_s >= since_s and wanted(one)]
 
     def wait(
-        self, wanted: Callable[[Happening], bool], what: str, since_s: float = 0.0
-    ) -> Happening:
+        self, wanted: Callable[[NodeEvent], bool], what: str, since_s: float = 0.0
+    ) -> NodeEvent:
         """Return the first event since `since_s` that satisfies `wanted`, waiting if needed."""
-        self.until(lambda: bool(self.heard(wanted, since_s)), what)
-        return self.heard(wanted, since_s)[0]
+        self.until(lambda: bool(self.matching(wanted, since_s)), what)
+        return self.matching(wanted, since_s)[0]
 
     def until(self, reached: Callable[[], bool], what: str, limit_s: float = LIMIT_S) -> None:
         """Wait until `reached` is true. It is tested after every event and periodically."""
@@ -91,24 +93,24 @@ class Feed:
         while not reached():
             left_s = end_s - time.monotonic()
             if left_s <= 0:
-                raise TooLongError(f"not within {limit_s:g} s: {what}")
-            with self._news:
-                self._news.wait(min(LOOK_AGAIN_S, left_s))
+                raise WaitTimeoutError(f"not within {limit_s:g} s: {what}")
+            with self._new_event:
+                self._new_event.wait(min(POLL_S, left_s))
 
     def _listen(self, daemon: Daemon) -> None:
         while not self._closed.is_set():
             try:
                 for happening in self._events(daemon):
-                    with self._news:
-                        self._kept.append(happening)
-                        self._news.notify_all()
+                    with self._new_event:
+                        self._history.append(happening)
+                        self._new_event.notify_all()
             except ControlError:  # The daemon has not started yet, or has exited.
                 self._closed.wait(0.02)
 
-    def _events(self, daemon: Daemon) -> Iterator[Happening]:
-        with Client(daemon.socket, silence_s=3600) as client:
+    def _events(self, daemon: Daemon) -> Iterator[NodeEvent]:
+        with Client(daemon.socket, silence_timeout_s=3600) as client:
             for line in client.events():
-                yield Happening(time.monotonic(), daemon.name, line.event, line.fields)
+                yield NodeEvent(time.monotonic(), daemon.name, line.event, line.fields)
 
 
 class DemoCluster(Cluster):
@@ -117,7 +119,7 @@ class DemoCluster(Cluster):
     def __init__(self, base: Path) -> None:
         super().__init__(base, settings=SETTINGS, default_timings=True)
         self.use_keys()
-        self.feed = Feed(list(self.daemons.values()))
+        self.feed = EventFeed(list(self.daemons.values()))
         self.changes_s: list[float] = []
 
     def __exit__(
@@ -141,7 +143,7 @@ class DemoCluster(Cluster):
 
     def other_than(self, daemon: Daemon) -> Daemon:
         """Return another live node, to show that commands work on any node."""
-        return next(one for one in self.living if one is not daemon)
+        return next(one for one in self.live_daemons if one is not daemon)
 
     def mdcadm(self, daemon: Daemon, *words: str) -> str:
         """Run `mdcadm` on this node and return its output. Raise `CheckError` if it fails."""
@@ -157,7 +159,7 @@ class DemoCluster(Cluster):
     def detail(self, daemon: Daemon | None = None) -> ArrayDetail:
         """Return the array's detail as seen by this daemon, or by the writer if none is given."""
         with (daemon or self.writer()).client() as client:
-            return client.ask(Verb.DETAIL, ArrayArgs(ARRAY), ArrayDetail)
+            return client.query(Verb.DETAIL, ArrayArgs(ARRAY), ArrayDetail)
 
     def until_running(self, count: int) -> None:
         """Wait until exactly `count` nodes run the array."""

@@ -13,18 +13,18 @@ from mdcluster.control.arrays import ArrayDetail
 from tests.cluster.harness import Daemon
 from tests.cluster.images import SECTOR_BYTES, fill_with_noise
 from tests.cluster.workload import Workload
-from tests.demo.cluster import ARRAY, IMAGE_MIB, SPEED_KIB, WINDOW_KIB, DemoCluster, Happening
+from tests.demo.cluster import ARRAY, IMAGE_MIB, SPEED_KIB, WINDOW_KIB, DemoCluster, NodeEvent
 from tests.demo.errors import check
 from tests.demo.view import View
-from tests.demo.workload import Clients, compare_legs, copied_up_to
+from tests.demo.workload import Clients, compare_members, copied_up_to
 
 KILL_AT: Final = 0.4
 """The fraction of the resync that is complete when the writer is killed."""
 TAKEOVER_MAX_S: Final = 5.0
 """The demo fails if a takeover needs longer. An unloaded machine needs one election timeout."""
 WINDOW_SECTORS: Final = 2 * WINDOW_KIB
-TWICE_MAX_SECTORS: Final = 2 * WINDOW_SECTORS
-EXAMINED: Final = (
+RECOPIED_MAX_SECTORS: Final = 2 * WINDOW_SECTORS
+EXAMINE_FIELDS: Final = (
     "Magic",
     "Version",
     "Array UUID",
@@ -47,7 +47,7 @@ class Figures:
 
     election_s: float = 0.0
     takeover_s: float = 0.0
-    twice_sectors: int = 0
+    recopied_sectors: int = 0
     verified: int = 0
 
 
@@ -63,9 +63,9 @@ class Story:
         """Run all steps and return the rows of the summary table, as label and value."""
         self.elect()
         clients = self.create()
-        with clients.load(clients.ahead) as load:
+        with clients.load(clients.upper_blocks) as load:
             self.kill_in_mid_resync(load)
-            with clients.load(clients.behind) as more:
+            with clients.load(clients.lower_blocks) as more:
                 self.replace_member(more)
         self.verify(clients)
         uuid = self.cluster.detail().uuid
@@ -82,9 +82,9 @@ class Story:
         self.view.step(f"start three mdclusterd: {ports}")
         cluster.start_all()
         writer = cluster.writer()
-        chosen = writer.until("writer_changed", node=writer.name)
-        met = min(_moment(d.until("node_up")) for d in cluster.daemons.values())
-        self.figures.election_s = _moment(chosen) - met
+        chosen = writer.until_event("writer_changed", node=writer.name)
+        met = min(_logged_at_s(d.until_event("node_up")) for d in cluster.daemons.values())
+        self.figures.election_s = _logged_at_s(chosen) - met
         self.view.note(
             f"{writer.name} is the writer of term {chosen['term']}, {self.figures.election_s:.2f} "
             "s after two nodes connected"
@@ -95,7 +95,7 @@ class Story:
         images = [self._image("disk1"), self._image("disk2")]
         node = self.cluster.other_than(self.cluster.writer())
         words = ("--create", ARRAY, "--level=1", "--raid-devices=2", *map(str, images))
-        self._mdadm_like(node, *words)
+        self._show_and_run(node, *words)
         self.cluster.until_running(len(self.cluster.daemons))
         found = self.cluster.detail()
         mib = found.array_sectors * SECTOR_BYTES >> 20
@@ -112,23 +112,26 @@ class Story:
         cluster, feed = self.cluster, self.cluster.feed
         writer = cluster.writer()
         self.view.step("NBD clients on all nodes write and verify blocks while the resync runs")
-        load.progress(cluster.daemons)
+        load.await_progress(cluster.daemons)
         reached = feed.wait(
-            lambda h: _moved(h) and h.facts["complete_sectors"] >= KILL_AT * h.facts["end_sectors"],
+            lambda h: (
+                _is_resync_progress(h)
+                and h.facts["complete_sectors"] >= KILL_AT * h.facts["end_sectors"]
+            ),
             "the resync makes progress",
         )
         self.view.step(f"kill -9 of the writer, {writer.name}, in mid-resync")
         killed_at_s = time.time()
         writer.kill()
-        moved = feed.heard(lambda h: _moved(h) and h.node == writer.name)
+        moved = feed.matching(lambda h: _is_resync_progress(h) and h.node == writer.name)
         told = int(moved[-1].facts["complete_sectors"])
         copied = copied_up_to(self._disk("disk1"), self._disk("disk2"), told)
 
-        successor = cluster.writer(not_=writer.name)
-        elected = successor.until("writer_changed", node=successor.name)
-        self.figures.takeover_s = _moment(elected) - killed_at_s
+        successor = cluster.writer(other_than=writer.name)
+        elected = successor.until_event("writer_changed", node=successor.name)
+        self.figures.takeover_s = _logged_at_s(elected) - killed_at_s
         self._check_resumed(writer, successor, copied, reached.at_s)
-        load.progress(daemon.name for daemon in cluster.living)
+        load.await_progress(daemon.name for daemon in cluster.live_daemons)
         self._bring_back(writer, load)
         self.view.step("the rest of the resync")
         cluster.until_in_sync()
@@ -137,7 +140,7 @@ class Story:
     def _check_resumed(self, old: Daemon, new: Daemon, copied: int, since_s: float) -> None:
         """Check that the successor was elected in time and left no gap in the resync."""
         first = self.cluster.feed.wait(
-            lambda h: _moved(h) and h.node == new.name,
+            lambda h: _is_resync_progress(h) and h.node == new.name,
             f"{new.name} resumes the resync",
             since_s,
         )
@@ -159,21 +162,21 @@ class Story:
 
     def _check_copied_once(self, new: Daemon, copied: int, since_s: float) -> None:
         """Check that the successor finished the resync and copied at most two windows again."""
-        moved = self.cluster.feed.heard(
+        moved = self.cluster.feed.matching(
             lambda h: h.kind == "sync_moved" and h.node == new.name, since_s
         )
         ends = [int(one.facts["complete_sectors"]) for one in moved]
         end = int(moved[0].facts["end_sectors"])
         check(ends[-1] == end, f"{new.name} went only to {ends[-1]} of {end} sectors")
-        twice = self.figures.twice_sectors = max(windows_copied(ends) - (end - copied), 0)
+        twice = self.figures.recopied_sectors = max(windows_copied(ends) - (end - copied), 0)
         self.view.note(f"both members are in sync; {_mib(twice)} of it was copied twice")
-        check(twice <= TWICE_MAX_SECTORS, f"{_mib(twice)} copied twice, more than two windows")
+        check(twice <= RECOPIED_MAX_SECTORS, f"{_mib(twice)} copied twice, more than two windows")
 
     def _bring_back(self, daemon: Daemon, load: Workload) -> None:
         self.view.step(f"start {daemon.name} again")
         daemon.start()
         self.cluster.until_running(len(self.cluster.daemons))
-        load.progress([daemon.name])
+        load.await_progress([daemon.name])
         self.view.note(f"{daemon.name} has rejoined and runs the array")
 
     def replace_member(self, load: Workload) -> None:
@@ -181,15 +184,15 @@ class Story:
         disk1, new = self._disk("disk1"), self._image("disk3")
         cluster = self.cluster
         node = cluster.other_than(cluster.writer())
-        self._mdadm_like(node, ARRAY, "--fail", str(disk1))
-        load.progress(cluster.daemons)
+        self._show_and_run(node, ARRAY, "--fail", str(disk1))
+        load.await_progress(cluster.daemons)
         states = _states(cluster.detail(node))
         check(states["disk1"] == "faulty", f"disk1 is not faulty: {states}")
         self.view.note("disk1 is faulty on every node; writes continue on disk2")
 
-        self._mdadm_like(node, ARRAY, "--remove", str(disk1))
-        self._mdadm_like(node, ARRAY, "--add", str(new))
-        load.progress(cluster.daemons)
+        self._show_and_run(node, ARRAY, "--remove", str(disk1))
+        self._show_and_run(node, ARRAY, "--add", str(new))
+        load.await_progress(cluster.daemons)
         states = _states(cluster.until_in_sync())
         check(states == {"disk2": "in_sync", "disk3": "in_sync"}, f"not recovered: {states}")
         self.view.note("recovered: disk2 and disk3 are in sync")
@@ -207,10 +210,10 @@ class Story:
     def stop(self) -> None:
         """Stop the array and then the daemons, the writer last. Each must exit with code 0."""
         cluster = self.cluster
-        self._mdadm_like(cluster.writer(), "--stop", ARRAY)
+        self._show_and_run(cluster.writer(), "--stop", ARRAY)
         writer = cluster.writer()
         self.view.step("stop the daemons, the writer last")
-        others = [daemon for daemon in cluster.living if daemon is not writer]
+        others = [daemon for daemon in cluster.live_daemons if daemon is not writer]
         for daemon in (*others, writer):
             code = daemon.stop()
             check(code == 0, f"{daemon.name} ended with exit code {code}\n{daemon.log()}")
@@ -219,7 +222,7 @@ class Story:
         """Compare the member images with each other, and check that mdadm can examine them."""
         self.view.step("compare the member images byte for byte")
         legs = [self._disk("disk2"), self._disk("disk3")]
-        size = compare_legs(legs, clients.blocks)
+        size = compare_members(legs, clients.blocks)
         self.view.note(
             f"disk2 and disk3 are identical in all {size} bytes,"
             f" and hold all {len(clients.blocks)} blocks as acknowledged"
@@ -241,7 +244,7 @@ class Story:
         )
         check(done.returncode == 0, f"mdadm --examine {image}: {done.stdout}{done.stderr}")
         said = dict(_pairs(done.stdout))
-        for key in EXAMINED:
+        for key in EXAMINE_FIELDS:
             self.view.note(f"{key:>12} : {said.get(key, '-')}")
         plain = uuid.replace("-", "")
         words = ":".join(plain[at : at + 8] for at in range(0, 32, 8))
@@ -262,7 +265,7 @@ class Story:
             ("takeover, from kill -9 to a new writer", f"{figures.takeover_s:.2f} s"),
             (
                 "resynced twice",
-                f"{_mib(figures.twice_sectors)} (two windows: {_mib(TWICE_MAX_SECTORS)})",
+                f"{_mib(figures.recopied_sectors)} (two windows: {_mib(RECOPIED_MAX_SECTORS)})",
             ),
             ("writes acknowledged", str(clients.writes)),
             ("reads verified", str(figures.verified)),
@@ -271,7 +274,7 @@ class Story:
 
     # --- helpers -------------------------------------------------------------------------
 
-    def _mdadm_like(self, node: Daemon, *words: str) -> None:
+    def _show_and_run(self, node: Daemon, *words: str) -> None:
         """Show an `mdcadm` command with short paths, run it, and show its output."""
         typed = " ".join(word.rpartition("/")[2] if "/" in word else word for word in words)
         self.view.step(f"on {node.name}: mdcadm {typed}")
@@ -287,12 +290,12 @@ class Story:
         return self.cluster.images / name
 
 
-def _moment(line: dict[str, Any]) -> float:
+def _logged_at_s(line: dict[str, Any]) -> float:
     """Return the time of a log line, in seconds since the epoch."""
     return datetime.fromisoformat(line["time"]).timestamp()
 
 
-def _moved(happening: Happening) -> bool:
+def _is_resync_progress(happening: NodeEvent) -> bool:
     return happening.kind == "sync_moved" and happening.facts["sync"] == "resync"
 
 

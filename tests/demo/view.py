@@ -24,14 +24,14 @@ from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import NoArgs, Verb
 from tests.cluster.harness import Daemon
-from tests.demo.cluster import DemoCluster, Happening
+from tests.demo.cluster import DemoCluster, NodeEvent
 from tests.demo.workload import Clients
 
 FRAMES_PER_S: Final = 8
-LOOK_S: Final = 0.15
+POLL_S: Final = 0.15
 EVENTS_SHOWN: Final = 5
 BAR_WIDTH: Final = 40
-_WORDS: Final = {
+_EVENT_TEMPLATES: Final = {
     "committed": "commit {term}.{seq} of {key}",
     "io_held": "{node} suspends writes: no lease",
     "io_resumed": "{node} serves writes",
@@ -102,7 +102,7 @@ View = Lines
 
 
 @dataclass(slots=True)
-class Seen:
+class PollResult:
     """The result of one poll of the daemons. A node that did not answer has no status."""
 
     statuses: dict[str, ClusterStatus] = field(default_factory=dict)
@@ -119,21 +119,21 @@ class Screen(Lines):
         self._step = ""
         self._cluster: DemoCluster | None = None
         self._clients: Clients | None = None
-        self._seen = Seen()
-        self._over = threading.Event()
+        self._last_poll = PollResult()
+        self._stopped = threading.Event()
         self._live = Live(
             console=console,
-            get_renderable=self._picture,
+            get_renderable=self._render_panel,
             refresh_per_second=FRAMES_PER_S,
             transient=True,
             redirect_stdout=False,
             redirect_stderr=False,
         )
-        self._looker = threading.Thread(target=self._look_on, daemon=True)
+        self._poller = threading.Thread(target=self._poll_loop, daemon=True)
 
     def __enter__(self) -> Self:
         self._live.start()
-        self._looker.start()
+        self._poller.start()
         return self
 
     def __exit__(
@@ -142,7 +142,7 @@ class Screen(Lines):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._over.set()
+        self._stopped.set()
         self._live.stop()
 
     def watch(self, cluster: DemoCluster, clients: Clients | None) -> None:
@@ -169,29 +169,29 @@ class Screen(Lines):
 
     def _end(self) -> None:
         """Stop polling the daemons and remove the status panel."""
-        self._over.set()
+        self._stopped.set()
         self._cluster = None
         self._live.stop()
 
     def _print(self, *parts: str | tuple[str, str]) -> None:
         self._console.print(Text.assemble(*parts))
 
-    def _look_on(self) -> None:
-        while not self._over.wait(LOOK_S):
+    def _poll_loop(self) -> None:
+        while not self._stopped.wait(POLL_S):
             if (cluster := self._cluster) is not None:
-                self._seen = _look(cluster, self._seen)
+                self._last_poll = _poll(cluster, self._last_poll)
 
     # --- the status panel ----------------------------------------------------------------
 
-    def _picture(self) -> Group:
-        cluster, seen = self._cluster, self._seen
+    def _render_panel(self) -> Group:
+        cluster, seen = self._cluster, self._last_poll
         if cluster is None:
             return Group()
         parts: list[Text | Table] = [Text(""), _nodes(cluster, seen)]
         if seen.array is not None:
             parts += [Text(""), _array(seen.array)]
         if (clients := self._clients) is not None:
-            parts.append(_work(clients))
+            parts.append(_client_summary(clients))
         parts.append(Text(""))
         parts += [_event(one, seen.names) for one in cluster.feed.recent(EVENTS_SHOWN)]
         parts += [Text(""), Text(f"{self.elapsed} s  {self._step}", "bold cyan", no_wrap=True)]
@@ -205,31 +205,31 @@ def make_view() -> Lines:
     return Lines()
 
 
-def _look(cluster: DemoCluster, before: Seen) -> Seen:
+def _poll(cluster: DemoCluster, before: PollResult) -> PollResult:
     """Poll every daemon for its status. The array's state comes from the writer if it answers."""
-    seen = Seen(names=dict(before.names))
+    seen = PollResult(names=dict(before.names))
     for daemon in cluster.daemons.values():
         try:
-            _ask(daemon, seen)
+            _poll_daemon(daemon, seen)
         except ControlError:  # The daemon is not running.
             continue
     return seen
 
 
-def _ask(daemon: Daemon, seen: Seen) -> None:
+def _poll_daemon(daemon: Daemon, seen: PollResult) -> None:
     with daemon.client() as client:
-        status = client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
+        status = client.query(Verb.STATUS, NoArgs(), ClusterStatus)
         seen.statuses[daemon.name] = status
         seen.names |= {node.uuid: node.name for node in status.nodes if node.uuid}
         seen.names[status.node_uuid] = daemon.name
         if seen.array is None or status.writer == daemon.name:
-            known = client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+            known = client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
             seen.names |= {array.uuid: array.name for array in known}
-            arrays = client.ask(Verb.MDSTAT, NoArgs(), MdstatData).arrays
+            arrays = client.query(Verb.MDSTAT, NoArgs(), MdstatData).arrays
             seen.array = arrays[0] if arrays else None
 
 
-def _nodes(cluster: DemoCluster, seen: Seen) -> Table:
+def _nodes(cluster: DemoCluster, seen: PollResult) -> Table:
     table = Table(box=None, padding=(0, 3, 0, 0), header_style="dim")
     for head in ("node", "", "term", "lease", "process"):
         table.add_column(head, min_width=8)
@@ -264,7 +264,7 @@ def _array(array: MdstatArray) -> Table:
     return grid
 
 
-def _work(clients: Clients) -> Text:
+def _client_summary(clients: Clients) -> Text:
     return Text(
         f"clients: {clients.writes} writes acknowledged, {clients.reads} reads verified, longest "
         f"write delay {clients.longest_write_ms} ms"
@@ -280,13 +280,15 @@ def _bar(sync: SyncInfo) -> Table:
     return grid
 
 
-def _event(happening: Happening, names: dict[str, str]) -> Text:
+def _event(happening: NodeEvent, names: dict[str, str]) -> Text:
     return Text.assemble(
-        (f"  {happening.node}  ", "cyan"), (words(happening, names), "dim"), overflow="ellipsis"
+        (f"  {happening.node}  ", "cyan"),
+        (describe_event(happening, names), "dim"),
+        overflow="ellipsis",
     )
 
 
-def words(happening: Happening, names: dict[str, str]) -> str:
+def describe_event(happening: NodeEvent, names: dict[str, str]) -> str:
     """Describe an event in words, replacing the UUIDs that `names` knows by their names."""
     facts = {
         key: names.get(value, value) if isinstance(value, str) else value
@@ -294,7 +296,7 @@ def words(happening: Happening, names: dict[str, str]) -> str:
     }
     if facts.get("name"):  # The event includes the name of a node that may be new.
         facts["node"] = facts.pop("name")
-    form = _WORDS.get(happening.kind)
+    form = _EVENT_TEMPLATES.get(happening.kind)
     if form is not None:
         try:
             return form.format(**facts)

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tests.blocks import BLOCK_BYTES, NOISE, Block, spread
-from tests.cluster.images import SECTOR_BYTES, assert_holds, differences, superblock
-from tests.cluster.workload import Tally, Workload, verify_everywhere
+from tests.blocks import BLOCK_BYTES, NOISE_PREFIX, Block, scattered_blocks
+from tests.cluster.images import SECTOR_BYTES, assert_has_writes, differences, superblock
+from tests.cluster.workload import Workload, WorkloadStats, verify_everywhere
 from tests.demo.errors import check
 
 BLOCKS: Final = 600
@@ -21,13 +21,15 @@ SCAN_SECTORS: Final = 16 * 2048
 
 
 @dataclass(slots=True)
-class DemoTally(Tally):
-    """A `Tally` that also records the slowest write, to show how long writes were suspended."""
+class DemoTally(WorkloadStats):
+    """A `WorkloadStats` that also records the slowest write, to show how long writes were suspended."""
 
     longest_write_ms: int = 0
 
-    def took(self, began_s: float, what: str) -> None:
-        Tally.took(self, began_s, what)  # `super()` fails in a dataclass with slots.
+    def record_latency(self, began_s: float, what: str) -> None:
+        WorkloadStats.record_latency(
+            self, began_s, what
+        )  # `super()` fails in a dataclass with slots.
         if what.startswith("write"):
             ms = int((time.monotonic() - began_s) * 1000)
             self.longest_write_ms = max(self.longest_write_ms, ms)
@@ -36,8 +38,8 @@ class DemoTally(Tally):
 class Clients:
     """The writing and reading clients on every node, and their statistics.
 
-    The blocks in `ahead` lie in the upper half of the array, and those in `behind` in the lower
-    half. Only `ahead` is written while the resync that will be interrupted is in the lower half.
+    The blocks in `upper_blocks` lie in the upper half of the array, and those in `lower_blocks` in the lower
+    half. Only `upper_blocks` is written while the resync that will be interrupted is in the lower half.
     The bitmaps then mark only chunks that must be copied anyway, so everything that is copied
     again in the lower half is repeated work and can be counted.
     """
@@ -45,16 +47,16 @@ class Clients:
     def __init__(self, sockets: dict[str, Path], size_sectors: int) -> None:
         self._sockets = sockets
         size_blocks = size_sectors * SECTOR_BYTES // BLOCK_BYTES
-        self.blocks = spread(BLOCKS, size_blocks, len(sockets))
-        self.ahead = [block for block in self.blocks if block.number >= size_blocks // 2]
-        self.behind = [block for block in self.blocks if block.number < size_blocks // 2]
+        self.blocks = scattered_blocks(BLOCKS, size_blocks, len(sockets))
+        self.upper_blocks = [block for block in self.blocks if block.number >= size_blocks // 2]
+        self.lower_blocks = [block for block in self.blocks if block.number < size_blocks // 2]
         self._tallies: list[DemoTally] = []
 
     def load(self, blocks: list[Block]) -> Workload:
         """Return a context manager that runs clients on these blocks, and raises their errors."""
         tally = DemoTally()
         self._tallies.append(tally)
-        return Workload(self._sockets, blocks, writers=WRITERS_PER_NODE, tally=tally)
+        return Workload(self._sockets, blocks, writers=WRITERS_PER_NODE, stats=tally)
 
     def verify(self) -> int:
         """Verify every block on every node, and return the number of reads."""
@@ -81,13 +83,13 @@ class Clients:
         return max((tally.longest_write_ms for tally in self._tallies), default=0)
 
 
-def compare_legs(images: Iterable[Path], blocks: Iterable[Block]) -> int:
+def compare_members(images: Iterable[Path], blocks: Iterable[Block]) -> int:
     """Check that the images are equal and hold every acknowledged block. Return their data size."""
     legs = list(images)
     found = differences(legs)
     check(not found, f"the members differ in {len(found)} blocks: {'; '.join(found[:3])}")
     for leg in legs:
-        assert_holds(leg, blocks)
+        assert_has_writes(leg, blocks)
     return superblock(legs[0]).size_sectors * SECTOR_BYTES
 
 
@@ -101,7 +103,7 @@ def copied_up_to(source: Path, target: Path, from_sectors: int) -> int:
     with target.open("rb") as file:
         file.seek((offset + from_sectors) * SECTOR_BYTES)
         data = file.read(SCAN_SECTORS * SECTOR_BYTES)
-    copied = NOISE + f" {source.name} ".encode()
+    copied = NOISE_PREFIX + f" {source.name} ".encode()
     last = data.rfind(copied[:BLOCK_BYTES])
     end = (last // BLOCK_BYTES + 1) * BLOCK_BYTES if last >= 0 else 0
     return from_sectors + end // SECTOR_BYTES

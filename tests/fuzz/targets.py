@@ -21,13 +21,13 @@ from mdcluster.core.messages import MESSAGES
 from mdcluster.md.nbd import protocol as nbd
 from mdcluster.mesh import hello
 from mdcluster.metadata import cluster_area, layout, rings, superblock
-from mdcluster.metadata.errors import MetadataError, Where
+from mdcluster.metadata.errors import DeviceLocation, MetadataError
 from mdcluster.runtime import store
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import WireError
 
 CODEC = Codec(MESSAGES)
-WHERE = Where("fuzz")
+WHERE = DeviceLocation("fuzz")
 ID = UUID(int=1)
 SCALARS = {int: 1, bool: True, str: str(ID), bytes: b"x", UUID: ID, types.NoneType: None}
 
@@ -86,12 +86,14 @@ def hello_seeds():
 def parse_control(data):
     protocol.id_of_line(data)
     with suppress(ProtocolError):
-        protocol.decode_answer(data)
+        protocol.decode_daemon_line(data)
     verbs.parse_args(protocol.decode_request(data))
 
 
 def control_seeds():
-    return [protocol.encode(verbs.request_of(1, v, example(cls))) for v, cls in verbs.ARGS.items()]
+    return [
+        protocol.encode(verbs.build_request(1, v, example(cls))) for v, cls in verbs.ARGS.items()
+    ]
 
 
 def parse_journal(data):
@@ -113,7 +115,7 @@ def journal_seeds():
 
 def parse_superblock(data):
     raw = data.ljust(superblock.SUPER_BYTES, b"\0")
-    found = superblock.decode(raw, WHERE, whole=False)
+    found = superblock.decode(raw, WHERE, verify_checksum=False)
     assert superblock.decode(superblock.encode(found), WHERE) == found
 
 
@@ -144,11 +146,11 @@ def parse_area(data):
 
 
 def area_seeds():
-    area = layout.area_with(layout.PROFILES[0][1], 4096)
-    header = dataclasses.replace(example(cluster_area.Header), area=area)
+    area = layout.area_for_slots(layout.AREA_PROFILES[0][1], 4096)
+    header = dataclasses.replace(example(cluster_area.AreaHeader), area=area)
     return [
         cluster_area.encode_header(header)[:400],
-        rings.encode_record(example(rings.Record))[:200],
+        rings.encode_record(example(rings.RingRecord))[:200],
     ]
 
 

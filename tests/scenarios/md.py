@@ -9,51 +9,50 @@ from typing import Any
 
 from mdcluster.core import effects as fx
 from mdcluster.core import events as ev
-from mdcluster.core import ranges
-from mdcluster.core.local.holds import WHOLE_SECTORS
-from mdcluster.core.model import (
-    LOOKING,
-    ZERO,
-    ArrayId,
-    ArrayState,
-    DeviceId,
-    MemberState,
-    SyncKind,
-)
-from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules.geometry import end_sectors, survives_without
-from mdcluster.core.rules.old_copies import least_stamp
-from tests.scenarios import words
+from mdcluster.core.local.suspensions import ALL_SECTORS
+from mdcluster.core.model import ranges
+from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState, SyncKind
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.geometry import survives_without, sync_end_sectors
+from mdcluster.core.rules.old_copies import min_version
+from tests.scenarios import formatting
+from tests.scenarios.formatting import SECTORS_PER_MIB
 from tests.scenarios.script import ScenarioError
-from tests.scenarios.words import MIB
-from tests.scenarios.world import Disk, Peer, World
+from tests.scenarios.world import Disk, HostBase, World
 
 
-class Md(Peer):
-    """The model of md. `CARRY_OUT` maps each slow effect to the method that completes it."""
+class Md(HostBase):
+    """The model of md. `EFFECT_HANDLERS` maps each slow effect to the method that completes it."""
 
     world: World
 
     def reset_md(self) -> None:
         self.runs_md = False
         self.md = {}
-        self.holds = {}
-        self.holding_all = False
+        self.suspended_ranges = {}
+        self.all_suspended = False
         self.blocked: dict[ArrayId, set[DeviceId]] = {}
         self.dropped: dict[ArrayId, set[DeviceId]] = {}  # members unusable until the array stops
         self.room_sectors = 0  # the member size that this host sees after disks were enlarged
-        self.torn: set[ArrayId] = set()  # arrays whose next stop is unclean
-        self.pending: set[ArrayId] = set()  # arrays in md's write-pending state after a failure
-        self.unseen: set[ArrayId] = set()  # arrays with a failed write that md has not reported
+        self.unclean_arrays: set[ArrayId] = set()  # arrays whose next stop is unclean
+        self.write_pending: set[ArrayId] = (
+            set()
+        )  # arrays in md's write-pending state after a failure
+        self.unreported_failures: set[ArrayId] = (
+            set()
+        )  # arrays with a failed write that md has not reported
         self.syncing: dict[ArrayId, tuple[SyncKind, int]] = {}
         self.busy_arrays: set[ArrayId] = set()
         self.write_count: int | None = None
-        self.shut: dict[int, ArrayId] = {}  # by round ID: the array that it has made read-only
+        self.prepared_readonly: dict[
+            int, ArrayId
+        ] = {}  # by round ID: the array that it has made read-only
 
     def inherit(self) -> tuple[ArrayId, ...]:
         """Suspend all writes and stop all syncs for a new daemon. Return the running arrays."""
         for array in self.md:
-            self.holds[array] = (0, WHOLE_SECTORS)
+            self.suspended_ranges[array] = (0, ALL_SECTORS)
         self.syncing.clear()
         return tuple(self.md)
 
@@ -71,27 +70,27 @@ class Md(Peer):
         assert isinstance(entry.state, ArrayState)
         array, written, failed = entry.state.uuid, [], []
         if problem:
-            return ev.SuperblocksWritten(array, entry.stamp, (), (), problem)
+            return ev.SuperblocksWritten(array, entry.version, (), (), problem)
         for member in entry.state.writable if self.gate_open else ():
             disk = self.disk(member.device)
-            least = least_stamp(entry.state, member, effect.projected)
+            least = min_version(entry.state, member, effect.on_members)
             if not disk.works_for(self.name):
                 failed.append((member.device, Reason(Code.UNAVAILABLE, "I/O error")))
-            elif effect.late_writes and disk.nonce and disk.stamp == ZERO:
+            elif effect.late_writes and disk.nonce and disk.version == ZERO_VERSION:
                 failed.append((member.device, Reason(Code.BUSY, "it was claimed")))
             elif disk.write_protected:
                 failed.append((member.device, "it is write-protected"))
-            elif member.state is MemberState.IN_SYNC and disk.stamp < least:
+            elif member.state is MemberState.IN_SYNC and disk.version < least:
                 failed.append((member.device, "an old copy"))
             elif disk.plain and not disk.nonce and not entry.state.released:
                 failed.append((member.device, "its superblock is plain: it is not ours"))
             else:
                 if not (disk.plain and entry.state.released):
-                    stamp = entry.state.released_at if entry.state.released else entry.stamp
-                    disk.stamp, disk.plain, disk.nonce = stamp, entry.state.released, b""
+                    version = entry.state.released_at if entry.state.released else entry.version
+                    disk.version, disk.plain, disk.nonce = version, entry.state.released, b""
                     disk.entry = entry
                 written.append(member.device)
-        return ev.SuperblocksWritten(array, entry.stamp, tuple(written), tuple(failed))
+        return ev.SuperblocksWritten(array, entry.version, tuple(written), tuple(failed))
 
     def _write_nonces(self, effect: fx.WriteNonces, problem: str) -> ev.Event:
         nonces = []
@@ -109,7 +108,7 @@ class Md(Peer):
         if not (problem or self.gate_open):
             problem = "the gate is shut"
         if not problem:
-            disk.stamp, disk.nonce = ZERO, b""
+            disk.version, disk.nonce = ZERO_VERSION, b""
         return ev.Erased(effect.op, problem)
 
     def drop_nonces(self, op: int) -> None:
@@ -122,21 +121,21 @@ class Md(Peer):
         needs_unused = effect.stopping or effect.readonly or effect.check_unused
         if needs_unused and effect.array in self.busy_arrays:
             problem = "the array is open by 1 client(s)"
-        elif effect.stopping and effect.array in self.torn:
+        elif effect.stopping and effect.array in self.unclean_arrays:
             problem = "the stop was unclean"
             self.event(ev.StoppedUncleanly(effect.array))
         elif effect.readonly:
-            self.shut[effect.op] = effect.array
+            self.prepared_readonly[effect.op] = effect.array
         elif effect.size_sectors > self.room_sectors:
             problem = "the members have their old size on this host"
         for claim in effect.claims:
             disk = self.disk(claim.device)
             if not disk.works_for(self.name):
                 missing.append((claim.device, "I/O error"))
-            elif claim.nonce and (self.name in disk.wrong_at or disk.nonce != claim.nonce):
+            elif claim.nonce and (self.name in disk.wrong_path_on or disk.nonce != claim.nonce):
                 missing.append((claim.device, "another nonce stands there"))
             else:
-                found.append((claim.device, disk.stamp))
+                found.append((claim.device, disk.version))
         return ev.Prepared(effect.op, problem, tuple(found), tuple(missing))
 
     def _probe(self, effect: fx.ProbeMember, problem: str) -> ev.Event:
@@ -146,57 +145,63 @@ class Md(Peer):
     # --- effects on md ---------------------------------------------------------------------
 
     def clean(self, array: ArrayId) -> bool:
-        return not self.blocked.get(array) and array not in self.unseen
+        return not self.blocked.get(array) and array not in self.unreported_failures
 
     def _apply(self, effect: fx.Apply, problem: str) -> ev.Event:
         state = effect.entry.state
         assert isinstance(state, ArrayState)
         if not survives_without(state, *self.dropped.get(state.uuid, ())):
-            return ev.Applied(effect.entry.key, effect.entry.stamp, "the last good member", True)
-        if not problem and self.life in state.running:
+            return ev.Applied(effect.entry.key, effect.entry.version, "the last good member", True)
+        if not problem and self.incarnation in state.running:
             self.md[state.uuid] = state
-            if state.readonly or not any(op >> 32 >= effect.entry.stamp.term for op in self.shut):
-                self.shut = {op: a for op, a in self.shut.items() if a != state.uuid}
+            if state.readonly or not any(
+                op >> 32 >= effect.entry.version.term for op in self.prepared_readonly
+            ):
+                self.prepared_readonly = {
+                    op: a for op, a in self.prepared_readonly.items() if a != state.uuid
+                }
         elif not problem:
             self.md.pop(state.uuid, None)
-            self.holds.pop(state.uuid, None)
+            self.suspended_ranges.pop(state.uuid, None)
         used = state.writable if state.uuid in self.md else ()
         block_bytes = max((self.disk(m.device).block_bytes for m in used), default=0)
-        return ev.Applied(effect.entry.key, effect.entry.stamp, problem, block_bytes=block_bytes)
+        return ev.Applied(effect.entry.key, effect.entry.version, problem, block_bytes=block_bytes)
 
     def _leave(self, effect: fx.LeaveArray, problem: str) -> ev.Event:
         if effect.array in self.busy_arrays and not effect.force:
-            return ev.ArrayKept(effect.array, "it is open by 1 client(s)")
+            return ev.ArrayInUse(effect.array, "it is open by 1 client(s)")
         self.md.pop(effect.array, None)
-        clean = self.clean(effect.array) and effect.array not in self.torn
-        self.torn.discard(effect.array)
+        clean = self.clean(effect.array) and effect.array not in self.unclean_arrays
+        self.unclean_arrays.discard(effect.array)
         self.dropped.pop(effect.array, None)
         self.blocked.pop(effect.array, None)  # Stopping the array fails its blocked writes.
-        self.pending.discard(effect.array)
-        self.unseen.discard(effect.array)
+        self.write_pending.discard(effect.array)
+        self.unreported_failures.discard(effect.array)
         return ev.ArrayLeft(effect.array, clean)
 
-    def _unblock(self, effect: fx.Unblock, problem: str) -> None:
+    def _unblock(self, effect: fx.UnblockMembers, problem: str) -> None:
         self.blocked.get(effect.array, set()).difference_update(effect.devices)
 
-    def _sample(self, effect: fx.SampleStates, problem: str) -> ev.Event:
+    def _sample(self, effect: fx.SampleMemberStates, problem: str) -> ev.Event:
         clean = self.clean(effect.array)
-        return ev.Sampled(effect.array, clean, "" if clean else "writes are held")
+        return ev.MemberStatesSampled(effect.array, clean, "" if clean else "writes are held")
 
-    def _activate(self, effect: fx.Activate, problem: str) -> None:
+    def _resume_writes(self, effect: fx.ResumeWrites, problem: str) -> None:
         if not self.clean(effect.array):
             raise ScenarioError(f"{self.name}: `active` while a failed write is held")
-        self.pending.discard(effect.array)
+        self.write_pending.discard(effect.array)
 
-    def _hasten(self, effect: fx.Hasten, problem: str) -> None:
+    def _fail_early(self, effect: fx.FailEarly, problem: str) -> None:
         """Do nothing, because an `Apply` in this model hangs only if the script parks it."""
 
-    def _hold(self, effect: fx.HoldRange, problem: str) -> ev.Event:
+    def _suspend_range(self, effect: fx.SetSuspendedRange, problem: str) -> ev.Event:
         lo, hi = effect.lo_sectors, effect.hi_sectors
         if not problem:
-            self.holds[effect.array] = (lo, hi)
-        clean = self.clean(effect.array) and effect.array not in self.pending
-        return ev.Held(effect.array, lo, hi, clean, problem, problem == "hung", self.write_count)
+            self.suspended_ranges[effect.array] = (lo, hi)
+        clean = self.clean(effect.array) and effect.array not in self.write_pending
+        return ev.RangeSuspended(
+            effect.array, lo, hi, clean, problem, problem == "hung", self.write_count
+        )
 
     def _pin(self, effect: fx.PinReads, problem: str) -> None:
         return
@@ -204,19 +209,23 @@ class Md(Peer):
     # --- bitmaps and syncs -----------------------------------------------------------------
 
     def own_bits(self, array: ArrayId) -> set[int]:
-        slot = self.md[array].slot_of(self.life)
+        slot = self.md[array].slot_of(self.incarnation)
         if slot is None:
             raise ScenarioError(f"{self.name} runs {array} without a slot")
         return self.world.bits.setdefault((array, slot.index), set())
 
     def _next_dirty(self, array: ArrayId, from_sectors: int) -> int:
-        chunks = [c * MIB for c in self.own_bits(array) if c * MIB >= from_sectors]
-        return min(chunks, default=end_sectors(self.md[array]))
+        chunks = [
+            c * SECTORS_PER_MIB for c in self.own_bits(array) if c * SECTORS_PER_MIB >= from_sectors
+        ]
+        return min(chunks, default=sync_end_sectors(self.md[array]))
 
     def _set_bits(self, effect: fx.SetBits, problem: str) -> ev.Event:
         if not problem:
             self.own_bits(effect.array).update(
-                range(effect.lo_sectors // MIB, -(-effect.hi_sectors // MIB))
+                range(
+                    effect.lo_sectors // SECTORS_PER_MIB, -(-effect.hi_sectors // SECTORS_PER_MIB)
+                )
             )
         return ev.BitsSet(effect.array, effect.serial, self._next_dirty(effect.array, 0), problem)
 
@@ -228,11 +237,11 @@ class Md(Peer):
     def _zero_slot(self, effect: fx.ZeroSlot, problem: str) -> ev.Event:
         if not problem:
             self.world.bits.pop((effect.array, effect.index), None)
-        return ev.SlotZeroed(effect.array, effect.life, problem)
+        return ev.SlotZeroed(effect.array, effect.incarnation, problem)
 
     def _start_sync(self, effect: fx.StartSync, problem: str) -> None:
         state = self.md.get(effect.array)
-        by_position = effect.kind in (SyncKind.RECOVER, *LOOKING)
+        by_position = effect.kind in (SyncKind.RECOVER, *SCRUB_KINDS)
         by_position = by_position or (state and not state.writes_bitmap)
         position = effect.position_sectors if by_position else 0
         self.syncing[effect.array] = (effect.kind, position)
@@ -245,16 +254,22 @@ class Md(Peer):
         if problem and not short:
             return ev.SyncReached(array, effect.serial, lo, 0, 0, lo, problem)
         # With a bitmap, md starts a resync at sector 0 and skips the clean chunks.
-        dirty = {c for c in self.own_bits(array) if lo <= c * MIB < hi}
-        by_bits = kind not in LOOKING and (kind is not SyncKind.RECOVER or dirty)
+        dirty = {c for c in self.own_bits(array) if lo <= c * SECTORS_PER_MIB < hi}
+        by_bits = kind not in SCRUB_KINDS and (kind is not SyncKind.RECOVER or dirty)
         by_bits = by_bits and self.md[array].writes_bitmap
-        planned = len(dirty) * MIB if by_bits else hi - lo
+        planned = len(dirty) * SECTORS_PER_MIB if by_bits else hi - lo
         differing = self.world.differing.setdefault(array, set())
-        found = {c for c in differing if lo <= c * MIB < hi} if kind in LOOKING else set()
+        found = (
+            {c for c in differing if lo <= c * SECTORS_PER_MIB < hi}
+            if kind in SCRUB_KINDS
+            else set()
+        )
         if not by_bits:
             self.world.check_copy(self, array, lo, hi)
         elif dirty:
-            self.world.check_copy(self, array, min(dirty) * MIB, (max(dirty) + 1) * MIB)
+            self.world.check_copy(
+                self, array, min(dirty) * SECTORS_PER_MIB, (max(dirty) + 1) * SECTORS_PER_MIB
+            )
         if effect.lead_sectors:
             self.world.check_copy(self, array, hi, effect.lead_sectors)
         lost = ranges.intersection(self.world.unreadable.get(array, ()), ((lo, hi),))
@@ -266,13 +281,15 @@ class Md(Peer):
             self.syncing[array] = (kind, hi)
         if kind is SyncKind.REPAIR:
             differing -= found
-        first = lo if not by_bits else min(dirty, default=hi // MIB) * MIB
-        verb = "compared" if kind in LOOKING else "copied"
-        span = words.span(first, hi)
-        self.world.note(f"{self.life.node}: {verb} {planned // MIB} MiB of {span}")
-        copied = planned - MIB if short else planned
+        first = lo if not by_bits else min(dirty, default=hi // SECTORS_PER_MIB) * SECTORS_PER_MIB
+        verb = "compared" if kind in SCRUB_KINDS else "copied"
+        span = formatting.span(first, hi)
+        self.world.note(
+            f"{self.incarnation.node}: {verb} {planned // SECTORS_PER_MIB} MiB of {span}"
+        )
+        copied = planned - SECTORS_PER_MIB if short else planned
         after = self._next_dirty(array, hi)
-        mismatched = len(found) * MIB
+        mismatched = len(found) * SECTORS_PER_MIB
         return ev.SyncReached(
             array, effect.serial, hi, planned, copied, after, "", mismatched, self.write_count, lost
         )
@@ -282,7 +299,7 @@ class Md(Peer):
         return ev.SyncStopped(effect.array, effect.serial)
 
 
-CARRY_OUT: dict[type, Callable[[Any, Any, str], ev.Event | None]] = {
+EFFECT_HANDLERS: dict[type, Callable[[Any, Any, str], ev.Event | None]] = {
     fx.WriteSuperblocks: Md._write_superblocks,
     fx.WriteNonces: Md._write_nonces,
     fx.EraseSuperblock: Md._erase,
@@ -290,11 +307,11 @@ CARRY_OUT: dict[type, Callable[[Any, Any, str], ev.Event | None]] = {
     fx.ProbeMember: Md._probe,
     fx.Apply: Md._apply,
     fx.LeaveArray: Md._leave,
-    fx.Unblock: Md._unblock,
-    fx.SampleStates: Md._sample,
-    fx.Activate: Md._activate,
-    fx.HoldRange: Md._hold,
-    fx.Hasten: Md._hasten,
+    fx.UnblockMembers: Md._unblock,
+    fx.SampleMemberStates: Md._sample,
+    fx.ResumeWrites: Md._resume_writes,
+    fx.SetSuspendedRange: Md._suspend_range,
+    fx.FailEarly: Md._fail_early,
     fx.PinReads: Md._pin,
     fx.SetBits: Md._set_bits,
     fx.MergeBits: Md._merge_bits,

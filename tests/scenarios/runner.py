@@ -8,45 +8,48 @@ import inspect
 from pathlib import Path
 from typing import Any
 
-from mdcluster.core import model as m
 from mdcluster.core.events import (
-    Asked,
-    Line,
-    LinesChanged,
-    RestartAsked,
-    ShutdownAsked,
-    Wondered,
+    ChangeRequested,
+    ClusteripsChanged,
+    DryRunRequested,
+    NodeSpec,
+    RestartRequested,
+    ShutdownRequested,
 )
-from mdcluster.core.model import SyncLimits
+from mdcluster.core.model import changes as m
+from mdcluster.core.model.array import ArrayState, SyncLimits
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, NodeId
 from mdcluster.core.rules.geometry import needs_sync
-from tests.scenarios import words
-from tests.scenarios.changes import CREATE_WORDS, Changes
+from tests.scenarios import formatting
+from tests.scenarios.changes import CREATE_OPTIONS, Changes
+from tests.scenarios.fault_commands import FaultCommands
+from tests.scenarios.formatting import SECTORS_PER_MIB
 from tests.scenarios.hosts import Host
-from tests.scenarios.nature import Nature
 from tests.scenarios.script import Block, Command, ScenarioError, parse, render
 from tests.scenarios.sites import SiteCommands
-from tests.scenarios.words import MIB
 from tests.scenarios.world import LOG_MAX, World
 
 UNTIL_MS = 20_000
-WINDOW_SECTORS = 16 * MIB
-ALWAYS = frozenset({"OpenGate", "ShutGate", "Answer", "Fence", "Reset", "Stopped"})
+WINDOW_SECTORS = 16 * SECTORS_PER_MIB
+ALWAYS_WATCHED = frozenset(
+    {"OpenWriteGate", "CloseWriteGate", "ClientReply", "Fence", "Reset", "ShutdownComplete"}
+)
 
 
-class Runner(Nature, Changes, SiteCommands):
+class Runner(FaultCommands, Changes, SiteCommands):
     """The state of one run of a scenario. `out` collects the output of the current block."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.world = World(self._note)
         self.hosts: dict[str, Host] = {}
-        self.watched = set(ALWAYS)
-        self.only: set[str] = set()
+        self.watched = set(ALWAYS_WATCHED)
+        self.watched_nodes: set[str] = set()
         self.log: list[str] = []
         self.out: list[str] = []
         self.block_from = 0
         self.line = 0
-        self.asked: dict[str, m.Change] = {}
+        self.proposals: dict[str, m.Change] = {}
 
     # --- running a script ----------------------------------------------------------------
 
@@ -87,7 +90,9 @@ class Runner(Nature, Changes, SiteCommands):
         self.log.append(text)
         who, _, what = text.partition(": ")
         kind = what.split(" ")[0]
-        if kind in self.watched and (not self.only or who.split(" ")[0] in self.only):
+        if kind in self.watched and (
+            not self.watched_nodes or who.split(" ")[0] in self.watched_nodes
+        ):
             self.out.append(text)
 
     def _print(self, text: str) -> None:
@@ -98,24 +103,24 @@ class Runner(Nature, Changes, SiteCommands):
     def do_nodes(self, *names: str) -> None:
         """`nodes a b c [s=spectator] [local-fault=leave] [serial-holds=yes] [md=kernel]` defines
         the hosts without starting them. With `md=kernel`, arrays outlive their daemons."""
-        policy, serial_holds, outlives = "fail", False, False
-        lines: list[Line] = []
+        policy, serial_suspend, arrays_outlive_daemon = "fail", False, False
+        lines: list[NodeSpec] = []
         for word in names:
             name, _, option = word.partition("=")
             if name == "local-fault":
                 policy = option
             elif name == "serial-holds":
-                serial_holds = option == "yes"
+                serial_suspend = option == "yes"
             elif name == "md":
-                outlives = option == "kernel"
+                arrays_outlive_daemon = option == "kernel"
             else:
                 # The first node has the highest priority, so that a script knows who is elected.
-                lines.append(Line(name, option == "spectator", 100 if lines else 200))
+                lines.append(NodeSpec(name, option == "spectator", 100 if lines else 200))
         for index, line in enumerate(lines):
             host = Host(self.world, line.name, tuple(lines), policy, index + 1)
             host.limits = SyncLimits(window_start_sectors=WINDOW_SECTORS)
-            host.serial_holds = serial_holds
-            host.outlives = outlives
+            host.serial_suspend = serial_suspend
+            host.arrays_outlive_daemon = arrays_outlive_daemon
             self.hosts[line.name] = self.world.hosts[line.name] = host
 
     def do_start(self, *names: str) -> None:
@@ -136,7 +141,7 @@ class Runner(Nature, Changes, SiteCommands):
         """`array r0 d1 d2 [clean] [small]` silently creates an array on new disks."""
         before = len(self.out)
         first = next(iter(self.hosts))
-        self.do_disks(*(d for d in devices if d not in CREATE_WORDS))
+        self.do_disks(*(d for d in devices if d not in CREATE_OPTIONS))
         self.do_propose(first, f"create-{array}", "create", array, *devices)
         self.do_until("done", f"create-{array}")
         del self.out[before:]
@@ -151,7 +156,7 @@ class Runner(Nature, Changes, SiteCommands):
 
     def do_md_stops(self, name: str, array: str) -> None:
         """`md-stops a r0` stops the array on host a without telling the daemon."""
-        del self._host(name).md[m.ArrayId(array)]
+        del self._host(name).md[ArrayId(array)]
 
     def do_freeze(self, name: str) -> None:
         """`freeze a` pauses the daemon. Its events are queued until `thaw`."""
@@ -165,22 +170,22 @@ class Runner(Nature, Changes, SiteCommands):
         host = self._dead(name)
         host.wipe()
         del self.world.hosts[str(host.node)]
-        host.node, host.boots = m.NodeId(node), 0
+        host.node, host.boots = NodeId(node), 0
         del self.hosts[name]
         self.hosts[node] = self.world.hosts[node] = host
 
     def do_shutdown(self, name: str, restart_ms: str = "") -> None:
         if restart_ms:
-            self._live(name).event(RestartAsked(int(restart_ms)))
-        self._live(name).event(ShutdownAsked())
+            self._live(name).event(RestartRequested(int(restart_ms)))
+        self._live(name).event(ShutdownRequested())
 
     def do_lines(self, name: str, *names: str) -> None:
         """`lines a a b c [s=spectator]` makes host a reload clusterips, now with a, b and c."""
-        lines = tuple(_line(word, 200 if i == 0 else 100) for i, word in enumerate(names))
+        lines = tuple(_node_spec(word, 200 if i == 0 else 100) for i, word in enumerate(names))
         host = self._host(name)
-        host.lines, host.digest = lines, ",".join(names)
+        host.node_specs, host.digest = lines, ",".join(names)
         if host.core is not None:
-            host.event(LinesChanged(lines, host.digest))
+            host.event(ClusteripsChanged(lines, host.digest))
 
     # --- advancing time ------------------------------------------------------------------
 
@@ -189,7 +194,7 @@ class Runner(Nature, Changes, SiteCommands):
 
     def do_until(self, *condition: str) -> None:
         """`until CONDITION` advances time until the condition is true, for at most 20 s."""
-        if not self.world.run(self.world.now_ms + UNTIL_MS, lambda: self._holds(condition)):
+        if not self.world.run(self.world.now_ms + UNTIL_MS, lambda: self._evaluate(condition)):
             raise ScenarioError(f"not so within {UNTIL_MS} ms")
 
     # --- requests from administrators ----------------------------------------------------
@@ -198,8 +203,8 @@ class Runner(Nature, Changes, SiteCommands):
         """`propose b p1 fail r0 d1` requests a change on node b with ID p1. See `Changes`."""
         verb, *arguments = [w for w in what if w != "force"]
         change = self._call("change_", verb, arguments)
-        self.asked[proposal] = change
-        self._live(name).event(Asked(proposal, change, "force" in what))
+        self.proposals[proposal] = change
+        self._live(name).event(ChangeRequested(proposal, change, "force" in what))
 
     def do_dry_run(self, name: str, proposal: str, *what: str) -> None:
         """`dry-run b p1 fail r0 d1 then remove r0 d1` requests a dry run of these changes on b."""
@@ -208,23 +213,23 @@ class Runner(Nature, Changes, SiteCommands):
             end = verb.index("then") if "then" in verb else len(verb)
             changes.append(self._call("change_", verb[0], [w for w in verb[1:end] if w != "force"]))
             verb = verb[end + 1 :]
-        self._live(name).event(Wondered(proposal, tuple(changes), "force" in what))
+        self._live(name).event(DryRunRequested(proposal, tuple(changes), "force" in what))
 
     def do_retry(self, name: str, proposal: str) -> None:
         """`retry c p1` requests change p1 again on node c, with the same proposal ID."""
-        self._live(name).event(Asked(proposal, self.asked[proposal]))
+        self._live(name).event(ChangeRequested(proposal, self.proposals[proposal]))
 
     # --- printing state ------------------------------------------------------------------
 
     def do_watch(self, *kinds: str) -> None:
-        """`watch Apply Release` prints these effects and messages from now on, besides `ALWAYS`."""
+        """`watch Apply Release` prints these effects and messages from now on, besides `ALWAYS_WATCHED`."""
         for kind in kinds:
             self._known_kind(kind)
-        self.watched = {*ALWAYS, *kinds}
+        self.watched = {*ALWAYS_WATCHED, *kinds}
 
     def do_watch_only(self, *names: str) -> None:
         """`watch-only a b` limits the output to these nodes. Without names it shows all nodes."""
-        self.only = set(names)
+        self.watched_nodes = set(names)
 
     def do_view(self) -> None:
         """`view` prints each node's role, term and write gate."""
@@ -242,7 +247,7 @@ class Runner(Nature, Changes, SiteCommands):
             out.append("gate open" if host.gate_open else "gate shut")
         elif view.writer is not None:
             out[0] += f" of {view.writer}, term {view.term}"
-        if host.holding_all:
+        if host.all_suspended:
             out.append("holds all")
         return ", ".join(out)
 
@@ -252,7 +257,8 @@ class Runner(Nature, Changes, SiteCommands):
         if entry is None:
             raise ScenarioError(f"nobody knows {key}")
         self._print(
-            f"{key} {words.stamp(entry.stamp)}: " + "; ".join(words.entry_state(entry.state))
+            f"{key} {formatting.version(entry.version)}: "
+            + "; ".join(formatting.entry_state(entry.state))
         )
 
     def do_applied(self, key: str) -> None:
@@ -261,10 +267,10 @@ class Runner(Nature, Changes, SiteCommands):
             if host.core is not None:
                 replica = host.core.replica
                 applied, released = (
-                    replica.applied.get(key, m.ZERO),
-                    replica.released.get(key, m.ZERO),
+                    replica.applied.get(key, ZERO_VERSION),
+                    replica.unblocked.get(key, ZERO_VERSION),
                 )
-                text = f"applied {words.stamp(applied)}, released {words.stamp(released)}"
+                text = f"applied {formatting.version(applied)}, released {formatting.version(released)}"
                 self._print(f"{host.node}: {text}")
 
     def do_why(self, name: str) -> None:
@@ -272,7 +278,7 @@ class Runner(Nature, Changes, SiteCommands):
         core = self._live(name).core
         assert core is not None
         for wait in core.view().waiting:
-            facts = f"[{' '.join((wait.cause, *wait.by))}; until {wait.ends}]"
+            facts = f"[{' '.join((wait.cause, *wait.blocked_by))}; until {wait.ends_when}]"
             self._print(f"{name}: {wait.key}: {wait.text} {facts}")
 
     def do_bits(self, array: str) -> None:
@@ -285,10 +291,10 @@ class Runner(Nature, Changes, SiteCommands):
 
     def do_expect(self, *condition: str) -> None:
         """`expect CONDITION` fails the scenario if the condition is false, even with --rewrite."""
-        if not self._holds(condition):
+        if not self._evaluate(condition):
             raise ScenarioError("it does not hold")
 
-    def _holds(self, condition: tuple[str, ...]) -> bool:
+    def _evaluate(self, condition: tuple[str, ...]) -> bool:
         name, *arguments = condition
         if name == "not":
             name, *arguments = arguments
@@ -320,16 +326,20 @@ class Runner(Nature, Changes, SiteCommands):
     def is_holds(self, array: str, name: str) -> bool:
         """`holds r0 a` is true if host a suspends any writes to the array, for any reason."""
         host = self._host(name)
-        lo, hi = host.holds.get(m.ArrayId(array), (0, 0))
-        return host.holding_all or lo < hi or m.ArrayId(array) in host.pending
+        lo, hi = host.suspended_ranges.get(ArrayId(array), (0, 0))
+        return host.all_suspended or lo < hi or ArrayId(array) in host.write_pending
 
     def is_writable(self, array: str, name: str) -> bool:
         """`writable r0 a` is true if host a runs the array and it is not read-only there."""
-        host, uuid = self._host(name), m.ArrayId(array)
-        return uuid in host.md and not host.md[uuid].readonly and uuid not in host.shut.values()
+        host, uuid = self._host(name), ArrayId(array)
+        return (
+            uuid in host.md
+            and not host.md[uuid].readonly
+            and uuid not in host.prepared_readonly.values()
+        )
 
     def is_holding(self, name: str) -> bool:
-        return self._host(name).holding_all
+        return self._host(name).all_suspended
 
     def is_fed(self, name: str) -> bool:
         """`fed c` is true while c's daemon runs and its watchdog feeding deadline is not missed."""
@@ -337,43 +347,43 @@ class Runner(Nature, Changes, SiteCommands):
         return host.core is not None and not host.watchdog.starved
 
     def is_member(self, array: str, device: str, state: str) -> bool:
-        found = self._array(array).member(m.DeviceId(device))
+        found = self._array(array).member(DeviceId(device))
         return found is not None and found.state == state
 
     def is_plain(self, device: str) -> bool:
         """`plain d1` is true if d1 is a plain mdadm member, with no guard bit and no nonce."""
-        disk = self.world.disks[m.DeviceId(device)]
+        disk = self.world.disks[DeviceId(device)]
         return disk.plain and not disk.nonce
 
     def is_same_age(self, *devices):
         """`same-age d1 d2` is true if these disks' superblocks have the same event count."""
-        return len({self.world.disks[m.DeviceId(device)].stamp for device in devices}) == 1
+        return len({self.world.disks[DeviceId(device)].version for device in devices}) == 1
 
     def is_known(self, array: str, name: str) -> bool:
         """`known r0 a` is true if node a has stored or applied an entry of the array."""
         core = self._live(name).core
         assert core is not None
-        return array in core.ledger.entries or array in core.replica.applied
+        return array in core.stable_state.entries or array in core.replica.applied
 
     def is_runs(self, array: str, name: str) -> bool:
-        return m.ArrayId(array) in self._host(name).md
+        return ArrayId(array) in self._host(name).md
 
     def is_synced(self, array: str) -> bool:
         """`synced r0` is true if no sync of the array is running or due."""
         state = self._array(array)
         return needs_sync(state) is None and state.sync is None
 
-    def _array(self, array: str) -> m.ArrayState:
+    def _array(self, array: str) -> ArrayState:
         entry = self.world.newest(array)
-        if entry is None or not isinstance(entry.state, m.ArrayState):
+        if entry is None or not isinstance(entry.state, ArrayState):
             raise ScenarioError(f"there is no array {array}")
         return entry.state
 
 
-def _line(word: str, priority: int) -> Line:
+def _node_spec(word: str, priority: int) -> NodeSpec:
     """Parse a node such as "a" or "s=spectator" into a line of clusterips."""
     name, _, option = word.partition("=")
-    return Line(name, option == "spectator", priority)
+    return NodeSpec(name, option == "spectator", priority)
 
 
 def _merged(lines: list[str]) -> list[str]:

@@ -14,7 +14,7 @@ the data-driven tests of etcd-io/raft (testdata/*.txt).
 from dataclasses import dataclass
 from pathlib import Path
 
-MARK = "----"
+OUTPUT_SEPARATOR = "----"
 LINES_MAX = 400
 WIDTH_MAX = 600
 
@@ -57,7 +57,7 @@ def parse(path: Path) -> list[Block]:
             if block.text:
                 blocks.append(block)
             block, marked = Block([], [], []), False
-        elif line == MARK:
+        elif line == OUTPUT_SEPARATOR:
             if marked or not block.commands:
                 raise ScenarioError(f"{path.name}:{number}: output is expected of no command")
             marked = True
@@ -76,5 +76,7 @@ def render(blocks: list[Block], outputs: list[list[str]]) -> str:
     """Return the text of the scenario with `outputs` in place of each block's expected output."""
     parts = []
     for block, output in zip(blocks, outputs, strict=True):
-        parts.append("\n".join([*block.text, *([MARK, *output] if output else [])]) + "\n")
+        parts.append(
+            "\n".join([*block.text, *([OUTPUT_SEPARATOR, *output] if output else [])]) + "\n"
+        )
     return "\n".join(parts)

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from mdcluster.core.events import LinesChanged, SitesFound
+from mdcluster.core.events import ClusteripsChanged, SitesFound
 
 
 class SiteCommands:
@@ -12,8 +12,10 @@ class SiteCommands:
         disks = tuple((name, at) for name, at in self.world.sites.items() if name not in self.hosts)
         for host in self.hosts.values():
             here = {"site": site, "preferred": "preferred" in names}
-            host.lines = tuple(replace(x, **here) if x.name in names else x for x in host.lines)
-            host.event(LinesChanged(host.lines, host.digest))
+            host.node_specs = tuple(
+                replace(x, **here) if x.name in names else x for x in host.node_specs
+            )
+            host.event(ClusteripsChanged(host.node_specs, host.digest))
             host.event(SitesFound(disks))
 
     def do_preemption(self, word="on"):
@@ -21,9 +23,9 @@ class SiteCommands:
 
         With `no-abort`, the fence also waits for the writes in flight."""
         self.world.preemption = word != "off"
-        self.world.aborts = word != "no-abort"
+        self.world.preemption_aborts = word != "no-abort"
         self.do_reservations(*self.hosts)
 
     def is_preempted(self, name, device):
         """`preempted c d1` is true if c's current incarnation has been preempted on d1."""
-        return (self._host(name).life, device) in self.world.preempted
+        return (self._host(name).incarnation, device) in self.world.preempted

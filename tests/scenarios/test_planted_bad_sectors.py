@@ -4,17 +4,17 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.leader import readding
-from mdcluster.core.leader.keeper import Keeper
-from mdcluster.core.leader.preparing import Preparing
-from mdcluster.core.leader.resync import Pass
-from mdcluster.core.rounds import Rounds
-from mdcluster.core.rules import bad_sectors
+from mdcluster.core.leader import auto_re_add
+from mdcluster.core.leader.commit.round_planner import RoundPlanner
+from mdcluster.core.leader.commit.rounds import Rounds
+from mdcluster.core.leader.reconciler import Reconciler
+from mdcluster.core.leader.sync.job import SyncJob
+from mdcluster.core.rules.sync import bad_sectors
 from tests.scenarios.planted import assert_caught
 
 _RESHAPE, _REPAIRED = Rounds.reshape, bad_sectors.range_repaired
 BUGS = {
-    "never listed": (Pass, "_list_unreadable", lambda *_: "", "bad-sectors"),
+    "never listed": (SyncJob, "_record_unreadable", lambda *_: "", "bad-sectors"),
     "unlisted while unreadable": (
         bad_sectors,
         "range_repaired",
@@ -24,12 +24,12 @@ BUGS = {
     "never unlisted": (
         bad_sectors,
         "range_repaired",
-        lambda state, *_: replace(state, suspect=()),
+        lambda state, *_: replace(state, suspect_ranges=()),
         "bad-sectors",
     ),
     "a member stays out for a bad sector": (
         bad_sectors,
-        "with_marks",
+        "with_bad_sectors",
         lambda _, member, found: member,
         "bad-sector-fails-member",
     ),
@@ -39,7 +39,7 @@ BUGS = {
         lambda _, free: free,
         "bad-sector-and-spare",
     ),
-    "the spare waits for good": (readding, "SPARE_WAIT_MS", 10**9, "bad-sector-and-spare"),
+    "the spare waits for good": (auto_re_add, "SPARE_WAIT_MS", 10**9, "bad-sector-and-spare"),
     "it returns without a repair": (
         bad_sectors,
         "on_return",
@@ -53,15 +53,15 @@ BUGS = {
         "grow-enlarged-disks",
     ),
     "writable while read-only is committed": (
-        Preparing,
+        RoundPlanner,
         "_awaits_readonly",
         lambda *_: False,
         "readonly-slow-commit",
     ),
-    "a pass outlives its array": (Keeper, "_drop_pass", lambda *_: None, "release-in-a-pass"),
+    "a pass outlives its array": (Reconciler, "_drop_sync", lambda *_: None, "release-in-a-pass"),
 }
 
 
 @pytest.mark.parametrize("name", BUGS)
-def test_caught(monkeypatch, name):
+def test_planted_bug_is_caught(monkeypatch, name):
     assert_caught(monkeypatch, BUGS[name])

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.leader.commits import Commits
-from mdcluster.core.leader.evaluation import Evaluation
-from mdcluster.core.leader.foresight import Foresight
-from mdcluster.core.leader.keeper import Keeper
-from mdcluster.core.leader.preparing import Preparing
+from mdcluster.core.leader.commit.commits import Commits
+from mdcluster.core.leader.commit.dry_run import DryRunner
+from mdcluster.core.leader.commit.evaluation import ProposalEvaluator
+from mdcluster.core.leader.commit.round_planner import RoundPlanner
+from mdcluster.core.leader.reconciler import Reconciler
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.replica import Replica
 from tests.scenarios.runner import Runner
@@ -16,8 +16,8 @@ from tests.scenarios.script import ScenarioError
 
 
 def test_reminders_only_for_the_oldest_commit_are_caught(monkeypatch):
-    def oldest_only(self, track):
-        return self.applied.missing(track, track.open[0])
+    def oldest_only(self, pipeline):
+        return self.applied.missing(pipeline, pipeline.open[0])
 
     monkeypatch.setattr(Commits, "_awaited", oldest_only)
     with pytest.raises(ScenarioError, match="does not hold"):
@@ -25,12 +25,12 @@ def test_reminders_only_for_the_oldest_commit_are_caught(monkeypatch):
 
 
 def test_a_change_that_goes_ahead_during_a_copy_is_caught(monkeypatch):
-    monkeypatch.setattr(Keeper, "is_still", lambda *_: True)
+    monkeypatch.setattr(Reconciler, "is_quiesced", lambda *_: True)
     path = Path(__file__).with_name("pause.txt")
     assert Runner(path).run() != path.read_text()
 
 
-def test_a_claim_before_the_first_apply_is_caught(monkeypatch):
+def test_a_member_counted_as_unused_before_the_first_apply_is_caught(monkeypatch):
     in_use = Replica.in_use
     monkeypatch.setattr(
         Replica,
@@ -41,43 +41,43 @@ def test_a_claim_before_the_first_apply_is_caught(monkeypatch):
         Runner(Path(__file__).with_name("re-add-after-restart.txt")).run()
 
 
-def test_a_join_with_the_array_of_before_the_fence_is_caught(monkeypatch):
+def test_a_join_without_stopping_the_fenced_array_is_caught(monkeypatch):
     monkeypatch.setattr(Departures, "still_runs", lambda *_: False)
     path = Path(__file__).with_name("join-after-fence.txt")
     assert Runner(path).run() != path.read_text()
 
 
 def test_a_member_judged_by_a_later_commit_is_caught(monkeypatch):
-    lacks = Preparing._lacks
+    lacks = RoundPlanner._unusable_members
 
     def by_the_latest(self, round_, reply, force):
-        round_.projected = self._ledger.projected_at(round_.array)
+        round_.on_members = self._stable_state.version_on_members(round_.array)
         return lacks(self, round_, reply, force)
 
-    monkeypatch.setattr(Preparing, "_lacks", by_the_latest)
+    monkeypatch.setattr(RoundPlanner, "_unusable_members", by_the_latest)
     with pytest.raises(ScenarioError):
         Runner(Path(__file__).with_name("dry-run-beside-commits.txt")).run()
 
 
 def test_a_refusal_to_forget_an_array_that_is_being_released_is_caught(monkeypatch):
-    monkeypatch.setattr(Evaluation, "_forget_wait", lambda *_: "")
+    monkeypatch.setattr(ProposalEvaluator, "_forget_wait", lambda *_: "")
     with pytest.raises(ScenarioError):
         Runner(Path(__file__).with_name("forget-lost.txt")).run()
 
 
 def test_a_dry_run_that_is_refused_for_a_wait_is_caught(monkeypatch):
-    outlook = Foresight._outlook
+    outlook = DryRunner._plan_change
 
-    def impatient(self, track, ask, *rest):
-        early = self._commits.evaluation.too_early(track, ask.change)
-        return early or outlook(self, track, ask, *rest)
+    def impatient(self, pipeline, ask, *rest):
+        early = self._commits.evaluation.apply_wait(pipeline, ask.change)
+        return early or outlook(self, pipeline, ask, *rest)
 
-    monkeypatch.setattr(Foresight, "_outlook", impatient)
+    monkeypatch.setattr(DryRunner, "_plan_change", impatient)
     with pytest.raises(ScenarioError):
         Runner(Path(__file__).with_name("dry-run-beside-commits.txt")).run()
 
 
 def test_a_stop_that_ignores_an_adoption_is_caught(monkeypatch):
-    monkeypatch.setattr(Departures, "prepares", lambda *_: None)
+    monkeypatch.setattr(Departures, "note_prepared", lambda *_: None)
     path = Path(__file__).with_name("shutdown-during-adoption.txt")
     assert Runner(path).run() != path.read_text()

@@ -4,11 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core import reservations, writer
-from mdcluster.core.leader import outages
+from mdcluster.core.leader import writer
+from mdcluster.core.leader.commit import outages
+from mdcluster.core.liveness import reservations
+from mdcluster.core.liveness.membership import Membership
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.membership import Membership
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Reason
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -16,11 +17,11 @@ from tests.scenarios.script import ScenarioError
 @pytest.mark.parametrize(
     ("owner", "method", "scenario", "line"),
     [
-        (Membership, "is_kept_out", "returns-while-agent-runs", "expect holding c"),
-        (Membership, "is_kept_out", "preempted", "expect member r0 d1 in_sync"),
-        (Membership, "is_shut_out", "site-no-abort", "expect holding c"),
+        (Membership, "has_fence_action", "returns-while-agent-runs", "expect holding c"),
+        (Membership, "has_fence_action", "preempted", "expect member r0 d1 in_sync"),
+        (Membership, "is_fenced_or_preempted", "site-no-abort", "expect holding c"),
         (Membership, "on_preempted", "preempted", "expect holding a"),
-        (writer, "is_outsiders_failure", "preempted-next-writer", "expect member"),
+        (writer, "is_failure_from_fenced_node", "preempted-next-writer", "expect member"),
         (Replica, "possibly_in_use", "preempt-failed-member", "must-preempt"),
         (reservations, "resync_sources", "preempt-source-last", "must-preempt"),
     ],

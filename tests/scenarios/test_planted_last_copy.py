@@ -4,16 +4,18 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core import writer
-from mdcluster.core.leader import commits, resync
+from mdcluster.core.leader import writer
+from mdcluster.core.leader.commit import commits
 from mdcluster.core.leader.former_writers import FormerWriters
-from mdcluster.core.leader.repairing import RepairScheduler
-from mdcluster.core.local import asks, departures
-from mdcluster.core.rules import bad_sectors, voters
+from mdcluster.core.leader.sync import job
+from mdcluster.core.leader.sync.repair_schedule import RepairScheduler
+from mdcluster.core.local import departures, proposer
+from mdcluster.core.rules.cluster import voters
+from mdcluster.core.rules.sync import bad_sectors
 from tests.scenarios.planted import assert_caught
 
 _WITHIN, _STEP = bad_sectors.within_array, RepairScheduler.next_step
-_HEARD, _PROPOSE = FormerWriters.on_heartbeat, writer.Writer.on_propose
+_ON_HEARTBEAT, _PROPOSE = FormerWriters.on_heartbeat, writer.Writer.on_propose
 
 BUGS = {
     "an overwritten member stays": (
@@ -30,7 +32,7 @@ BUGS = {
     ),
     "a failure need not be on disk": (
         commits,
-        "is_unrecorded",
+        "has_unrecorded_failure",
         lambda *_: False,
         "failure-reaches-disk",
     ),
@@ -49,13 +51,13 @@ BUGS = {
     "any answer clears a former writer": (
         FormerWriters,
         "on_heartbeat",
-        lambda self, life, writing: _HEARD(self, life, writing=False),
+        lambda self, incarnation, writing: _ON_HEARTBEAT(self, incarnation, writing=False),
         "former-writer-stalls",
     ),
     "a transfer clears nothing": (
         writer,
         "with_writer",
-        lambda cluster, life, _: voters.with_writer(cluster, life),
+        lambda cluster, incarnation, _: voters.with_writer(cluster, incarnation),
         "former-writer-transfer",
     ),
     "no repair beside a recovery": (
@@ -65,9 +67,9 @@ BUGS = {
         "recovery-full-list",
     ),
     "a window is listed whole or not at all": (
-        resync,
-        "that_fit",
-        lambda state, new: new if bad_sectors.that_fit(state, new) == new else (),
+        job,
+        "fitting_prefix",
+        lambda state, new: new if bad_sectors.fitting_prefix(state, new) == new else (),
         "recovery-full-list",
     ),
     "a shrink drops the list": (
@@ -76,16 +78,23 @@ BUGS = {
         lambda state, _: _WITHIN(state),
         "shrink-keeps-unreadable",
     ),
-    "every refusal is final": (asks, "_may_resurface", lambda *_: False, "create-outcome-unknown"),
+    "every refusal is final": (
+        proposer,
+        "_may_commit_later",
+        lambda *_: False,
+        "create-outcome-unknown",
+    ),
     "a proposal of any term is taken": (
         writer.Writer,
         "on_propose",
-        lambda self, sender, msg: _PROPOSE(self, sender, replace(msg, term=self._node.ledger.term)),
+        lambda self, sender, msg: _PROPOSE(
+            self, sender, replace(msg, term=self._node.stable_state.term)
+        ),
         "late-proposal",
     ),
 }
 
 
 @pytest.mark.parametrize("name", BUGS)
-def test_caught(monkeypatch, name):
+def test_planted_bug_is_caught(monkeypatch, name):
     assert_caught(monkeypatch, BUGS[name])

@@ -4,19 +4,19 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.core.leader.commit.round_planner import RoundPlanner
 from mdcluster.core.leader.deferred_fences import DeferredFences
-from mdcluster.core.leader.preparing import Preparing
-from mdcluster.core.leader.resync import Pass
-from mdcluster.core.membership import Membership
+from mdcluster.core.leader.sync.job import SyncJob
+from mdcluster.core.liveness.membership import Membership
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
-_new_pass = Pass.__init__
+_new_pass = SyncJob.__init__
 
 
 def _without_the_own_slot(self, env, limits, state, *args, **options):
     _new_pass(self, env, limits, state, *args, **options)
-    own = {slot.index for slot in state.slots if slot.life == env.me}
+    own = {slot.index for slot in state.slots if slot.incarnation == env.me}
     self._bitmap.slots_to_merge = tuple(set(self._bitmap.slots_to_merge) - own)
 
 
@@ -24,9 +24,9 @@ def _without_the_own_slot(self, env, limits, state, *args, **options):
     ("owner", "name", "bug", "scenario", "line"),
     [
         (Membership, "has_deferred_fence", lambda *_: False, "site-unfenced-lease", "holding c"),
-        (DeferredFences, "_has_lasted", lambda *_: True, "site-power", "expect member r0 d1"),
-        (Preparing, "_wait_for_members", lambda *_: "", "exclusive-degraded", "expect not runs"),
-        (Pass, "__init__", _without_the_own_slot, "dies-while-member-away", "MergeBits"),
+        (DeferredFences, "_outage_has_lasted", lambda *_: True, "site-power", "expect member r0 d1"),
+        (RoundPlanner, "_wait_for_members", lambda *_: "", "exclusive-degraded", "expect not runs"),
+        (SyncJob, "__init__", _without_the_own_slot, "dies-while-member-away", "MergeBits"),
     ],
 )
 def test_is_caught(monkeypatch, owner, name, bug, scenario, line):

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.leader.commits import Commits
+from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.local.departures import Departures
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError

@@ -25,7 +25,7 @@ def test_every_run_is_the_same() -> None:
 
 
 @pytest.mark.parametrize("path", sorted(HERE.rglob("*.txt")), ids=lambda p: p.stem)
-def test_is_listed(path: Path) -> None:
+def test_scenario_is_listed_in_readme(path: Path) -> None:
     assert f"`{path.relative_to(HERE)}`" in (HERE / "README.md").read_text(encoding="utf-8")
 
 
@@ -41,18 +41,18 @@ def test_is_listed(path: Path) -> None:
         ("nodes a\nkill a\n", "does not run"),
     ],
 )
-def test_mistakes_are_errors(tmp_path: Path, text: str, why: str) -> None:
+def test_invalid_scripts_raise(tmp_path: Path, text: str, why: str) -> None:
     path = tmp_path / "bad.txt"
     path.write_text(text, encoding="utf-8")
     with pytest.raises(ScenarioError, match=why):
         Runner(path).run()
 
 
-def test_what_the_writer_does_by_itself_pushes_nothing_off_the_record(
+def test_periodic_refreshes_do_not_evict_recent_proposal_ids(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If refreshes evicted proposal IDs from the record, a late retry would run a second time."""
-    monkeypatch.setattr("mdcluster.core.leader.commits.RECENT_MAX", 4)
+    monkeypatch.setattr("mdcluster.core.leader.commit.commits.RECENT_PROPOSALS_MAX", 4)
     path = tmp_path / "late.txt"
     path.write_text(
         "cluster a b c\narray r0 d1 d2 clean\n"
@@ -63,11 +63,11 @@ def test_what_the_writer_does_by_itself_pushes_nothing_off_the_record(
     Runner(path).run()
 
 
-def test_marks_leave_room_for_changes_however_long_a_node_is_silent(
+def test_periodic_refreshes_leave_room_for_commits_while_a_node_is_silent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If refreshes used up the limit of open commits, no member failure could be committed."""
-    monkeypatch.setattr("mdcluster.core.leader.commits.OPEN_MAX", 4)
+    monkeypatch.setattr("mdcluster.core.leader.commit.commits.UNAPPLIED_MAX", 4)
     path = tmp_path / "silent.txt"
     path.write_text(
         "cluster a b c\narray r0 d1 d2 clean\nkill c\nadvance 310000\n"
@@ -77,7 +77,7 @@ def test_marks_leave_room_for_changes_however_long_a_node_is_silent(
     Runner(path).run()
 
 
-def test_leftover_expectation_differs(tmp_path: Path) -> None:
+def test_expected_output_that_is_not_printed_fails(tmp_path: Path) -> None:
     path = tmp_path / "leftover.txt"
     path.write_text("nodes a\n----\na: Fence b\n", encoding="utf-8")
     assert Runner(path).run() != path.read_text(encoding="utf-8")

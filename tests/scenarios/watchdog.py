@@ -11,7 +11,7 @@ class Watchdog:
 
     def __init__(self, host: "Host") -> None:
         self._host = host
-        self._life = host.life
+        self._incarnation = host.incarnation
         self._until_ms = 0
         self._fed_ms: int | None = None
         self._extended_ms = 0
@@ -32,12 +32,12 @@ class Watchdog:
             self._extended_ms = timeout_ms
             self._feed()
 
-    def closed(self) -> None:
+    def on_daemon_exit(self) -> None:
         """Stop feeding the watchdog, because the daemon has exited."""
         self._until_ms = 0
 
     def _tick(self) -> None:
-        if self._is_over():
+        if self._incarnation_has_ended():
             return
         world = self._host.world
         world.later(world.timing.watchdog_feed_ms, self._tick)
@@ -57,9 +57,9 @@ class Watchdog:
 
     def _fire(self, fed_ms: int) -> None:
         is_due = self._host.world.now_ms >= fed_ms + self._timeout_ms
-        if self._fed_ms == fed_ms and is_due and not self._is_over():
+        if self._fed_ms == fed_ms and is_due and not self._incarnation_has_ended():
             self._host.world.note(f"{self._host.node}: Reset")
             self._host.power_off()
 
-    def _is_over(self) -> bool:
-        return not self._host.runs_md or self._host.life != self._life
+    def _incarnation_has_ended(self) -> bool:
+        return not self._host.runs_md or self._host.incarnation != self._incarnation

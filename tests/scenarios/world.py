@@ -10,20 +10,20 @@ from dataclasses import dataclass, field
 
 from mdcluster.core.events import PeerDown, PeerUp, Received
 from mdcluster.core.messages import Message
-from mdcluster.core.model import (
-    ZERO,
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import (
+    ZERO_VERSION,
     ArrayId,
-    ArrayState,
+    CommitVersion,
     DeviceId,
-    Entry,
-    Life,
+    Incarnation,
     NodeId,
-    Stamp,
 )
 from mdcluster.core.node import Node
-from tests.scenarios import words
+from tests.scenarios import formatting
 from tests.scenarios.script import ScenarioError
-from tests.timings import short
+from tests.timings import short_timing
 
 STEP_MS = 1
 EVENTS_MAX = 200_000
@@ -34,46 +34,50 @@ LOG_MAX = 100_000
 class Disk:
     """A shared disk: its superblock, its nonce and its injected faults."""
 
-    stamp: Stamp = ZERO
+    version: CommitVersion = ZERO_VERSION
     entry: Entry | None = None  # the last commit written to this disk
     nonce: bytes = b""
     block_bytes: int = 512
     plain: bool = False  # The superblock has no guard bit, so stock mdadm would assemble it.
     fails_for: set[str] = field(default_factory=set)  # hosts that get I/O errors; "*" means all
     write_protected: bool = False
-    wrong_at: set[str] = field(default_factory=set)  # hosts on which its path names another disk
+    wrong_path_on: set[str] = field(
+        default_factory=set
+    )  # hosts on which its path names another disk
 
     def works_for(self, host: str) -> bool:
         return not self.fails_for & {host, "*"}
 
 
 @dataclass(frozen=True, slots=True)
-class Parcel:
+class Envelope:
     """A message in transit."""
 
-    sender: Life
+    sender: Incarnation
     to: NodeId
     message: Message
-    to_start: int | None  # the receiver's `starts` at send time; None lets any daemon receive it
+    receiver_start: (
+        int | None
+    )  # the receiver's `starts` at send time; None lets any daemon receive it
 
     @property
     def text(self) -> str:
-        return f"{self.sender.node} > {self.to}: {words.message(self.message)}"
+        return f"{self.sender.node} > {self.to}: {formatting.message(self.message)}"
 
 
-class Peer:
+class HostBase:
     """The part of `Host` (`hosts.py`) that `World` uses."""
 
     name: str
-    life: Life
+    incarnation: Incarnation
     starts: int
-    outlives: bool
+    arrays_outlive_daemon: bool
     runs_md: bool
     core: Node | None
     frozen: bool
     md: dict[ArrayId, ArrayState]
-    holds: dict[ArrayId, tuple[int, int]]
-    holding_all: bool
+    suspended_ranges: dict[ArrayId, tuple[int, int]]
+    all_suspended: bool
 
     def event(self, event: object) -> None:
         raise NotImplementedError
@@ -92,24 +96,26 @@ class World:
     def __init__(self, note: Callable[[str], None]) -> None:
         self.now_ms = 0
         self.note = note
-        self.hosts: dict[str, Peer] = {}
+        self.hosts: dict[str, HostBase] = {}
         self.disks: dict[DeviceId, Disk] = {}
         self.bits: dict[tuple[ArrayId, int], set[int]] = {}  # dirty chunks, by array and slot
-        self.timing = short()
+        self.timing = short_timing()
         self.unreadable = {}
         self.differing: dict[ArrayId, set[int]] = {}  # chunks that differ without a bitmap bit
-        self.overtaking = False  # True if a crash may lose bitmap bits
-        self.fence_works: set[Life] = set()
+        self.crash_may_lose_bits = False  # True if a crash may lose bitmap bits
+        self.confirmed_dead: set[Incarnation] = set()
         self.leave_records = []
         self.sites = {}  # the site of each host and disk, by name
         self.preemption = False
-        self.aborts = True
+        self.preemption_aborts = True
         self.preempted = {}  # the time of each preemption in ms, by incarnation and disk
         self.agent_run_ms: dict[str, int] = {}  # by host: the duration of its next fence agent run
         self.agent_works: dict[str, bool] = {}  # A host without an entry has no fence agent.
         self.cuts: set[tuple[str, str]] = set()
-        self.catch: list[tuple[str, str, str]] = []  # kind, sender, receiver of messages to delay
-        self.caught: list[Parcel] = []
+        self.delay_rules: list[
+            tuple[str, str, str]
+        ] = []  # kind, sender, receiver of messages to delay
+        self.delayed_messages: list[Envelope] = []
         self._heap: list[tuple[int, int, Callable[[], None]]] = []
         self._seq = 0
 
@@ -140,43 +146,46 @@ class World:
 
     # --- the network ---------------------------------------------------------------------
 
-    def send(self, parcel: Parcel) -> None:
+    def send(self, parcel: Envelope) -> None:
         kind = type(parcel.message).__name__
         sender, to = str(parcel.sender.node), str(parcel.to)
-        for want, from_, target in self.catch:
+        for want, from_, target in self.delay_rules:
             if want in (kind, "*") and from_ in ("*", sender) and target in ("*", to):
-                self.caught.append(parcel)
+                self.delayed_messages.append(parcel)
                 return
         self.later(STEP_MS, lambda: self.deliver(parcel))
 
-    def deliver(self, parcel: Parcel) -> None:
+    def deliver(self, parcel: Envelope) -> None:
         if (str(parcel.sender.node), str(parcel.to)) in self.cuts:
             return
         host = self.hosts.get(str(parcel.to))
-        if host is not None and parcel.to_start in (None, host.starts):
+        if host is not None and parcel.receiver_start in (None, host.starts):
             host.event(Received(parcel.sender, parcel.message))
 
-    def host_up(self, up: Peer) -> None:
+    def host_up(self, up: HostBase) -> None:
         """Connect a newly started daemon to all daemons whose links to it are not cut."""
         for host in self.hosts.values():
             if host is not up and host.core is not None and not self._cut(up, host):
-                host.event(PeerUp(up.life, up.name, up.starts))
-                up.event(PeerUp(host.life, host.name, host.starts))
+                host.event(PeerUp(up.incarnation, up.name, up.starts))
+                up.event(PeerUp(host.incarnation, host.name, host.starts))
 
-    def host_down(self, down: Peer) -> None:
+    def host_down(self, down: HostBase) -> None:
         """Tell all reachable daemons that their connections to this host were reset."""
         for host in self.hosts.values():
             if host is not down and host.core is not None and not self._cut(down, host):
-                host.event(PeerDown(down.life.node))
+                host.event(PeerDown(down.incarnation.node))
 
-    def meet(self, a: Peer, b: Peer) -> None:
+    def reconnect(self, a: HostBase, b: HostBase) -> None:
         """Reconnect two hosts after the link between them has been healed."""
         if a.core is not None and b.core is not None:
-            a.event(PeerUp(b.life, b.name, b.starts))
-            b.event(PeerUp(a.life, a.name, a.starts))
+            a.event(PeerUp(b.incarnation, b.name, b.starts))
+            b.event(PeerUp(a.incarnation, a.name, a.starts))
 
-    def _cut(self, a: Peer, b: Peer) -> bool:
-        there, back = (str(a.life.node), str(b.life.node)), (str(b.life.node), str(a.life.node))
+    def _cut(self, a: HostBase, b: HostBase) -> bool:
+        there, back = (
+            (str(a.incarnation.node), str(b.incarnation.node)),
+            (str(b.incarnation.node), str(a.incarnation.node)),
+        )
         return there in self.cuts or back in self.cuts
 
     # --- invariants -------------------------------------------------------------------------
@@ -187,23 +196,23 @@ class World:
         if len(open_) > 1:
             raise ScenarioError(f"{self.now_ms} ms: the gates of {' and '.join(open_)} are open")
 
-    def check_copy(self, writer: Peer, array: ArrayId, lo: int, hi: int) -> None:
+    def check_copy(self, writer: HostBase, array: ArrayId, lo: int, hi: int) -> None:
         """Raise `ScenarioError` if another host could write to [lo, hi) while it is copied."""
         for host in self.hosts.values():
             if host is writer or not host.runs_md or array not in host.md:
                 continue
-            held_lo, held_hi = host.holds.get(array, (0, 0))
-            if not host.holding_all and not held_lo <= lo < hi <= held_hi:
+            held_lo, held_hi = host.suspended_ranges.get(array, (0, 0))
+            if not host.all_suspended and not held_lo <= lo < hi <= held_hi:
                 raise ScenarioError(
-                    f"{self.now_ms} ms: {writer.name} copies {array} {words.span(lo, hi)}, "
-                    f"{host.name} holds only {words.span(held_lo, held_hi)}"
+                    f"{self.now_ms} ms: {writer.name} copies {array} {formatting.span(lo, hi)}, "
+                    f"{host.name} holds only {formatting.span(held_lo, held_hi)}"
                 )
 
     def newest(self, key: str) -> Entry | None:
         """Return the newest entry for `key` that any live node has stored."""
         found: Entry | None = None
         for host in self.hosts.values():
-            entry = host.core.ledger.entries.get(key) if host.core is not None else None
-            if entry is not None and (found is None or entry.stamp > found.stamp):
+            entry = host.core.stable_state.entries.get(key) if host.core is not None else None
+            if entry is not None and (found is None or entry.version > found.version):
                 found = entry
         return found

@@ -1,6 +1,7 @@
 """Fault scripts for array stops and bitmap changes. `scenes.py` explains how they are run."""
 
-from mdcluster.core.model import BitmapMode, SetBitmap, StopArray
+from mdcluster.core.model.array import BitmapMode
+from mdcluster.core.model.changes import SetBitmap, StopArray
 from tests.sim.disks import BLOCK_SECTORS
 from tests.sim.scenes import _others, _writer
 
@@ -10,7 +11,7 @@ def stop_while_mounted(run):
     world = run.world
     for array in world.hosts[0].md.arrays.values():
         array.mounted = True
-        world.workload.wish(StopArray(array.uuid))
+        world.workload.submit_command(StopArray(array.uuid))
 
 
 def writer_stops_in_resync(run):
@@ -26,7 +27,7 @@ def writer_stops_in_resync(run):
         if array is None or array.sync is None or not array.sync.copying:
             world.after_us(5_000, stop)
         else:
-            world.workload.wish(StopArray(uuid, writer.node), at=writer)
+            world.workload.submit_command(StopArray(uuid, writer.node), at=writer)
 
     stop()
 
@@ -43,9 +44,11 @@ def crash_while_bitmap_is_added(run):
         else:
             host.crash()
 
-    world.after_us(300_000, world.workload.wish, SetBitmap(uuid, True))
+    world.after_us(300_000, world.workload.submit_command, SetBitmap(uuid, True))
     crash()
 
 
 def new_chunk_for_a_bitmap_in_use(run):
-    run.world.workload.wish(SetBitmap(run.world.workload.arrays[0], True, 8 * BLOCK_SECTORS))
+    run.world.workload.submit_command(
+        SetBitmap(run.world.workload.arrays[0], True, 8 * BLOCK_SECTORS)
+    )

@@ -3,16 +3,16 @@
 from copy import deepcopy
 from dataclasses import replace
 
-from mdcluster.core.model import (
-    ZERO,
+from mdcluster.core.model.array import MemberState
+from mdcluster.core.model.changes import (
+    BumpEventCount,
     FailMember,
-    MarkMembers,
-    MemberState,
     NewMember,
     RestoreSuperblocks,
     StartArray,
     StopArray,
 )
+from mdcluster.core.model.ids import ZERO_VERSION
 from tests.sim.bad_sectors import without_losses
 from tests.sim.disks import EVERY_HOST
 from tests.sim.layout import layout_of
@@ -24,7 +24,7 @@ TRIES = 8
 class Assembler:
     def __init__(self, world):
         self.world = world
-        self._newer = {}  # by path: the contents that a disk had before it was rolled back
+        self._before_rollback = {}  # by path: the contents that a disk had before it was rolled back
 
     def start_degraded(self):
         """Stop the array, and start it with --run while a member is missing or not listed."""
@@ -37,7 +37,7 @@ class Assembler:
         if state is not None and (disk := world.disk_of(world.rng.choice(state.in_sync).device)):
             old = deepcopy(disk)
             for delay_us in (1, WAIT_US // 2):  # raise the event count so that `old` is outdated
-                world.after_us(delay_us, world.workload.wish, MarkMembers(state.uuid))
+                world.after_us(delay_us, world.workload.submit_command, BumpEventCount(state.uuid))
             world.after_us(WAIT_US, self._after_stop, state, lambda s: self._roll_back(s, old))
 
     def restore_superblock(self):
@@ -48,7 +48,9 @@ class Assembler:
             if disk := self.world.disk_of(member.device):
                 sizes = member.data_offset_sectors, member.data_size_sectors
                 named = NewMember(member.device, disk.path, *sizes)
-                self.world.workload.wish(RestoreSuperblocks(state.uuid, (named,)), force=True)
+                self.world.workload.submit_command(
+                    RestoreSuperblocks(state.uuid, (named,)), force=True
+                )
             self.world.after_us(WAIT_US, self._start, state)
 
         if state := self.world.workload.array():
@@ -57,13 +59,13 @@ class Assembler:
     def _after_stop(self, state, then, tries=TRIES, proposal=None):
         """Stop the array, retrying if the stop is refused, and call `then` with its new state."""
         world, state = self.world, self.world.array(state.uuid)
-        if state.released or not tries or not world.trouble:
+        if state.released or not tries or not world.in_fault_phase:
             return
         if not state.active:
             then(state)
             return
-        if proposal is None or world.workload.wishes[proposal].settled:
-            proposal = world.workload.wish(StopArray(state.uuid))
+        if proposal is None or world.workload.commands[proposal].is_finished:
+            proposal = world.workload.submit_command(StopArray(state.uuid))
         world.after_us(WAIT_US, self._after_stop, state, then, tries - 1, proposal)
 
     def _start(self, state, **options):
@@ -71,7 +73,7 @@ class Assembler:
         if state.exclusive:
             hosts = [host for host in self.world.hosts if not host.spectator]
             change = replace(change, node=self.world.rng.choice(hosts or self.world.hosts).node)
-        self.world.workload.wish(change, force=change.force)
+        self.world.workload.submit_command(change, force=change.force)
 
     def _start_without_member(self, state):
         rng = self.world.rng
@@ -80,68 +82,85 @@ class Assembler:
         if listed and disk is not None:
             disk.bad_reads.add(EVERY_HOST)
             disk.bad_writes.add(EVERY_HOST)
-            self.world.after_us(rng.randrange(100_000, 2_000_000), disk.mend)
+            self.world.after_us(rng.randrange(100_000, 2_000_000), disk.clear_faults)
         self._start(state, run=True, force=rng.random() < 0.3, omit=() if listed else (device,))
 
     def _roll_back(self, state, old):
         disk, rng = self.world.disks[old.path], self.world.rng
         member = state.member(old.device)
         in_sync = member in state.in_sync and disk.device == old.device and not old.plain
-        older = old.newest < disk.newest  # after a forced start, the disk may have no newer commit
-        if in_sync and older and not self._newer and self._is_recognisable(state, old):
-            self.world.say(None, disk.path, "is rolled back")
-            self.world.load["members rolled back"] += 1
-            self._newer[disk.path] = state.uuid, deepcopy(disk), set(self.world.workload.wishes)
+        older = (
+            old.newest_version < disk.newest_version
+        )  # after a forced start, the disk may have no newer commit
+        if (
+            in_sync
+            and older
+            and not self._before_rollback
+            and self._is_detectable_old_copy(state, old)
+        ):
+            self.world.log(None, disk.path, "is rolled back")
+            self.world.event_counts["members rolled back"] += 1
+            self._before_rollback[disk.path] = (
+                state.uuid,
+                deepcopy(disk),
+                set(self.world.workload.commands),
+            )
             _overwrite(disk, old)
             disk.rolled_back = True
         self._start(state, force=rng.random() < 0.8, run=rng.random() < 0.3)
 
-    def _is_recognisable(self, state, old):
+    def _is_detectable_old_copy(self, state, old):
         """Whether the array is idle, and every voter could tell that `old` is an old copy."""
         world = self.world
         hosts = [host for host in world.hosts if host.boots and not host.spectator]
         return (
             all(
-                w.settled or isinstance(w.change, StopArray) for w in world.workload.wishes.values()
+                w.is_finished or isinstance(w.change, StopArray)
+                for w in world.workload.commands.values()
             )
             and world.check.newest_seen[state.uuid].state == state
             and not any(host.md_up and state.uuid in host.md.arrays for host in world.hosts)
-            and all(host.store.projected.get(state.uuid, ZERO) > old.newest for host in hosts)
+            and all(
+                host.store.on_members.get(state.uuid, ZERO_VERSION) > old.newest_version
+                for host in hosts
+            )
         )
 
     def committed(self, entry):
         """Check that an old copy is used only with --force, and only if it is a last copy."""
-        for path, (uuid, newer, earlier) in list(self._newer.items()):
+        for path, (uuid, newer, earlier) in list(self._before_rollback.items()):
             disk = self.world.disks[path]
             if uuid != entry.key:
                 continue
             member = entry.state.member(newer.device)
             if disk.device != newer.device or (member and member.state is MemberState.RECOVERING):
                 disk.rolled_back = False  # the checkers now treat the disk like any other member
-                del self._newer[path]
+                del self._before_rollback[path]
             elif member in entry.state.in_sync and entry.state.running:
                 self._check_forced(entry, member, earlier)
                 disk.rolled_back = False
-                del self._newer[path]
+                del self._before_rollback[path]
 
     def _check_forced(self, entry, member, earlier):
         world, state = self.world, entry.state
-        wishes = [world.workload.wishes.get(one) for one in entry.recent if one not in earlier]
-        forced = any(w and w.force and isinstance(w.change, StartArray) for w in wishes)
+        requests = [
+            world.workload.commands.get(one) for one in entry.recent_proposals if one not in earlier
+        ]
+        forced = any(w and w.force and isinstance(w.change, StartArray) for w in requests)
         others = {m.role for m in state.in_sync if m is not member}
-        if not forced or all(others & {*roles} for roles in layout_of(state).groups):
+        if not forced or all(others & {*roles} for roles in layout_of(state).mirror_groups):
             world.check.fail(f"(5) {state.name} starts with an old copy of {member.device}")
-        world.load["forced starts from an old copy"] += 1
+        world.event_counts["forced starts from an old copy"] += 1
         world.check.rolled_back(entry, member.role)
 
     def heal(self):
         """Restore the current contents of rolled-back disks that keep an array from starting."""
-        for path, (uuid, newer, _) in list(self._newer.items()):
+        for path, (uuid, newer, _) in list(self._before_rollback.items()):
             disk, state = self.world.disks[path], self.world.check.newest_seen[uuid].state
             if state.member(newer.device) in state.in_sync and not state.running:
                 _overwrite(disk, newer)
                 disk.rolled_back = False
-                del self._newer[path]
+                del self._before_rollback[path]
 
 
 def _overwrite(disk, image):
@@ -153,5 +172,5 @@ def old_copy_in_degraded_raid10(run):
     """One of three raid10 members fails, so a rolled-back member has the last copy of some data."""
     world = run.world
     state = world.workload.array()
-    world.workload.wish(FailMember(state.uuid, state.in_sync[1].device, "told to"))
+    world.workload.submit_command(FailMember(state.uuid, state.in_sync[1].device, "told to"))
     world.after_us(500_000, world.assembler.start_old_copy)

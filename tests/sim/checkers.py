@@ -10,46 +10,46 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from mdcluster.core.effects import Effect, PersistEntry, PersistPromise, Send
+from mdcluster.core.effects import Effect, PersistEntry, PersistHardState, Send
 from mdcluster.core.local.departures import SHUTDOWN_MS
-from mdcluster.core.messages import ApplyEntry, ProposeReply, ReplicateAck, Report, Vote
-from mdcluster.core.model import (
-    CLUSTER_KEY,
-    RECENT_MAX,
-    ZERO,
+from mdcluster.core.messages import ApplyEntry, NodeReport, ProposeReply, ReplicateAck, Vote
+from mdcluster.core.model.array import ArrayState, MemberState
+from mdcluster.core.model.changes import (
     AddMember,
     AdoptArray,
-    ArrayId,
-    ArrayState,
     Change,
-    ClusterState,
     CreateArray,
-    DeviceId,
-    Entry,
-    Life,
-    MemberState,
-    NodeId,
     ReAddMember,
     RemoveMember,
-    Stamp,
+)
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.ids import (
+    CLUSTER_KEY,
+    RECENT_PROPOSALS_MAX,
+    ZERO_VERSION,
+    ArrayId,
+    CommitVersion,
+    DeviceId,
+    Incarnation,
+    NodeId,
 )
 from mdcluster.core.rules.forks import is_forked
 from tests.sim import exclusive, readding
-from tests.sim.bad_sectors import Medium
+from tests.sim.bad_sectors import BadSectorModel
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, Disk
 from tests.sim.health import HealthCheck
 from tests.sim.layout import layout_of, size_blocks
-from tests.sim.overtaking import Overtaking
-from tests.sim.splitting import Snapshots
+from tests.sim.lost_bits import LostBits
+from tests.sim.splitting import SnapshotCheck
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
-    from tests.sim.mdmodel import Leg, MdArray, Write
+    from tests.sim.mdmodel import MdArray, MdMember, Write
     from tests.sim.world import World
 
 EFFECTS_MAX = 400
 MESSAGES_PER_S_MAX = 4000
-NEVER_VAIN = (CreateArray, AdoptArray, AddMember, RemoveMember, ReAddMember)
+ALWAYS_COMMITTED = (CreateArray, AdoptArray, AddMember, RemoveMember, ReAddMember)
 """Changes that are never no-ops, so the answer "done" implies a commit."""
 
 
@@ -60,49 +60,53 @@ class Violation(AssertionError):
 class Checkers:
     def __init__(self, world: World) -> None:
         self.world = world
-        self.snapshots = Snapshots(world)
+        self.snapshots = SnapshotCheck(world)
         self.on_read = lambda array, block, value: None  # a hook for an extra check of each read
-        self.overtaking = Overtaking(world)
-        self.medium = Medium(world)
+        self.lost_bits = LostBits(world)
+        self.bad_sectors = BadSectorModel(world)
         self.health = HealthCheck(world)
-        self.seen: dict[tuple[str, Stamp], Entry] = {}
+        self.seen: dict[tuple[str, CommitVersion], Entry] = {}
         self.newest_seen: dict[str, Entry] = {}
         self.applied_newest: dict[str, Entry] = {}  # the newest entries that any host has applied
         self.committed_newest: dict[str, Entry] = {}  # the newest entries announced as committed
         self.cluster_history: list[ClusterState] = []
         self.durable_term: dict[NodeId, int] = {}
-        self.durable: dict[tuple[NodeId, str], Stamp] = {}
-        self.applied_by_life: dict[tuple[Life, str], Stamp] = {}
-        self.gate_terms: dict[int, Life] = {}
-        self.settled: dict[str, tuple[str, Stamp]] = {}
-        self.refused_in: dict[str, int] = {}  # by proposal: the term in which it was last refused
-        self.on_record: set[str] = set()  # the proposal IDs that have appeared in any entry
-        self.acked: dict[tuple[str, int], int] = {}
-        self.pinned_seen: dict[tuple[str, int], tuple[int, DeviceId]] = {}
-        self.stable_seen: dict[tuple[str, int], int] = {}
-        self.lagging_seen: dict[tuple[str, int], tuple[int, Leg]] = {}
-        self.sent_in: tuple[int, int] = (0, 0)
-        self.fenced_alive: set[Life] = set()
+        self.durable: dict[tuple[NodeId, str], CommitVersion] = {}
+        self.applied_by_incarnation: dict[tuple[Incarnation, str], CommitVersion] = {}
+        self.gate_terms: dict[int, Incarnation] = {}
+        self.acknowledged_proposals: dict[str, tuple[str, CommitVersion]] = {}
+        self.refusal_terms: dict[
+            str, int
+        ] = {}  # by proposal: the term in which it was last refused
+        self.recorded_proposals: set[str] = (
+            set()
+        )  # the proposal IDs that have appeared in any entry
+        self.acked_writes: dict[tuple[str, int], int] = {}
+        self.pinned_reads: dict[tuple[str, int], tuple[int, DeviceId]] = {}
+        self.stable_reads: dict[tuple[str, int], int] = {}
+        self.lagging_reads: dict[tuple[str, int], tuple[int, MdMember]] = {}
+        self.messages_this_second: tuple[int, int] = (0, 0)
+        self.fenced_alive: set[Incarnation] = set()
         # The blocks that each incarnation left half-written in an array without a bitmap.
-        self.torn: dict[tuple[str, Life], set[int]] = {}
+        self.torn: dict[tuple[str, Incarnation], set[int]] = {}
 
     def fail(self, text: str) -> NoReturn:
         raise Violation(f"at {self.world.now_us / 1e6:.6f} s: {text}")
 
-    def bounded(self, what: str, count: int, limit: int) -> None:
+    def check_bound(self, what: str, count: int, limit: int) -> None:
         if count > limit:
             self.fail(f"(10) {what}: {count}, more than {limit}")
 
     # --- invariant 1: at most one write gate is open --------------------------------------
 
     def gate_opened(self, host: Host) -> None:
-        term = host.gate[0]
-        holder = self.gate_terms.setdefault(term, host.life)
-        if holder != host.life:
-            self.fail(f"(1) two gates of term {term}: {holder.boot_id}, {host.life.boot_id}")
+        term = host.write_gate[0]
+        holder = self.gate_terms.setdefault(term, host.incarnation)
+        if holder != host.incarnation:
+            self.fail(f"(1) two gates of term {term}: {holder.boot_id}, {host.incarnation.boot_id}")
         if host.spectator and not self._has_vote(host):
             self.fail(f"(8) {host.name}, a spectator, opens its gate")
-        self._one_gate(host)
+        self._check_single_write_gate(host)
 
     def _has_vote(self, host: Host) -> bool:
         """Whether the committed cluster state lists the host as a voter. clusterips is ignored."""
@@ -110,51 +114,51 @@ class Checkers:
         if cluster is not None and cluster.voter(host.node) is not None:
             return True
         # A new writer opens its write gate before it announces the commit that makes it a voter.
-        return bool(latest and latest.state.voter(host.node)) and self._committed(latest)
+        return bool(latest and latest.state.voter(host.node)) and self._is_committed(latest)
 
     def gated_write(self, host: Host) -> None:
-        self._one_gate(host)
+        self._check_single_write_gate(host)
 
-    def _one_gate(self, host: Host) -> None:
-        if not host.gate_open():
+    def _check_single_write_gate(self, host: Host) -> None:
+        if not host.is_write_gate_open():
             return
         for other in self.world.hosts:
-            if other is not host and other.up and other.gate_open():
+            if other is not host and other.up and other.is_write_gate_open():
                 self.fail(
-                    f"(1) two open gates: {host.name} (term {host.gate[0]}) and "
-                    f"{other.name} (term {other.gate[0]})"
+                    f"(1) two open gates: {host.name} (term {host.write_gate[0]}) and "
+                    f"{other.name} (term {other.write_gate[0]})"
                 )
 
     # --- invariants 2 and 3: versions only increase, and acknowledged changes stay --------
 
-    def _see(self, entry: Entry) -> None:
+    def _check_entry(self, entry: Entry) -> None:
         """Check a stored or applied entry: its version is unique, and it undoes no change."""
-        key = (entry.key, entry.stamp)
+        key = (entry.key, entry.version)
         known = self.seen.get(key)
         if known is entry:
             return
         if known is not None:
             if known != entry:
-                self.fail(f"(2) two states of {entry.key} carry {entry.stamp}")
+                self.fail(f"(2) two states of {entry.key} carry {entry.version}")
             return
         self.seen[key] = entry
         newest = self.newest_seen.get(entry.key)
-        if newest is None or newest.stamp < entry.stamp:
-            self._stays_gone(entry, newest)
-            readding.check(self.world, entry, newest)
-            self._lives_ended(entry, newest)
+        if newest is None or newest.version < entry.version:
+            self._check_stays_released(entry, newest)
+            readding.check_automatic_re_adds(self.world, entry, newest)
+            self._check_ended_are_fenced(entry, newest)
             self.newest_seen[entry.key] = entry
-            self._nothing_undone(entry)
-            self._none_refused(entry)
+            self._check_nothing_undone(entry)
+            self._check_no_refused_proposal(entry)
 
-    def _none_refused(self, entry: Entry) -> None:
+    def _check_no_refused_proposal(self, entry: Entry) -> None:
         """Check that a delayed retry does not execute a proposal that this writer has refused."""
-        for proposal in set(entry.recent) - self.on_record:
-            self.on_record.add(proposal)
-            if self.refused_in.get(proposal) == entry.stamp.term:
-                self.fail(f"(3) {proposal} was refused, now {entry.key} {entry.stamp} carries it")
+        for proposal in set(entry.recent_proposals) - self.recorded_proposals:
+            self.recorded_proposals.add(proposal)
+            if self.refusal_terms.get(proposal) == entry.version.term:
+                self.fail(f"(3) {proposal} was refused, now {entry.key} {entry.version} carries it")
 
-    def _stays_gone(self, entry: Entry, before: Entry | None) -> None:
+    def _check_stays_released(self, entry: Entry, before: Entry | None) -> None:
         """Check that a released array returns only through --adopt.
 
         A release that never reached a quorum is exempt, because a later writer may discard it.
@@ -162,20 +166,22 @@ class Checkers:
         if before is None or not _released(before) or _released(entry):
             return
         committed = self.committed_newest.get(entry.key)
-        if committed is not None and not _released(committed) and not self._committed(before):
+        if committed is not None and not _released(committed) and not self._is_committed(before):
             return
-        wishes = self.world.workload.wishes
-        asked = [wishes[one].change for one in entry.recent if one in wishes]
+        requests = self.world.workload.commands
+        asked = [requests[one].change for one in entry.recent_proposals if one in requests]
         if not any(isinstance(change, AdoptArray) for change in asked):
-            self.fail(f"(3) {entry.key} was released, and is back at {entry.stamp}")
-        self.settled = {p: at for p, at in self.settled.items() if at[0] != entry.key}
-        self.world.load["adopted"] += 1
+            self.fail(f"(3) {entry.key} was released, and is back at {entry.version}")
+        self.acknowledged_proposals = {
+            p: at for p, at in self.acknowledged_proposals.items() if at[0] != entry.key
+        }
+        self.world.event_counts["adopted"] += 1
 
     def is_released(self, uuid: str) -> bool:
         newest = self.newest_seen.get(uuid)
         return newest is not None and _released(newest)
 
-    def given_back(self, uuid: ArrayId) -> None:
+    def check_released(self, uuid: ArrayId) -> None:
         """After --release reports success, check that members are plain and no voter runs it."""
         newest = self.newest_seen[uuid].state
         assert isinstance(newest, ArrayState)
@@ -187,14 +193,22 @@ class Checkers:
             if host.md_up and not host.spectator and uuid in host.md.arrays:
                 self.fail(f"(3) {newest.name} was released, but {host.name} runs it")
 
-    def not_forgotten(self, uuid: str) -> list[str]:
+    def release_leftovers(self, uuid: str) -> list[str]:
         """List the leftovers of a released array. A settled cluster must have none."""
         cluster, newest = self.newest_cluster(), self.newest_seen[uuid]
-        gone = {g.array: g.stamp for g in cluster.gone} if cluster is not None else {}
-        wish = self.world.workload.wishes.get(newest.recent[-1]) if newest.recent else None
-        if wish is not None and isinstance(wish.change, AdoptArray) and wish.is_unknown:
+        gone = {g.array: g.version for g in cluster.tombstones} if cluster is not None else {}
+        request = (
+            self.world.workload.commands.get(newest.recent_proposals[-1])
+            if newest.recent_proposals
+            else None
+        )
+        if (
+            request is not None
+            and isinstance(request.change, AdoptArray)
+            and request.has_unknown_outcome
+        ):
             return []  # a node may have stored a new adoption, which a later writer can commit
-        if newest.stamp > gone.get(ArrayId(uuid), ZERO):
+        if newest.version > gone.get(ArrayId(uuid), ZERO_VERSION):
             return [f"{uuid} is released, but not forgotten"]
         return [
             f"{host.name} remembers {uuid}"
@@ -202,7 +216,7 @@ class Checkers:
             if host.up and not host.spectator and uuid in host.store.entries
         ]
 
-    def _shape(self, entry: Entry, before: Entry | None) -> None:
+    def _note_reshape(self, entry: Entry, before: Entry | None) -> None:
         """Count reshapes for the statistics, and forget old writes to space that a growth adds."""
         was, state = before.state if before else None, entry.state
         if not isinstance(was, ArrayState) or not isinstance(state, ArrayState):
@@ -212,19 +226,19 @@ class Checkers:
         for member in was.members:
             now = state.member(member.device)
             done = member.replacement and now is not None and now.state is MemberState.IN_SYNC
-            self.world.load["members replaced"] += done
-        self.world.load["roles changed"] += state.raid_disks != was.raid_disks
-        if was.former_sectors is not None and state.former_sectors is None:
-            grown = state.size_sectors > was.former_sectors
-            self.world.load["sizes_grown" if grown else "sizes_shrunk"] += 1
+            self.world.event_counts["members replaced"] += done
+        self.world.event_counts["roles changed"] += state.raid_disks != was.raid_disks
+        if was.old_size_sectors is not None and state.old_size_sectors is None:
+            grown = state.size_sectors > was.old_size_sectors
+            self.world.event_counts["sizes_grown" if grown else "sizes_shrunk"] += 1
 
     def _forget_from(self, array: ArrayId, end: int) -> None:
         """Stop expecting any particular data in the array's blocks from `end` upwards."""
         known: tuple[dict[tuple[str, int], Any], ...] = (
-            self.acked,
-            self.pinned_seen,
-            self.stable_seen,
-            self.lagging_seen,
+            self.acked_writes,
+            self.pinned_reads,
+            self.stable_reads,
+            self.lagging_reads,
         )
         for seen in known:
             for key in [key for key in seen if key[0] == array and key[1] >= end]:
@@ -237,116 +251,122 @@ class Checkers:
         layout = layout_of(state)
         elsewhere = {
             (uuid, block): value
-            for (uuid, block), value in self.acked.items()
-            if uuid == state.uuid and not layout.holds(role, block)
+            for (uuid, block), value in self.acked_writes.items()
+            if uuid == state.uuid and not layout.stores(role, block)
         }
         self._forget_from(state.uuid, 0)
-        self.acked.update(elsewhere)
+        self.acked_writes.update(elsewhere)
 
-    def _nothing_undone(self, entry: Entry) -> None:
-        if len(entry.recent) >= RECENT_MAX:
+    def _check_nothing_undone(self, entry: Entry) -> None:
+        if len(entry.recent_proposals) >= RECENT_PROPOSALS_MAX:
             return
-        for proposal, (key, stamp) in self.settled.items():
-            if key == entry.key and stamp <= entry.stamp and proposal not in entry.recent:
-                self.fail(f"(3) {entry.key} {entry.stamp} has lost acknowledged {proposal}")
+        for proposal, (key, version) in self.acknowledged_proposals.items():
+            if (
+                key == entry.key
+                and version <= entry.version
+                and proposal not in entry.recent_proposals
+            ):
+                self.fail(f"(3) {entry.key} {entry.version} has lost acknowledged {proposal}")
 
     def answered_done(self, proposal: str, change: Change) -> None:
         """Record that a client was told "done". From now on, no entry may lose that change."""
         for entry in self.committed_newest.values():
-            if proposal in entry.recent:
-                self.settled.setdefault(proposal, (entry.key, entry.stamp))
-                self._nothing_undone(self.newest_seen[entry.key])
+            if proposal in entry.recent_proposals:
+                self.acknowledged_proposals.setdefault(proposal, (entry.key, entry.version))
+                self._check_nothing_undone(self.newest_seen[entry.key])
                 return
-        if isinstance(change, NEVER_VAIN):
+        if isinstance(change, ALWAYS_COMMITTED):
             self.fail(f"(3) {proposal} was called done but no entry carries it")
 
-    def persisted(self, host: Host, effect: PersistPromise | PersistEntry) -> None:
-        if isinstance(effect, PersistPromise):
-            if effect.promise.term < self.durable_term.get(host.node, 0):
-                self.fail(f"(2) {host.name}: its promised term goes back to {effect.promise.term}")
-            self.durable_term[host.node] = effect.promise.term
+    def persisted(self, host: Host, effect: PersistHardState | PersistEntry) -> None:
+        if isinstance(effect, PersistHardState):
+            if effect.hard_state.term < self.durable_term.get(host.node, 0):
+                self.fail(
+                    f"(2) {host.name}: its promised term goes back to {effect.hard_state.term}"
+                )
+            self.durable_term[host.node] = effect.hard_state.term
             return
         entry = effect.entry
-        self._see(entry)
+        self._check_entry(entry)
         where = (host.node, entry.key)
-        if entry.stamp < self.durable.get(where, ZERO):
-            self.fail(f"(2) {host.name}: stored {entry.key} goes back to {entry.stamp}")
-        self.durable[where] = entry.stamp
+        if entry.version < self.durable.get(where, ZERO_VERSION):
+            self.fail(f"(2) {host.name}: stored {entry.key} goes back to {entry.version}")
+        self.durable[where] = entry.version
         self.world.witnesses.persisted(host, entry)
 
     def witness_stores(self, witness, entry):
         """Record an entry stored by the witness, which may get it before any node has stored it."""
-        self._see(entry)
+        self._check_entry(entry)
         where = witness, entry.key
-        self.durable[where] = max(entry.stamp, self.durable.get(where, ZERO))
+        self.durable[where] = max(entry.version, self.durable.get(where, ZERO_VERSION))
 
     def sending(self, host: Host, effect: Send) -> None:
         """Check an outgoing message. Votes and acknowledgements must be durable by now."""
         message = effect.message
         if isinstance(message, ProposeReply) and message.state == "refused":
-            key = self.settled.get(message.proposal, ("",))[0]
+            key = self.acknowledged_proposals.get(message.proposal, ("",))[0]
             if key and not self.is_released(ArrayId(key)):
                 self.fail(f"(3) {message.proposal} was done, now it is refused: {message.text}")
-            self.refused_in[message.proposal] = message.term
+            self.refusal_terms[message.proposal] = message.term
         kind = type(message)
         if kind is ReplicateAck:
             ack: ReplicateAck = message  # type: ignore[assignment]
             have = host.store.entries.get(ack.key)
-            if have is None or have.stamp < ack.stamp:
-                self.fail(f"(3) {host.name} acknowledges {ack.key} {ack.stamp}, not persisted")
+            if have is None or have.version < ack.version:
+                self.fail(f"(3) {host.name} acknowledges {ack.key} {ack.version}, not persisted")
         elif kind is Vote:
             vote: Vote = message  # type: ignore[assignment]
-            if vote.granted and host.store.promise.term < vote.term:
+            if vote.granted and host.store.hard_state.term < vote.term:
                 self.fail(f"(2) {host.name} votes in term {vote.term}, not persisted")
-        elif kind is Report:
+        elif kind is NodeReport:
             behind = [a.uuid for a in host.md.arrays.values() if not a.caught_up]
             if any(array in host.store.entries for array in behind):
                 self.fail(f"(4) {host.name} reports, but has not caught up with {behind}")
         elif kind is ApplyEntry:
-            self._called_committed(host, message.entry)  # type: ignore[union-attr]
-        second, count = self.sent_in
+            self._check_committed(host, message.entry)  # type: ignore[union-attr]
+        second, count = self.messages_this_second
         now_s = self.world.now_us // 1_000_000
-        self.sent_in = (now_s, count + 1 if now_s == second else 1)
+        self.messages_this_second = (now_s, count + 1 if now_s == second else 1)
         if count > MESSAGES_PER_S_MAX * len(self.world.hosts):
             self.fail(f"(10) more than {count} messages in one second")
 
     # --- invariant 4: nodes apply only committed entries, and in order --------------------
 
     def applied(self, host: Host, entry: Entry, problem: str) -> None:
-        self._see(entry)
-        where = (host.life, entry.key)
-        before = self.applied_by_life.get(where, ZERO)
-        if entry.stamp < before:
-            self.fail(f"(4) {host.name} applies {entry.key} {entry.stamp} after {before}")
-        self.applied_by_life[where] = entry.stamp
-        self._called_committed(host, entry)
+        self._check_entry(entry)
+        where = (host.incarnation, entry.key)
+        before = self.applied_by_incarnation.get(where, ZERO_VERSION)
+        if entry.version < before:
+            self.fail(f"(4) {host.name} applies {entry.key} {entry.version} after {before}")
+        self.applied_by_incarnation[where] = entry.version
+        self._check_committed(host, entry)
         newest = self.applied_newest.get(entry.key)
-        if newest is None or newest.stamp < entry.stamp:
+        if newest is None or newest.version < entry.version:
             self.applied_newest[entry.key] = entry
         if problem:
-            self.world.load["apply_problems"] += 1
+            self.world.event_counts["apply_problems"] += 1
 
-    def _called_committed(self, host: Host, entry: Entry) -> None:
+    def _check_committed(self, host: Host, entry: Entry) -> None:
         """Check that an entry which a host treats as committed really is, and record the commit."""
         newest = self.committed_newest.get(entry.key)
-        if newest is not None and newest.stamp >= entry.stamp:
+        if newest is not None and newest.version >= entry.version:
             return
-        if not self._committed(entry):
-            self.fail(f"(3) {host.name} takes {entry.key} {entry.stamp} as committed")
-        self._shape(entry, newest)
+        if not self._is_committed(entry):
+            self.fail(f"(3) {host.name} takes {entry.key} {entry.version} as committed")
+        self._note_reshape(entry, newest)
         self.world.assembler.committed(entry)
         self.world.workload.committed(entry, newest)
         self.snapshots.committed(entry.state)
-        self.overtaking.committed(entry.state)
-        self.medium.committed(entry.state)
-        self._no_fork(entry)
+        self.lost_bits.committed(entry.state)
+        self.bad_sectors.committed(entry.state)
+        self._check_no_false_fork(entry)
         self._forget_reads_of_returning(entry.state)
         self.committed_newest[entry.key] = entry
         last = self.cluster_history[-1] if self.cluster_history else None
         if isinstance(entry.state, ClusterState) and entry.state != last:
             self.cluster_history.append(entry.state)
 
-    def _no_fork(self, entry: Entry) -> None:
+    def _check_no_false_fork(self, entry: Entry) -> None:
         """Check that `is_forked` flags no stale or rolled-back member, since runs never fork."""
         for disk in self.world.disks.values():
             record = disk.superblock
@@ -354,58 +374,63 @@ class Checkers:
                 continue
             member = record.state.member(disk.device)
             if member is not None and member.role >= 0 and is_forked(record, entry):
-                self.fail(f"(2) {disk.path} at {record.stamp} counts as a fork of {entry.stamp}")
+                self.fail(
+                    f"(2) {disk.path} at {record.version} counts as a fork of {entry.version}"
+                )
 
-    def _committed(self, entry: Entry) -> bool:
+    def _is_committed(self, entry: Entry) -> bool:
         """Whether a majority of a recent voter set has stored the entry durably."""
         sets = self.cluster_history[-2:]
         for newer in (entry, self.newest_seen.get(CLUSTER_KEY)):
             if newer is not None and isinstance(newer.state, ClusterState):
                 sets = [*sets, newer.state]
-        return any(self._durable_on_most(entry, voters) for voters in sets)
+        return any(self._is_on_quorum(entry, voters) for voters in sets)
 
-    def _durable_on_most(self, entry: Entry, cluster: ClusterState) -> bool:
+    def _is_on_quorum(self, entry: Entry, cluster: ClusterState) -> bool:
         count = sum(
             1
             for voter in cluster.voters
             if voter.node is not None
-            and self.durable.get((voter.node, entry.key), ZERO) >= entry.stamp
+            and self.durable.get((voter.node, entry.key), ZERO_VERSION) >= entry.version
         )
         total, witness = sum(voter.node is not None for voter in cluster.voters), cluster.witness
         total += witness.votes if witness else 0
         if 2 * count > total:
             return True
-        if witness is None or self.durable.get((witness.id, entry.key), ZERO) < entry.stamp:
+        if (
+            witness is None
+            or self.durable.get((witness.id, entry.key), ZERO_VERSION) < entry.version
+        ):
             return self.world.witnesses.stored_by_survivor(entry)
         enough = 2 * (count + witness.votes) > total
-        self.world.load["commits that needed the witness"] += enough
+        self.world.event_counts["commits that needed the witness"] += enough
         return enough
 
     def stopped(self, host: Host, kept: tuple[ArrayId, ...]) -> None:
         """Check that a daemon exits cleanly, unless its shutdown has timed out."""
-        if host.stop_asked_ms < 0:
+        if host.stop_requested_ms < 0:
             self.fail(f"(9) {host.name} stops unasked")
-        if host.clock_ms() - host.stop_asked_ms >= SHUTDOWN_MS:
-            self.world.load["stops_out_of_time"] += 1
+        if host.clock_ms() - host.stop_requested_ms >= SHUTDOWN_MS:
+            self.world.event_counts["stops_out_of_time"] += 1
             return
-        self.world.load["stopped_in_order"] += 1
-        self.world.load["left_running"] += len(kept)
+        self.world.event_counts["stopped_cleanly"] += 1
+        self.world.event_counts["left_running"] += len(kept)
         for array in host.md.arrays.values():
-            if not host.outlives or array.uuid not in kept:
+            if not host.arrays_outlive_daemon or array.uuid not in kept:
                 self.fail(f"(9) {host.name} stops in order and still runs {array.uuid}")
             if array.sync is not None:
                 self.fail(f"(6) {host.name} stops in order and still copies {array.uuid}")
         for state in self.newest_committed():
-            if host.life in state.running and state.uuid not in kept:
+            if host.incarnation in state.running and state.uuid not in kept:
                 self.fail(f"(9) {host.name} stops in order but runs {state.name} as committed")
 
     def _forget_reads_of_returning(self, state):
         """Forget reads from members that are now recovering, since a recovery overwrites them."""
         if isinstance(state, ArrayState):
             back = {m.device for m in state.members if m.state is MemberState.RECOVERING}
-            for where, (_, source) in list(self.pinned_seen.items()) if back else ():
+            for where, (_, source) in list(self.pinned_reads.items()) if back else ():
                 if where[0] == state.uuid and source in back:
-                    del self.pinned_seen[where]
+                    del self.pinned_reads[where]
 
     def newest_committed(self) -> Iterable[ArrayState]:
         for entry in self.committed_newest.values():
@@ -413,8 +438,8 @@ class Checkers:
                 yield entry.state
 
     def host_died(self, host: Host) -> None:
-        self.world.load["deaths"] += 1
-        self.overtaking.host_died(host)
+        self.world.event_counts["deaths"] += 1
+        self.lost_bits.host_died(host)
 
     # --- invariants 5 and 7: reads are current and stable ---------------------------------
 
@@ -425,7 +450,7 @@ class Checkers:
         for leg in write.failed:
             for other in self.world.hosts:
                 running = other.md.arrays.get(array.uuid) if other.md_up else None
-                there = running.leg(leg.device) if running is not None else None
+                there = running.member(leg.device) if running is not None else None
                 if there is None or there.faulty or not there.in_sync:
                     continue
                 if running.may_read(there, write.block):
@@ -433,38 +458,40 @@ class Checkers:
                         f"(5) {name} acknowledged a write of block {write.block} that failed on "
                         f"{leg.device}, which {other.name} still uses"
                     )
-        self.acked[array.uuid, write.block] = write.value
+        self.acked_writes[array.uuid, write.block] = write.value
         self.snapshots.acked(array.uuid, write)
 
-    def app_read(self, array: MdArray, block: int, value: int, leg: Leg) -> None:
+    def app_read(self, array: MdArray, block: int, value: int, leg: MdMember) -> None:
         where = (array.uuid, block)
-        acked = self.acked.get(where)
+        acked = self.acked_writes.get(where)
         if acked is not None and value < acked:
             self.fail(
                 f"(5) {array.host.name} reads {value} from block {block} of {leg.device}, "
                 f"acknowledged was {acked}"
             )
-        self._stable(array, block, value)
+        self._check_read_is_stable(array, block, value)
         self.on_read(array, block, value)
-        first = leg is array.sources(block)[0] and not self._failed_here_alone(array, leg, block)
+        first = leg is array.in_sync_with_copy(block)[0] and not self._failed_here_alone(
+            array, leg, block
+        )
         if array.pinned and first and self._failed_elsewhere(array, leg):
             # Other hosts already read from the next member. This host must still agree with its
             # own earlier reads, and with every host's earlier reads of this member.
-            seen, source = self.pinned_seen.get(where, (0, leg.device))
+            seen, source = self.pinned_reads.get(where, (0, leg.device))
             if 0 < value < seen and source == leg.device:
                 self.fail(f"(7) {array.host.name} reads {value} after {seen} from block {block}")
-            seen, same = self.lagging_seen.get(where, (0, leg))
+            seen, same = self.lagging_reads.get(where, (0, leg))
             if 0 < value < seen and same is leg:
                 self.fail(f"(7) {array.host.name} rereads {value} after {seen} in block {block}")
-            self.lagging_seen[where] = (value, leg)
+            self.lagging_reads[where] = (value, leg)
         elif array.pinned and first:
-            seen, source = self.pinned_seen.get(where, (0, leg.device))
-            stable = source == leg.device or not self.overtaking.may_change(*where)
+            seen, source = self.pinned_reads.get(where, (0, leg.device))
+            stable = source == leg.device or not self.lost_bits.may_change(*where)
             if 0 < value < seen and source in array.readable() and stable:
                 self.fail(f"(7) {array.host.name} reads {value} after {seen} from block {block}")
-            self.pinned_seen[where] = (value, leg.device)
+            self.pinned_reads[where] = (value, leg.device)
 
-    def _failed_here_alone(self, array: MdArray, leg: Leg, block: int) -> bool:
+    def _failed_here_alone(self, array: MdArray, leg: MdMember, block: int) -> bool:
         """Whether this host reads `leg` only because of a failure that is not yet committed.
 
         If the host dies now, no other host will have seen its unfinished writes on `leg`.
@@ -473,90 +500,92 @@ class Checkers:
         used = {m.device for m in state.in_sync} if state is not None else set()
         roles = array.layout.roles[block]
         earlier = roles[: roles.index(leg.role)]
-        return any(x.faulty and x.role in earlier and x.device in used for x in array.legs)
+        return any(x.faulty and x.role in earlier and x.device in used for x in array.members)
 
-    def _failed_elsewhere(self, reader: MdArray, leg: Leg) -> bool:
+    def _failed_elsewhere(self, reader: MdArray, leg: MdMember) -> bool:
         """Whether another host has already stopped using this member, which `reader` still uses."""
         entry = self.applied_newest.get(reader.uuid)
-        own = self.applied_by_life.get((reader.host.life, reader.uuid), ZERO)
+        own = self.applied_by_incarnation.get((reader.host.incarnation, reader.uuid), ZERO_VERSION)
         # A host that applied the failure may have died since, or started without the member.
-        missed = entry.state if entry is not None and own < entry.stamp else None
+        missed = entry.state if entry is not None and own < entry.version else None
         if isinstance(missed, ArrayState) and all(m.device != leg.device for m in missed.writable):
             return True
         arrays = (x for host in self.world.hosts if host.md_up for x in host.md.arrays.values())
-        there = (one for array in arrays for one in array.legs if one.disk is leg.disk)
+        there = (one for array in arrays for one in array.members if one.disk is leg.disk)
         return any(one.faulty for one in there)
 
-    def _stable(self, array: MdArray, block: int, value: int) -> None:
+    def _check_read_is_stable(self, array: MdArray, block: int, value: int) -> None:
         """Check that a block never reverts once the host that wrote it has long been dead."""
-        after_us = self.world.quirks.stable_after_us
+        after_us = self.world.quirks.reads_stable_after_us
         hosts = self.world.hosts
         writer = hosts[block % len(hosts)]
-        died_us = self.world.dead_at_us.get(writer.life, self.world.now_us)
+        died_us = self.world.dead_at_us.get(writer.incarnation, self.world.now_us)
         if not after_us or writer.md_up or self.world.now_us - died_us < after_us:
             return
         where = (array.uuid, block)
-        seen = self.stable_seen.get(where, 0)
+        seen = self.stable_reads.get(where, 0)
         if 0 < value < seen:
             name = array.host.name
             self.fail(f"(7) {name} reads {value} after {seen} from block {block}, not pinned")
-        self.stable_seen[where] = value
+        self.stable_reads[where] = value
 
     def pinned(self, host: Host, array: MdArray) -> None:
-        self.world.load["pins"] += 1
+        self.world.event_counts["pins"] += 1
 
     # --- invariant 6: no other node writes to a window while it is copied -----------------
 
-    def copying(self, host: Host, array: MdArray, block: int, source: Leg) -> None:
+    def copying(self, host: Host, array: MdArray, block: int, source: MdMember) -> None:
         """Check that no host can write to a block while a sync reads or writes it."""
         if array.uuid in self.world.workload.paused:
             self.fail(f"(6) {host.name} copies in {array.uuid}, which is paused")
         for other in self.world.hosts:
             there = other.md.arrays.get(array.uuid) if other.md_up else None
-            disks = [leg.disk for leg in array.legs if not leg.faulty]
-            if there is None or self.world.locked_out(other.life, disks):
+            disks = [leg.disk for leg in array.members if not leg.faulty]
+            if there is None or self.world.is_preempted(other.incarnation, disks):
                 continue
-            writes = there.in_flight + there.held
-            busy = [w for w in writes if w.block == block and not w.doomed]
+            writes = there.in_flight + there.blocked_writes
+            busy = [w for w in writes if w.block == block and not w.must_fail]
             if other is host:
-                busy = [w for w in busy if w in there.held and source in w.failed]
+                busy = [w for w in busy if w in there.blocked_writes and source in w.failed]
             if busy:
                 self.fail(
                     f"(6) {host.name} copies block {block} over a write of {other.name} "
-                    f"({'held' if busy[0] in there.held else 'in flight'})"
+                    f"({'held' if busy[0] in there.blocked_writes else 'in flight'})"
                 )
-            if other is not host and not self._holds(there, block):
+            if other is not host and not self._is_suspended(there, block):
                 self.fail(f"(6) {host.name} copies block {block}, {other.name} does not hold it")
 
     @staticmethod
-    def _holds(array: MdArray, block: int) -> bool:
-        lo, hi = array.hold
+    def _is_suspended(array: MdArray, block: int) -> bool:
+        lo, hi = array.suspended_range
         inside = lo <= block * BLOCK_SECTORS and (block + 1) * BLOCK_SECTORS <= hi
-        return inside or array.host.md.hold_all or not array.started
+        return inside or array.host.md.all_suspended or not array.started
 
-    def hold_moves(self, array: MdArray) -> None:
+    def range_moves(self, array: MdArray) -> None:
         """With `serial_holds`, check that no two hosts move a suspended range at the same time."""
-        self.world.load["holds_moved"] += 1
-        for other in self.world.hosts if self.world.quirks.serial_holds else ():
+        self.world.event_counts["holds_moved"] += 1
+        for other in self.world.hosts if self.world.quirks.serial_suspend else ():
             there = (
                 other.md.arrays.get(array.uuid) if other.up and other is not array.host else None
             )
-            if there is not None and there.moving:
+            if there is not None and there.is_moving_range:
                 self.fail(f"(9) {array.host.name} and {other.name} move holds at once: md may hang")
 
     def app_write_issued(self, array: MdArray, write: Write) -> None:
-        if array.uuid in self.world.workload.shut:
+        if array.uuid in self.world.workload.readonly_arrays:
             self.fail(f"(4) {array.host.name} writes to {array.uuid}, which is read-only")
         for other in self.world.hosts:
             there = other.md.arrays.get(array.uuid) if other.md_up else None
             if there is None or other is array.host:
                 continue
-            if there.size <= write.block < array.shown:
+            if there.size_blocks <= write.block < array.visible_blocks:
                 self.fail(
                     f"(6) {array.host.name} writes block {write.block}, {other.name} has no more "
-                    f"than {there.size} yet"
+                    f"than {there.size_blocks} yet"
                 )
-            may_land = not self.world.locked_out(array.host.life, [leg.disk for leg in there.legs])
+            may_land = not self.world.is_preempted(
+                array.host.incarnation, [leg.disk for leg in there.members]
+            )
             if there.sync is not None and there.sync.busy_block == write.block and may_land:
                 self.fail(
                     f"(6) {array.host.name} writes block {write.block} while {other.name} copies it"
@@ -564,7 +593,7 @@ class Checkers:
 
     # --- invariant 7: dead incarnations are fenced, and their dirty chunks resynced -------
 
-    def _lives_ended(self, entry: Entry, before: Entry | None) -> None:
+    def _check_ended_are_fenced(self, entry: Entry, before: Entry | None) -> None:
         state = entry.state
         if before is None or not isinstance(state, ArrayState):
             return
@@ -572,56 +601,68 @@ class Checkers:
         if not isinstance(was, ArrayState):
             return
         for slot in state.slots:
-            if slot.dirty and slot.life in was.running and self._may_write(slot.life, state):
-                self.fail(f"(7) {slot.life.boot_id} is ended in {state.name} but not fenced")
+            if (
+                slot.dirty
+                and slot.incarnation in was.running
+                and self._may_write(slot.incarnation, state)
+            ):
+                self.fail(f"(7) {slot.incarnation.boot_id} is ended in {state.name} but not fenced")
 
-    def _may_write(self, life: Life, state: ArrayState) -> bool:
+    def _may_write(self, incarnation: Incarnation, state: ArrayState) -> bool:
         """Whether the incarnation, even if frozen, still runs the array and is not locked out."""
-        owner = self.world.lives.get(life)
-        alive = owner is not None and owner.md_up and owner.life == life
-        if self.world.locked_out(life, [self.world.disk_of(m.device) for m in state.writable]):
+        owner = self.world.incarnations.get(incarnation)
+        alive = owner is not None and owner.md_up and owner.incarnation == incarnation
+        if self.world.is_preempted(
+            incarnation, [self.world.disk_of(m.device) for m in state.writable]
+        ):
             return False
         return alive and owner is not None and state.uuid in owner.md.arrays
 
-    def confirmed_by_time(self, host: Host, life: Life) -> None:
+    def fenced_by_watchdog(self, host: Host, incarnation: Incarnation) -> None:
         """If the writer accepts that a watchdog has fenced the incarnation, check that it has."""
-        if host.core is None or life not in host.core.view().fenced:
+        if host.core is None or incarnation not in host.core.view().fenced:
             return
         world = self.world
-        world.load["fenced_by_time"] += 1
-        died_us = world.dead_at_us.get(life)
-        if died_us is None and not world.lives[life].md.arrays:
-            self.fenced_alive.add(life)  # harmless without arrays, but it must never start one
+        world.event_counts["fenced_by_time"] += 1
+        died_us = world.dead_at_us.get(incarnation)
+        if died_us is None and not world.incarnations[incarnation].md.arrays:
+            self.fenced_alive.add(
+                incarnation
+            )  # harmless without arrays, but it must never start one
         elif died_us is None:
-            self.fail(f"(7) {life.boot_id} is fenced by its watchdog, but lives")
+            self.fail(f"(7) {incarnation.boot_id} is fenced by its watchdog, but lives")
         elif world.now_us < died_us + world.timing.device_timeout_ms * 1000:
-            self.fail(f"(7) what {life.boot_id} sent may still land, but it is called fenced")
+            self.fail(
+                f"(7) what {incarnation.boot_id} sent may still land, but it is called fenced"
+            )
 
-    def slot_zeroed(self, host: Host, array: MdArray, index: int, life: Life) -> None:
+    def slot_zeroed(self, host: Host, array: MdArray, index: int, incarnation: Incarnation) -> None:
         state = self.newest_array(array.uuid)
-        if state is not None and self._may_write(life, state):
-            self.fail(f"(7) {host.name} zeroes slot {index} of {life.boot_id}, which is alive")
-        disks = [leg.disk for leg in array.legs if leg.in_sync and not leg.faulty]
+        if state is not None and self._may_write(incarnation, state):
+            self.fail(
+                f"(7) {host.name} zeroes slot {index} of {incarnation.boot_id}, which is alive"
+            )
+        disks = [leg.disk for leg in array.members if leg.in_sync and not leg.faulty]
         mine, others = 0, 0
         for disk in disks:
             mine |= disk.bits[index]
             for slot, bits in enumerate(disk.bits):
                 if slot != index:
                     others |= bits
-        missing = [m for m in state.members if m.by_bitmap] if state is not None else []
+        missing = [m for m in state.members if m.bitmap_covered] if state is not None else []
         disks += [d for m in missing if (d := self.world.disk_of(m.device)) and not d.rolled_back]
         end = size_blocks(state) if state is not None else BLOCKS
         for block in _blocks(mine & ~others & (1 << end) - 1):
-            if len({d.data[block] for d in disks if array.layout.holds(d.role, block)}) > 1:
+            if len({d.data[block] for d in disks if array.layout.stores(d.role, block)}) > 1:
                 self.fail(f"(7) {host.name} zeroes slot {index}: block {block} still differs")
 
     # --- checks of the disks' metadata and data -------------------------------------------
 
     def disk_written(self, host: Host, disk: Disk) -> None:
         self.snapshots.written(host, disk)
-        if disk.given_back:
+        if disk.released_to_user:
             self.fail(f"(3) {host.name} writes to {disk.path}, which was given back")
-        listed = any(host.life in state.running for state in self.newest_committed())
+        listed = any(host.incarnation in state.running for state in self.newest_committed())
         if host.spectator and not listed and not self._has_vote(host):
             self.fail(f"(8) {host.name}, a spectator, writes to {disk.path}")
 
@@ -634,41 +675,43 @@ class Checkers:
                 self.fail(f"(3) {host.name} erases {disk.path}, a member of {state.name}")
         for other in self.world.hosts:
             arrays = other.md.arrays.values() if other.md_up and not other.spectator else ()
-            if any(leg.disk is disk and not leg.faulty for a in arrays for leg in a.legs):
+            if any(leg.disk is disk and not leg.faulty for a in arrays for leg in a.members):
                 self.fail(f"(3) {host.name} erases {disk.path}, which {other.name} uses")
-        self.world.load["erased"] += 1
+        self.world.event_counts["erased"] += 1
 
     def superblock_written(self, host: Host, disk: Disk, entry: Entry) -> None:
-        if disk.given_back:
+        if disk.released_to_user:
             self.fail(f"(3) {host.name} writes a superblock to {disk.path}, which was given back")
         old = disk.superblock
-        if old is None or old.key != entry.key or disk.torn or old.stamp <= entry.stamp:
+        if old is None or old.key != entry.key or disk.torn or old.version <= entry.version:
             return
-        if host.gate_open():
-            self.fail(f"(2) {disk.path}: superblock goes back from {old.stamp} to {entry.stamp}")
-        self.world.load["late_superblocks"] += 1
+        if host.is_write_gate_open():
+            self.fail(
+                f"(2) {disk.path}: superblock goes back from {old.version} to {entry.version}"
+            )
+        self.world.event_counts["late_superblocks"] += 1
 
     def superblocks_behind(self, state: ArrayState) -> list[str]:
         """Describe the members whose superblock lacks the newest commit, for a settling run."""
-        newest = self.committed_newest[state.uuid].stamp
+        newest = self.committed_newest[state.uuid].version
         disks = [d for m in state.writable if (d := self.world.disk_of(m.device)) is not None]
-        behind = [d for d in disks if d.superblock is None or d.superblock.stamp < newest]
+        behind = [d for d in disks if d.superblock is None or d.superblock.version < newest]
         return [f"the superblock of {disk.path} is older than {newest}" for disk in behind]
 
     def assembled(self, host: Host, array: MdArray, state: ArrayState) -> None:
-        self.torn.pop((state.uuid, host.life), None)
+        self.torn.pop((state.uuid, host.incarnation), None)
         exclusive.check_start(self.world, host, state)
         if host.node in state.stopped_on or host.node not in (state.started_on or (host.node,)):
             self.fail(f"(4) {host.name} starts {state.name}, which is stopped there")
-        if host.life in self.fenced_alive:
-            self.fail(f"(7) {host.life.boot_id} was called fenced, and starts {state.name}")
+        if host.incarnation in self.fenced_alive:
+            self.fail(f"(7) {host.incarnation.boot_id} was called fenced, and starts {state.name}")
         newest = self.applied_newest.get(state.uuid)
         if newest is None or not isinstance(newest.state, ArrayState) or _released(newest):
             return  # the array was just adopted, so its earlier states are irrelevant
-        for leg in array.legs:
+        for leg in array.members:
             member = newest.state.member(leg.device)
             stale = member is None or member not in newest.state.in_sync
-            if leg.in_sync and stale and host.life not in newest.state.running:
+            if leg.in_sync and stale and host.incarnation not in newest.state.running:
                 self.fail(f"(5) {host.name} starts {state.name} with stale member {leg.device}")
 
     def stop_prepared(self, host: Host, uuid: ArrayId) -> None:
@@ -679,7 +722,7 @@ class Checkers:
     def newest_array(self, uuid: str) -> ArrayState | None:
         """Return the array's newest committed state, even if no host has applied it."""
         known = (self.applied_newest.get(uuid), self.committed_newest.get(uuid))
-        entry = max((e for e in known if e is not None), key=lambda e: e.stamp, default=None)
+        entry = max((e for e in known if e is not None), key=lambda e: e.version, default=None)
         return entry.state if entry is not None and isinstance(entry.state, ArrayState) else None
 
     def newest_arrays(self) -> Iterable[ArrayState]:
@@ -706,7 +749,11 @@ class Checkers:
         newest = self.committed_newest[state.uuid].state
         arrays = [h.md.arrays.get(state.uuid) for h in self.world.hosts if h.md_up]
         read = {
-            leg.device for array in arrays if array for leg in array.legs if len(leg.bad) < BLOCKS
+            leg.device
+            for array in arrays
+            if array
+            for leg in array.members
+            if len(leg.bad_blocks) < BLOCKS
         }
         kept = read | {m.device for m in newest.writable}
         if not (any(arrays) or newest.released) or all(m.device in kept for m in state.in_sync):
@@ -725,7 +772,7 @@ class Checkers:
     def _compare(self, state: ArrayState) -> None:
         copies = self.copies(state)
         for block, values in enumerate(copies):
-            acked = self.acked.get((state.uuid, block))
+            acked = self.acked_writes.get((state.uuid, block))
             for device, value in values.items() if acked is not None else ():
                 if value < acked:
                     self.fail(
@@ -737,20 +784,22 @@ class Checkers:
                 bits |= mask
         if state.resync_sectors is not None:
             copies = copies[: layout_of(state).blocks_below(state.resync_sectors)]
-        excused = self._under_way(state) | self.overtaking.unrepaired(state)
+        excused = self._unfinished_blocks(state) | self.lost_bits.unrepaired(state)
         for block, values in enumerate(copies):
             if not bits >> block & 1 and block not in excused and len({*values.values()}) > 1:
                 self.fail(f"(6) block {block} differs with no bit set: {values}")
 
-    def _under_way(self, state: ArrayState) -> set[int]:
+    def _unfinished_blocks(self, state: ArrayState) -> set[int]:
         """Return the blocks whose copies may differ because a write or a sync is unfinished."""
         blocks: set[int] = set()
-        for life in state.running:  # excused only until `EndLife`, which must schedule a resync
-            blocks |= self.torn.get((state.uuid, life), set())
+        for (
+            incarnation
+        ) in state.running:  # excused only until `EndIncarnation`, which must schedule a resync
+            blocks |= self.torn.get((state.uuid, incarnation), set())
         for host in self.world.hosts:
             array = host.md.arrays.get(state.uuid) if host.md_up else None
             if array is not None:
-                blocks.update(w.block for w in array.in_flight + array.held)
+                blocks.update(w.block for w in array.in_flight + array.blocked_writes)
                 if array.sync is not None:
                     blocks.add(array.sync.busy_block)
         return blocks

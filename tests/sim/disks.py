@@ -8,7 +8,16 @@ blocks in a bitmap chunk are set and cleared together.
 
 from dataclasses import dataclass, field, replace
 
-from mdcluster.core.model import ZERO, ArrayId, ArrayState, DeviceId, Entry, Life, NodeId, Stamp
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import (
+    ZERO_VERSION,
+    ArrayId,
+    CommitVersion,
+    DeviceId,
+    Incarnation,
+    NodeId,
+)
 
 BLOCK_SECTORS = 128
 BLOCKS = 24
@@ -47,30 +56,32 @@ class Disk:
     superblock: Entry | None = None
     torn: bool = False
     rings: dict[tuple[NodeId, ArrayId], Entry] = field(default_factory=dict)
-    left: dict = field(default_factory=dict)  # leave records, by node
+    leave_records: dict = field(default_factory=dict)  # leave records, by node
     bits: list[int] = field(default_factory=lambda: [0] * SLOTS)
     data: list[int] = field(default_factory=lambda: [0] * BLOCKS)
     bad_writes: set[int] = field(default_factory=set)
     bad_reads: set[int] = field(default_factory=set)
-    preempted: set[Life] = field(default_factory=set)
+    preempted: set[Incarnation] = field(default_factory=set)
     slow_us: int = 0
     plain: bool = False  # the superblock has no guard bit, so mdadm can assemble the disk
-    given_back: bool = False  # --release has reported success, so the cluster must not write here
-    native_events: int = 0  # how far plain md has raised the event count since --release
+    released_to_user: bool = (
+        False  # --release has reported success, so the cluster must not write here
+    )
+    plain_md_events: int = 0  # how far plain md has raised the event count since --release
     rolled_back: bool = False  # the disk was reverted to an old copy that no array has accepted yet
     before_nonce: "tuple[DeviceId | None, bytes, Entry | None, bool] | None" = None
 
-    def writes_for(self, host: int) -> bool:
+    def is_writable_by(self, host: int) -> bool:
         return not self.bad_writes or (
             EVERY_HOST not in self.bad_writes and host not in self.bad_writes
         )
 
-    def reads_for(self, host: int) -> bool:
+    def is_readable_by(self, host: int) -> bool:
         return not self.bad_reads or (
             EVERY_HOST not in self.bad_reads and host not in self.bad_reads
         )
 
-    def mend(self) -> None:
+    def clear_faults(self) -> None:
         self.bad_writes.clear()
         self.bad_reads.clear()
         self.slow_us = 0
@@ -80,22 +91,22 @@ class Disk:
         self.before_nonce = (self.device, self.nonce, self.superblock, self.torn)
         self.device, self.nonce, self.superblock, self.torn = device, nonce, None, False
 
-    def claim(self, nonce: bytes) -> None:
+    def write_nonce_only(self, nonce: bytes) -> None:
         """Write a nonce but keep the superblock, as for an adoption or a re-add."""
         self.before_nonce = (self.device, b"", self.superblock, self.torn)
         self.nonce = nonce
 
     @property
     def events(self) -> int:
-        return (self.superblock.stamp.events if self.superblock else 0) + self.native_events
+        return (self.superblock.version.events if self.superblock else 0) + self.plain_md_events
 
     @property
-    def newest(self) -> Stamp:
+    def newest_version(self) -> CommitVersion:
         """The newest commit version of the disk's array in its superblock or rings."""
         if self.superblock is None:
-            return ZERO
+            return ZERO_VERSION
         records = (e for e in self.rings.values() if e.key == self.superblock.key)
-        return max(entry.stamp for entry in (self.superblock, *records))
+        return max(entry.version for entry in (self.superblock, *records))
 
     def drop_nonce(self) -> None:
         if self.before_nonce is not None:
@@ -107,18 +118,18 @@ class Disk:
         self.before_nonce = None
 
     def is_late_release(self, entry: Entry) -> bool:
-        """Whether the array was adopted again after this --release (see `members/proof.py`)."""
-        commits = [one.stamp for one in self.rings.values() if one.key == entry.key]
+        """Whether the array was adopted again after this --release (see `members/verification.py`)."""
+        commits = [one.version for one in self.rings.values() if one.key == entry.key]
         return bool(commits) and min(commits) > entry.state.released_at
 
     def write_superblock(self, entry: Entry) -> None:
         if self.before_nonce is not None:
-            self.left = {}
+            self.leave_records = {}
         self.superblock, self.torn, self.before_nonce = entry, False, None
         self.plain = entry.state.released and not self.is_late_release(entry)
         if self.plain:
             self.rings = {}
-        self.native_events = 0
+        self.plain_md_events = 0
         if isinstance(entry.state, ArrayState) and entry.state.released:
-            self.superblock = replace(entry, stamp=entry.state.released_at)
+            self.superblock = replace(entry, version=entry.state.released_at)
             self.nonce = b""

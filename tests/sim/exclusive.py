@@ -1,9 +1,9 @@
 """Exclusive arrays in the simulator: random commands, the check of invariant 4, and a script."""
 
-from mdcluster.core.model import SetExclusive, StartArray, StopArray
+from mdcluster.core.model.changes import SetExclusive, StartArray, StopArray
 
 
-def administer(world):
+def random_command(world):
     state, rng = world.workload.array(), world.rng
     hosts = [host for host in world.hosts if host.up and not host.spectator]
     if state is None or not hosts:
@@ -11,31 +11,33 @@ def administer(world):
     host = rng.choice(hosts)
     if not state.exclusive or rng.random() < 0.05:
         change = SetExclusive(state.uuid, not state.exclusive, host.node)
-    elif host.life in state.running:
+    elif host.incarnation in state.running:
         change = StopArray(state.uuid, host.node)
         if rng.random() < 0.6:
-            work = rng.choice((world.workload.look, world.workload.replace_soon))
-            world.after_us(100_000, lambda: world.trouble and work())
+            work = rng.choice(
+                (world.workload.start_or_cancel_scrub, world.workload.add_spare_and_replace)
+            )
+            world.after_us(100_000, lambda: world.in_fault_phase and work())
     else:
         draw = rng.random()
         change = StartArray(
             state.uuid, node=host.node, migrate=draw < 0.4, run_after_wait=draw > 0.7
         )
-    world.workload.wish(change, at=host)
+    world.workload.submit_command(change, at=host)
 
 
 def check_start(world, host, state):
     """Check that an exclusive array runs on only one host, or on two during a migration."""
     if not state.exclusive:
         return
-    world.load["exclusive_starts"] += 1
-    world.load["starts without an owner"] += state.sync_only
-    changes = [wish.change for wish in world.workload.wishes.values()]
+    world.event_counts["exclusive_starts"] += 1
+    world.event_counts["starts without an owner"] += state.sync_only
+    changes = [request.change for request in world.workload.commands.values()]
     starts = [c for c in changes if isinstance(c, StartArray) and c.array == state.uuid]
     users = [host, *(h for h in world.hosts if h is not host and _can_use(h, state.uuid))]
     migrates = any(c.migrate and c.node == user.node for c in starts for user in users)
     newest = world.check.committed_newest[state.uuid].state  # `state` may be outdated
-    listed = any(all(user.life in s.running for user in users) for s in (state, newest))
+    listed = any(all(user.incarnation in s.running for user in users) for s in (state, newest))
     if len(users) > 1 + (migrates and listed):
         names = ", ".join(user.name for user in users)
         world.check.fail(f"(4) exclusive {state.name} runs on {names}")
@@ -49,5 +51,5 @@ def second_activation(run):
     """One node makes the array exclusive, and a second node then tries to start it."""
     world, load = run.world, run.world.workload
     first, second = world.hosts[:2]
-    load.wish(SetExclusive(load.arrays[0], True, first.node))
-    world.after_us(1_000_000, load.wish, StartArray(load.arrays[0], node=second.node))
+    load.submit_command(SetExclusive(load.arrays[0], True, first.node))
+    world.after_us(1_000_000, load.submit_command, StartArray(load.arrays[0], node=second.node))

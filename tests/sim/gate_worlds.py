@@ -7,18 +7,19 @@ and spares another member. No node leaves the array, even if it alone cannot rea
 from functools import partial
 from random import Random
 
-from mdcluster.core.model import MarkMembers, MemberState
+from mdcluster.core.model.array import MemberState
+from mdcluster.core.model.changes import BumpEventCount
 from tests.sim.disks import EVERY_HOST
+from tests.sim.error_gates import RETRY_MS, GatedShell
 from tests.sim.faults import SECOND_US
-from tests.sim.gates import RETRY_MS, GatedShell
-from tests.sim.network import Weather
-from tests.sim.swarm import Mix
+from tests.sim.network import NetworkQuality
+from tests.sim.swarm import RunConfig
 from tests.sim.world import Quirks
 
-SHARE = 19
+SEED_MODULUS = 19
 """Seeds divisible by this number use error gates, unless `run.mix_of` picks another kind first."""
 RETRY_US = RETRY_MS * 1000
-LOOK_US = 100_000
+POLL_US = 100_000
 
 
 class Outages:
@@ -33,32 +34,34 @@ class Outages:
         self._next()
 
     def short(self):
-        return self._cut(self.rng.choice(self._members()), self._anyone(), self._short_us())
+        return self._cut(
+            self.rng.choice(self._members()), self._random_host_or_all(), self._short_us()
+        )
 
     def of_all(self):
         """Make all members unreachable for longer than the retry time. They return one by one."""
-        host, for_us = self._anyone(), self._long_us()
+        host, for_us = self._random_host_or_all(), self._long_us()
         return max(self._cut(one, host, for_us + self._short_us()) for one in self._members())
 
     def long(self):
         device = self.rng.choice(self._members())
         self.may_fail.add(device)
-        return self._cut(device, self._anyone(), self._long_us())
+        return self._cut(device, self._random_host_or_all(), self._long_us())
 
     def crossed(self):
         """Two hosts each lose a different member. Slow commits make their reports overlap."""
         devices, for_us = self._members()[:2], self._long_us()
         self.may_fail.update(devices)
         for host in self.world.hosts:
-            host.fsync_late_us = self.rng.randrange(150_000)
-            self.world.after_us(for_us, setattr, host, "fsync_late_us", 0)
+            host.fsync_delay_us = self.rng.randrange(150_000)
+            self.world.after_us(for_us, setattr, host, "fsync_delay_us", 0)
         hosts = self.rng.sample(range(len(self.world.hosts)), len(devices))
         return max(self._cut(*pair, for_us) for pair in zip(devices, hosts, strict=True))
 
     def _members(self):
         return [member.device for member in self.world.array(self.uuid).in_sync]
 
-    def _anyone(self):
+    def _random_host_or_all(self):
         return self.rng.choice((EVERY_HOST, self.rng.randrange(len(self.world.hosts))))
 
     def _short_us(self):
@@ -69,30 +72,30 @@ class Outages:
 
     def _cut(self, device, host, for_us):
         disk = self.world.disk_of(device)
-        self.world.say(None, device, "is unreachable for host", host, "for", for_us, "us")
+        self.world.log(None, device, "is unreachable for host", host, "for", for_us, "us")
         disk.bad_reads.add(host)
         disk.bad_writes.add(host)
-        self.world.after_us(for_us, disk.mend)
+        self.world.after_us(for_us, disk.clear_faults)
         return for_us
 
     def _next(self):
         world = self.world
-        if not world.trouble:
+        if not world.in_fault_phase:
             return
-        if not self._is_calm():
-            world.after_us(LOOK_US, self._next)
+        if not self._last_outage_is_over():
+            world.after_us(POLL_US, self._next)
             return
         kind = self.rng.choice(self.kinds)
-        world.load[f"outages, {kind}"] += 1
+        world.event_counts[f"outages, {kind}"] += 1
         for_us = getattr(self, kind)()
         if self.rng.random() < 0.6:  # commit something, so that superblocks are written meanwhile
             at_us = self.rng.randrange(for_us // 2)
-            world.after_us(at_us, world.workload.wish, MarkMembers(self.uuid))
+            world.after_us(at_us, world.workload.submit_command, BumpEventCount(self.uuid))
         if self.rng.random() < self.restarts:
             world.after_us(self.rng.randrange(for_us), self._restart)
-        world.after_us(for_us + LOOK_US, self._next)
+        world.after_us(for_us + POLL_US, self._next)
 
-    def _is_calm(self):
+    def _last_outage_is_over(self):
         """Whether all hosts have seen the last outage end, so that the next cannot extend it."""
         arrays = [host.md.arrays.get(self.uuid) for host in self.world.hosts]
         if not all(array and array.host.up and array.clean for array in arrays):
@@ -104,7 +107,7 @@ class Outages:
         return not self.world.check.superblocks_behind(self.world.array(self.uuid))
 
     def _restart(self):
-        if not self.world.trouble:
+        if not self.world.in_fault_phase:
             return
         host = self.rng.choice(self.world.hosts)
         host.crash()
@@ -112,12 +115,12 @@ class Outages:
 
     def _check(self):
         world = self.world
-        world.after_us(LOOK_US, self._check)
+        world.after_us(POLL_US, self._check)
         state = world.array(self.uuid)
         for member in state.members if state else ():
             if member.state is MemberState.FAULTY and member.device not in self.may_fail:
                 world.check.fail(f"(9) {member.device} is failed for a short or a total outage")
-        if world.load["LeaveArray"]:
+        if world.event_counts["LeaveArray"]:
             world.check.fail("(9) a node leaves the array for an outage")
 
 
@@ -133,19 +136,19 @@ def install_gates(run):
     world.workload.pause_us = 60_000
 
 
-def mix_with(*kinds, restarts=0.0, stalls=False, **facts):
-    return Mix(
+def config_with(*kinds, restarts=0.0, stalls=False, **facts):
+    return RunConfig(
         setup=install_gates,
         script=partial(Outages, kinds, restarts),
         assume_clean=True,
-        quirks=Quirks(kernel_md=True, outlives=True, stalls=stalls),
+        quirks=Quirks(kernel_md=True, arrays_outlive_daemon=True, sync_stop_blocks_md=stalls),
         **facts,
     )
 
 
-def gate_mix(seed):
+def error_gate_config(seed):
     rng = Random(f"gates {seed}")
-    return mix_with(
+    return config_with(
         *("short", "short", "of_all", "long", "crossed", "crossed"),
         restarts=rng.choice((0.0, 0.5, 1.0)),
         stalls=rng.random() < 0.5,
@@ -153,7 +156,7 @@ def gate_mix(seed):
         disks=rng.choice((2, 2, 3)),
         raid10=rng.choice((None, None, None, (4, 2, 1), (3, 2, 1))),
         drift=True,
-        weather=Weather(
+        network_quality=NetworkQuality(
             delay_max_us=rng.choice((1_000, 20_000)),
             loss=rng.choice((0.0, 0.0, 0.1)),
             in_order=rng.random() < 0.6,

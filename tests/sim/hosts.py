@@ -23,42 +23,43 @@ from mdcluster.core.effects import (
     AccessWitness,
     AllowFeeding,
     AllowReads,
-    Answer,
+    ClientReply,
+    CloseWriteGate,
     Effect,
     ExtendWatchdog,
     Fence,
-    HoldAll,
     Notify,
-    OpenGate,
+    OpenWriteGate,
     PersistEntry,
-    PersistPromise,
+    PersistHardState,
     ReadLeaveRecords,
     Send,
     SetTimer,
-    ShutGate,
-    Stopped,
+    ShutdownComplete,
+    SuspendAllWrites,
 )
 from mdcluster.core.events import (
     Event,
     Fenced,
-    FenceWaits,
-    Line,
+    FencePending,
+    NodeSpec,
     PersistFailed,
     PersistRecovered,
     Received,
-    RestartAsked,
-    ShutdownAsked,
+    RestartRequested,
+    ShutdownRequested,
     Tick,
 )
-from mdcluster.core.ledger import without_gone
 from mdcluster.core.local.departures import SHUTDOWN_MS
 from mdcluster.core.messages import ApplyAck, ApplyEntry, Replicate, ReplicateAck
-from mdcluster.core.model import ClusterState, Entry, Life, NodeId, Promise, Stamp
+from mdcluster.core.model.cluster import ClusterState, Entry, HardState
+from mdcluster.core.model.ids import CommitVersion, Incarnation, NodeId
+from mdcluster.core.quorum.stable_state import without_released
 from mdcluster.core.view import NodeView
-from mdcluster.fence.bytime import by_watchdog
-from mdcluster.fence.provider import Waits
+from mdcluster.fence.passive import confirm_by_watchdog
+from mdcluster.fence.provider import NotConfirmed
 from mdcluster.runtime.inbox import URGENT
-from tests.sim import leaving
+from tests.sim import leave_records
 from tests.sim.mdmodel import Md
 from tests.sim.spectating import DroppedMembers, SpectatorReads
 from tests.sim.watchdog import Watchdog
@@ -79,22 +80,22 @@ class Core(Protocol):
 
 
 @dataclass(slots=True)
-class Store:
+class StateDirectory:
     """The contents of a host's state directory, which survive a crash."""
 
-    promise: Promise = field(default_factory=lambda: Promise(0, None))
+    hard_state: HardState = field(default_factory=lambda: HardState(0, None))
     entries: dict[str, Entry] = field(default_factory=dict)
-    projected: dict[str, Stamp] = field(default_factory=dict)
-    left: dict = field(default_factory=dict)  # leave records, by array
+    on_members: dict[str, CommitVersion] = field(default_factory=dict)
+    leave_records: dict = field(default_factory=dict)  # leave records, by array
 
-    def put(self, effect: PersistPromise | PersistEntry) -> None:
-        if isinstance(effect, PersistPromise):
-            self.promise = effect.promise
+    def put(self, effect: PersistHardState | PersistEntry) -> None:
+        if isinstance(effect, PersistHardState):
+            self.hard_state = effect.hard_state
         else:
             self.entries[effect.entry.key] = effect.entry
-            self.projected[effect.entry.key] = effect.projected
+            self.on_members[effect.entry.key] = effect.on_members
             if isinstance(effect.entry.state, ClusterState):
-                self.entries = without_gone(self.entries, effect.entry.state)
+                self.entries = without_released(self.entries, effect.entry.state)
 
 
 CORE_ERRORS = (
@@ -106,8 +107,8 @@ CORE_ERRORS = (
     TypeError,
     ValueError,
 )
-ABOUT_ENTRIES = (Replicate, ReplicateAck, ApplyEntry, ApplyAck)
-NO_LIFE = Life(NodeId(""), "")
+ENTRY_MESSAGES = (Replicate, ReplicateAck, ApplyEntry, ApplyAck)
+NO_INCARNATION = Incarnation(NodeId(""), "")
 
 
 RESTART_MS = 4000
@@ -126,21 +127,21 @@ class Host:
         self.index = index
         self.name = name
         self.spectator = spectator
-        self.identity = 0
+        self.state_losses = 0
         self.boots = 0
         self.node = NodeId(f"{name}-0")
-        self.life = NO_LIFE
-        self.lines: tuple[Line, ...] = ()
-        self.lines_digest = ""
-        self.store = Store()
+        self.incarnation = NO_INCARNATION
+        self.node_specs: tuple[NodeSpec, ...] = ()
+        self.clusterips_digest = ""
+        self.store = StateDirectory()
         self.store_full = False
         self.reads_leave_records = True
         self.persist_us = 1000
-        self.fsync_late_us = 0
-        self.entry_cost_us = 0  # the CPU time needed for each message in `ABOUT_ENTRIES`
+        self.fsync_delay_us = 0
+        self.entry_cost_us = 0  # the CPU time needed for each message in `ENTRY_MESSAGES`
         self.rate_ppm = 0
         self.clock_offset_us = 0
-        self.outlives = False
+        self.arrays_outlive_daemon = False
         self.starts = 0
         self.configured_timing = world.timing
         self.up = False
@@ -154,36 +155,38 @@ class Host:
         self._new_process()
 
     def _new_process(self) -> None:
-        self.gate = (0, 0)
+        self.write_gate = (0, 0)
         self.shell = self.world.make_shell(self)
         self.reads = SpectatorReads(self)
-        self.lane: deque[Effect] = deque()
-        self.lane_busy = False
-        self.persisting: list[PersistPromise | PersistEntry] = []
+        self.effect_queue: deque[Effect] = deque()
+        self.awaits_journal = False
+        self.persisting: list[PersistHardState | PersistEntry] = []
         self.backlog: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
-        self.batched = 0  # how many queued journal writes the last slow fsync still covers
+        self.covered_by_fsync = 0  # how many queued journal writes the last slow fsync still covers
         self.busy_until_us = 0
         self.inbox: set[Received] = set()
         self.timer_ms = -1
         self.wake_us = -1
-        self.holds_late_us = 0
-        self.answers_late_us = 0
-        self.applies_nothing = False
-        self.stop_asked_ms = -1
-        self.stops = False
-        self.gave_up = False  # the daemon has left an array, and may need a restart to rejoin
+        self.suspend_delay_us = 0
+        self.superblock_reply_delay_us = 0
+        self.fails_every_apply = False
+        self.stop_requested_ms = -1
+        self.shutdown_complete = False
+        self.has_left_array = (
+            False  # the daemon has left an array, and may need a restart to rejoin
+        )
 
     @property
     def workload(self) -> Workload:
         return self.world.workload
 
     @property
-    def process(self) -> tuple[Life, int]:
+    def process(self) -> tuple[Incarnation, int]:
         """A unique ID of the daemon's process, even among those of one incarnation."""
-        return self.life, self.starts
+        return self.incarnation, self.starts
 
-    def knows(self, name: str) -> bool:
-        return any(line.name == name for line in self.lines)
+    def has_in_clusterips(self, name: str) -> bool:
+        return any(line.name == name for line in self.node_specs)
 
     def clock_ms(self) -> int:
         """Return this host's CLOCK_BOOTTIME, which has its own offset and drift."""
@@ -200,36 +203,36 @@ class Host:
         """Start the daemon. This begins a new incarnation unless md has outlived the last one."""
         if not self.md_up:
             self.boots += 1
-            self.life = Life(self.node, f"{self.name}-boot-{self.boots}")
+            self.incarnation = Incarnation(self.node, f"{self.name}-boot-{self.boots}")
             self.md = Md(self)
-        elif not self.md.hold_still():  # a new daemon first waits until inherited syncs stop
+        elif not self.md.stop_syncs():  # a new daemon first waits until inherited syncs stop
             self.world.after_us(500, self.start_again)
             return
         self.starts += 1
-        self.spectator = any(x.name == self.name and x.spectator for x in self.lines)
+        self.spectator = any(x.name == self.name and x.spectator for x in self.node_specs)
         self._new_process()
         self.up, self.md_up, self.frozen, self.powered_off = True, True, False, False
-        self.world.lives[self.life] = self
+        self.world.incarnations[self.incarnation] = self
         inherited = self.md.inherit()
-        self.world.load["inherited"] += len(inherited)
+        self.world.event_counts["inherited"] += len(inherited)
         self.core = self.world.make_core(self)
-        self.world.say(self, "starts as", self.life.boot_id, "with", *inherited)
-        self.carry(self.core.start())
-        self.world.witnesses.tell(self)
-        self.world.network.reconsider(self)
-        for event in self.md.still_blocked():
+        self.world.log(self, "starts as", self.incarnation.boot_id, "with", *inherited)
+        self.run_effects(self.core.start())
+        self.world.witnesses.send_settings(self)
+        self.world.network.update_connections(self)
+        for event in self.md.pending_failures():
             self.deliver(event)
 
     def crash(self, *, power: bool = False) -> None:
         """Kill the daemon. `power` cuts the host's power, which peers notice only by a timeout."""
         if power and self.md_up and not self.up:
             self.powered_off = True
-            self._md_ends()
-        if self.frozen and self.outlives and not power:
+            self._end_incarnation()
+        if self.frozen and self.arrays_outlive_daemon and not power:
             self.thaw()  # a frozen host cannot deliver the signal
         if not self.up:
             return
-        self.world.say(self, "loses power" if power else "is killed")
+        self.world.log(self, "loses power" if power else "is killed")
         self.up, self.frozen, self.powered_off = False, False, power
         self.core = None
         if power:
@@ -241,24 +244,24 @@ class Host:
                 self.store.put(effect)
                 self.world.check.persisted(self, effect)
         self.shell.crash()
-        if power or not self.outlives:
-            self._md_ends()
+        if power or not self.arrays_outlive_daemon:
+            self._end_incarnation()
         else:
-            self.world.load["daemons died"] += 1
-        self.world.network.reconsider(self)
+            self.world.event_counts["daemons died"] += 1
+        self.world.network.update_connections(self)
 
-    def _md_ends(self) -> None:
+    def _end_incarnation(self) -> None:
         """Crash the host's md, which ends the incarnation."""
         self.md.crash()
         self.md_up, self.frozen = False, False
-        self.world.dead_at_us[self.life] = self.world.now_us
+        self.world.dead_at_us[self.incarnation] = self.world.now_us
         self.workload.host_died(self)
         self.world.check.host_died(self)
 
     def reset(self) -> None:
         """Reset the host as its watchdog would, and reboot it a little later."""
         if self.up or self.md_up:
-            self.world.say(self, "is reset by its watchdog")
+            self.world.log(self, "is reset by its watchdog")
             self.check_may_be_fenced()
             self.crash(power=True)
             self.world.after_us(self.world.rng.randrange(300_000, 2_000_000), self.start_again)
@@ -268,41 +271,41 @@ class Host:
             self.world.check.fail(f"(9) needless fence of {self.name}")
 
     def start_again(self) -> None:
-        if not self.up and self.lines:
+        if not self.up and self.node_specs:
             self.boot()
 
     def shut_down(self) -> None:
         """Request a clean stop, as a service manager would. The daemon restarts after it exits."""
-        if self.up and self.stop_asked_ms < 0:
-            self.world.say(self, "is asked to stop")
-            self.world.load["shutdowns"] += 1
+        if self.up and self.stop_requested_ms < 0:
+            self.world.log(self, "is asked to stop")
+            self.world.event_counts["shutdowns"] += 1
             if self.world.now_us % 2:
-                self.deliver(RestartAsked(RESTART_MS))
-            self.deliver(ShutdownAsked())
+                self.deliver(RestartRequested(RESTART_MS))
+            self.deliver(ShutdownRequested())
 
-    def _must_stop(self) -> None:
-        if not self.stops:
+    def _check_has_stopped(self) -> None:
+        if not self.shutdown_complete:
             self.world.check.fail(f"(9) {self.name} does not stop, {SHUTDOWN_MS} ms after asked to")
 
-    def _stopped(self, effect: Stopped) -> None:
+    def _stopped(self, effect: ShutdownComplete) -> None:
         """Exit the daemon once the core has finished its shutdown, and schedule a restart."""
         self.world.check.stopped(self, effect.running)
         if not effect.running:
             self.watchdog.stop()
-        leaving.write_records(self, effect.left)
+        leave_records.write_records(self, effect.leave_records)
         self.crash()
         pause_us = self.world.rng.randrange(20_000, 2_000_000)
         self.world.after_us(pause_us, self.start_again)
 
     def freeze(self) -> None:
         if self.up and not self.frozen:
-            self.world.say(self, "freezes")
+            self.world.log(self, "freezes")
             self.frozen = True
 
     def thaw(self) -> None:
         if not self.frozen:
             return
-        self.world.say(self, "thaws")
+        self.world.log(self, "thaws")
         self.frozen = False
         # The daemon may exit during this loop, but md must still get its I/O completions.
         while self.backlog and (self.up or self.md_up) and not self.frozen:
@@ -311,10 +314,10 @@ class Host:
 
     def lose_state(self) -> None:
         """Erase the state directory. The host then starts with a new node ID but the same name."""
-        self.identity += 1
-        self.node = NodeId(f"{self.name}-{self.identity}")
-        self.store = Store()
-        self.world.say(self, "lost its state directory: next life is", self.node)
+        self.state_losses += 1
+        self.node = NodeId(f"{self.name}-{self.state_losses}")
+        self.store = StateDirectory()
+        self.world.log(self, "lost its state directory: next life is", self.node)
 
     # --- delivering events and running effects --------------------------------------------
 
@@ -337,36 +340,38 @@ class Host:
 
     def md_later(self, delay_us: int, call: Callable[..., None], *args: object) -> None:
         """Run `call` after a delay, unless the incarnation has ended. The daemon may be down."""
-        self.world.after_us(delay_us, self._md_later, self.life, call, args)
+        self.world.after_us(delay_us, self._md_later, self.incarnation, call, args)
 
-    def _md_later(self, life: Life, call: Callable[..., None], args: tuple[object, ...]) -> None:
-        if self.md_up and self.life is life:
+    def _md_later(
+        self, incarnation: Incarnation, call: Callable[..., None], args: tuple[object, ...]
+    ) -> None:
+        if self.md_up and self.incarnation is incarnation:
             self.run(call, *args)
 
     def deliver(self, event: Event) -> None:
         if not self.up:
             return
         if not self.entry_cost_us or type(event) is not Received or type(event.message) in URGENT:
-            self.run(self.event, event)
+            self.run(self.step_core, event)
         elif event not in self.inbox:  # `mdcluster.runtime.inbox` drops queued duplicates too
             now_us = self.world.now_us
-            cost_us = self.entry_cost_us * isinstance(event.message, ABOUT_ENTRIES)
+            cost_us = self.entry_cost_us * isinstance(event.message, ENTRY_MESSAGES)
             self.busy_until_us = max(self.busy_until_us, now_us) + cost_us
             self.inbox.add(event)
             self.later(self.busy_until_us - now_us, self._dequeue, event)
 
     def _dequeue(self, event: Received) -> None:
         self.inbox.discard(event)
-        self.event(event)
+        self.step_core(event)
 
-    def event(self, event: Event) -> None:
+    def step_core(self, event: Event) -> None:
         """Pass an event to the core and run the resulting effects."""
         if self.core is None:
             return
-        if isinstance(event, ShutdownAsked):
-            self.stop_asked_ms = self.clock_ms()
-            self.later((SHUTDOWN_MS + 200) * 1000, self._must_stop)
-        self.world.stepping(self, event)
+        if isinstance(event, ShutdownRequested):
+            self.stop_requested_ms = self.clock_ms()
+            self.later((SHUTDOWN_MS + 200) * 1000, self._check_has_stopped)
+        self.world.on_event(self, event)
         self.reads.on_event(event)
         try:
             effects = self.core.step(event, self.clock_ms())
@@ -376,20 +381,20 @@ class Host:
             self.world.check.fail(f"{self.name}: the core raised {error!r} at {place}")
         if effects:
             self.world.check.stepped(self, effects)
-            self.carry(effects)
+            self.run_effects(effects)
 
-    def carry(self, effects: list[Effect]) -> None:
+    def run_effects(self, effects: list[Effect]) -> None:
         for effect in effects:
             kind = type(effect)
             if kind is Send and effect.urgent:  # type: ignore[union-attr]
                 self._send(effect)  # type: ignore[arg-type]
             elif kind is SetTimer:
                 self._set_timer(effect.at_ms)  # type: ignore[union-attr]
-            elif kind is OpenGate:
-                self._open_gate(effect)  # type: ignore[arg-type]
-            elif kind is ShutGate:
-                self.gate = (self.gate[0], 0)
-                self.world.saw(self, effect)
+            elif kind is OpenWriteGate:
+                self._open_write_gate(effect)  # type: ignore[arg-type]
+            elif kind is CloseWriteGate:
+                self.write_gate = (self.write_gate[0], 0)
+                self.world.on_effect(self, effect)
             elif kind is AllowFeeding:
                 self.watchdog.allow(effect.until_ms)  # type: ignore[union-attr]
             elif kind is ExtendWatchdog:
@@ -399,20 +404,20 @@ class Host:
             elif kind is AccessWitness:
                 self.world.witnesses.access(self, effect)
             elif kind is Notify:
-                self.world.noticed(self, effect)  # type: ignore[arg-type]
+                self.world.on_notification(self, effect)  # type: ignore[arg-type]
             else:
-                self.stops = self.stops or kind is Stopped
-                self.lane.append(effect)
-        self.pump()
+                self.shutdown_complete = self.shutdown_complete or kind is ShutdownComplete
+                self.effect_queue.append(effect)
+        self.drain_effect_queue()
 
-    def _open_gate(self, effect: OpenGate) -> None:
-        if effect.term < self.gate[0]:
+    def _open_write_gate(self, effect: OpenWriteGate) -> None:
+        if effect.term < self.write_gate[0]:
             self.world.check.fail(f"{self.name} opens its gate for the past term {effect.term}")
-        self.gate = (effect.term, effect.until_ms)
+        self.write_gate = (effect.term, effect.until_ms)
         self.world.check.gate_opened(self)
 
-    def gate_open(self) -> bool:
-        return self.clock_ms() < self.gate[1]
+    def is_write_gate_open(self) -> bool:
+        return self.clock_ms() < self.write_gate[1]
 
     # --- the core's timer -----------------------------------------------------------------
 
@@ -435,105 +440,115 @@ class Host:
             self._set_timer(self.timer_ms)
             return
         self.timer_ms = -1
-        self.event(Tick())
+        self.step_core(Tick())
 
     # --- the effect queue -----------------------------------------------------------------
 
-    def pump(self) -> None:
-        lane = self.lane
-        while lane and not self.lane_busy:
+    def drain_effect_queue(self) -> None:
+        lane = self.effect_queue
+        while lane and not self.awaits_journal:
             effect = lane.popleft()
-            if isinstance(effect, PersistPromise | PersistEntry):
+            if isinstance(effect, PersistHardState | PersistEntry):
                 self.persisting = [effect]
-                while lane and isinstance(lane[0], PersistPromise | PersistEntry):
+                while lane and isinstance(lane[0], PersistHardState | PersistEntry):
                     self.persisting.append(lane.popleft())  # type: ignore[arg-type]
-                self.lane_busy = True
-                delay_us = self.world.rng.randrange(50, self.persist_us) + self._fsync_late_us()
+                self.awaits_journal = True
+                delay_us = (
+                    self.world.rng.randrange(50, self.persist_us) + self._next_fsync_delay_us()
+                )
                 self.later(delay_us, self._persist, False)
             else:
-                self._carry_one(effect)
+                self._run_effect(effect)
 
-    def _fsync_late_us(self) -> int:
+    def _next_fsync_delay_us(self) -> int:
         """Return an fsync's extra delay. One fsync covers all journal writes queued before it."""
-        self.batched -= len(self.persisting)
-        if self.batched >= 0 or not self.fsync_late_us:
+        self.covered_by_fsync -= len(self.persisting)
+        if self.covered_by_fsync >= 0 or not self.fsync_delay_us:
             return 0
-        self.batched = sum(isinstance(x, PersistPromise | PersistEntry) for x in self.lane)
-        self.world.load["slow_fsyncs"] += 1
-        return self.fsync_late_us
+        self.covered_by_fsync = sum(
+            isinstance(x, PersistHardState | PersistEntry) for x in self.effect_queue
+        )
+        self.world.event_counts["slow_fsyncs"] += 1
+        return self.fsync_delay_us
 
     def _persist(self, refused: bool) -> None:
         if self.store_full:
             if not refused:
-                self.event(PersistFailed("no space left in the state directory"))
+                self.step_core(PersistFailed("no space left in the state directory"))
             self.later(100_000, self._persist, True)
             return
         for effect in self.persisting:
             self.store.put(effect)
             self.world.check.persisted(self, effect)
         self.persisting = []
-        self.lane_busy = False
+        self.awaits_journal = False
         if refused:
-            self.event(PersistRecovered())
-        self.pump()
+            self.step_core(PersistRecovered())
+        self.drain_effect_queue()
 
-    def _carry_one(self, effect: Effect) -> None:
+    def _run_effect(self, effect: Effect) -> None:
         if isinstance(effect, Send):
             self._send(effect)
-        elif isinstance(effect, Answer):
-            self.world.saw(self, effect)
+        elif isinstance(effect, ClientReply):
+            self.world.on_effect(self, effect)
             self.workload.answered(self, effect)
         elif isinstance(effect, Fence):
-            self.world.saw(self, effect)
+            self.world.on_effect(self, effect)
             delay_us = self.world.rng.randrange(2_000, 30_000) + self.world.fence_slow_us
             self.later(delay_us, self._fence, effect)
         elif isinstance(effect, ReadLeaveRecords):
-            self.later(1000, leaving.read_records, self, effect.life)
-        elif isinstance(effect, HoldAll):
-            self.world.saw(self, effect)
-            self.md.set_hold_all(effect.on)
-        elif isinstance(effect, Stopped):
-            self.world.saw(self, effect)
+            self.later(1000, leave_records.read_records, self, effect.incarnation)
+        elif isinstance(effect, SuspendAllWrites):
+            self.world.on_effect(self, effect)
+            self.md.set_all_suspended(effect.on)
+        elif isinstance(effect, ShutdownComplete):
+            self.world.on_effect(self, effect)
             self._stopped(effect)
         else:
-            self.world.saw(self, effect)
+            self.world.on_effect(self, effect)
             self.reads.on_effect(effect)
             self.shell.add(effect)
 
     def _send(self, effect: Send) -> None:
         self.world.check.sending(self, effect)
         if effect.to == self.node:
-            self.later(1, self.event, Received(self.life, effect.message))
+            self.later(1, self.step_core, Received(self.incarnation, effect.message))
         else:
             self.world.network.send(self, effect.to, effect.message)
 
     def _fence(self, effect: Fence) -> None:
         """Model the fence providers: reservations, a fence agent, a watchdog or a process lock."""
-        life, heard_ms = effect.life, effect.heard_ms
+        incarnation, heard_ms = effect.incarnation, effect.last_request_ms
         if self.world.reservations is not None:
-            self.event(self.world.reservations.fence(self, effect))
+            self.step_core(self.world.reservations.fence(self, effect))
             return
-        owner = self.world.lives[life]
-        present = owner.md_up and owner.life == life and owner is not self
-        if effect.succeeded_ms != NEVER and not self.world.dead(life):
-            self.world.check.fail(f"(7) {life.boot_id} lives, but was said to have a successor")
-        self.world.load["fence_delays_over"] += not effect.delay_ms
+        owner = self.world.incarnations[incarnation]
+        present = owner.md_up and owner.incarnation == incarnation and owner is not self
+        if effect.successor_seen_ms != NEVER and not self.world.is_dead(incarnation):
+            self.world.check.fail(
+                f"(7) {incarnation.boot_id} lives, but was said to have a successor"
+            )
+        self.world.event_counts["fence_delays_over"] += not effect.delay_ms
         if self.world.quirks.fence_agent and present and not effect.delay_ms:
             owner.check_may_be_fenced()
-            self.world.say(owner, "is powered off by a fence agent")
-            self.world.load["hosts_fenced"] += 1
+            self.world.log(owner, "is powered off by a fence agent")
+            self.world.event_counts["hosts_fenced"] += 1
             owner.crash(power=True)
             self.world.after_us(self.world.rng.randrange(100_000, 2_000_000), owner.start_again)
         if self.world.timing.watchdog_ms:
-            said = by_watchdog(self.core.env.timing, effect, self.clock_ms())
-            if isinstance(said, Waits):
-                self.event(FenceWaits(life, said.why, heard_ms, said.retry_ms, said.stopped))
+            said = confirm_by_watchdog(self.core.env.timing, effect, self.clock_ms())
+            if isinstance(said, NotConfirmed):
+                self.step_core(
+                    FencePending(incarnation, said.why, heard_ms, said.retry_ms, said.stopped)
+                )
             else:
-                self.event(Fenced(life, said.how, heard_ms, effect.deferred))
-                self.world.check.confirmed_by_time(self, life)
-        elif self.world.fenced(life) and not (self.outlives and effect.delay_ms):
-            self.event(
-                Fenced(life, "its process has let go of its lock", heard_ms, effect.deferred)
+                self.step_core(Fenced(incarnation, said.evidence, heard_ms, effect.deferred))
+                self.world.check.fenced_by_watchdog(self, incarnation)
+        elif self.world.is_provably_fenced(incarnation) and not (
+            self.arrays_outlive_daemon and effect.delay_ms
+        ):
+            self.step_core(
+                Fenced(incarnation, "its process has let go of its lock", heard_ms, effect.deferred)
             )
         else:
-            self.event(FenceWaits(life, "its process still holds its lock", heard_ms))
+            self.step_core(FencePending(incarnation, "its process still holds its lock", heard_ms))

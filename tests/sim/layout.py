@@ -17,9 +17,9 @@ class Layout:
         firsts = (block // chunk_blocks * copies for block in range(BLOCKS))
         self.roles = [tuple((first + n) % disks for n in range(copies)) for first in firsts]
         """For each block, the roles that store a copy, in the order in which md prefers them."""
-        self.groups = sorted({tuple(sorted(roles)) for roles in self.roles})
+        self.mirror_groups = sorted({tuple(sorted(roles)) for roles in self.roles})
 
-    def holds(self, role, block):
+    def stores(self, role, block):
         return self.copies == self.disks or role in self.roles[block]
 
     def size_blocks(self, component_sectors):

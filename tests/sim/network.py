@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.events import PeerDown, PeerUp, Received
 from mdcluster.core.messages import Message
-from mdcluster.core.model import Life, NodeId
+from mdcluster.core.model.ids import Incarnation, NodeId
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True)
-class Weather:
+class NetworkQuality:
     """The network's quality. `loss` and `duplicate` are probabilities per message."""
 
     delay_min_us: int = 100
@@ -35,9 +35,9 @@ class Conn:
     """One direction of one connection."""
 
     source: Host
-    source_process: tuple[Life, int]
+    source_process: tuple[Incarnation, int]
     target: Host
-    target_process: tuple[Life, int]
+    target_process: tuple[Incarnation, int]
     last_us: int = 0
     open: bool = True
 
@@ -45,13 +45,13 @@ class Conn:
 class Network:
     """All connections. Pairs of hosts are keyed by (source index, target index)."""
 
-    def __init__(self, world: World, weather: Weather) -> None:
+    def __init__(self, world: World, quality: NetworkQuality) -> None:
         self.world = world
-        self.weather = weather
+        self.quality = quality
         self.conns: dict[tuple[int, int], Conn] = {}
         self.by_node: dict[tuple[int, NodeId], Conn] = {}
         self.cut: set[tuple[int, int]] = set()
-        self.clogged_until: dict[tuple[int, int], int] = {}
+        self.clogged_until_us: dict[tuple[int, int], int] = {}
         self.sent = 0
         self.lost = 0
 
@@ -61,7 +61,7 @@ class Network:
         if conn is None or conn.source_process != source.process:
             self.lost += 1
             return
-        weather, rng = self.weather, self.world.rng
+        weather, rng = self.quality, self.world.rng
         pair = (source.index, conn.target.index)
         if pair in self.cut or (weather.loss and rng.random() < weather.loss):
             self.lost += 1
@@ -71,13 +71,13 @@ class Network:
             self._post(conn, pair, message)
 
     def _post(self, conn: Conn, pair: tuple[int, int], message: Message) -> None:
-        weather, world = self.weather, self.world
+        weather, world = self.quality, self.world
         spread = weather.delay_max_us - weather.delay_min_us
         at_us = world.now_us + weather.delay_min_us + int(world.rng.random() * spread)
-        clog = self.clogged_until.get(pair)
+        clog = self.clogged_until_us.get(pair)
         if clog is not None:
             if clog <= world.now_us:
-                del self.clogged_until[pair]
+                del self.clogged_until_us[pair]
             else:
                 at_us = max(at_us, clog)
         if weather.in_order:
@@ -93,13 +93,13 @@ class Network:
 
     # --- opening and closing connections --------------------------------------------------
 
-    def reconsider(self, host: Host) -> None:
+    def update_connections(self, host: Host) -> None:
         """Open or close the host's connections after a start, a crash or a change of clusterips."""
         for other in self.world.hosts:
             if other is not host:
-                self.reconsider_pair(host, other)
+                self.update_connection(host, other)
 
-    def reconsider_pair(self, a: Host, b: Host) -> None:
+    def update_connection(self, a: Host, b: Host) -> None:
         conn = self.conns.get((a.index, b.index))
         stale = conn is not None and not (
             a.process == conn.source_process and b.process == conn.target_process and a.up and b.up
@@ -109,12 +109,14 @@ class Network:
             if conn is None or stale:
                 self.world.after_us(rng.randrange(3_000, 150_000), self._connect, a, b)
         elif conn is not None:
-            told = (stale and not a.powered_off and not b.powered_off) or not self._wanted(a, b)
+            told = (
+                stale and not a.powered_off and not b.powered_off
+            ) or not self._are_configured_peers(a, b)
             wait_us = rng.randrange(500, 5_000) if told else rng.randrange(1_200_000, 3_000_000)
-            self.world.after_us(wait_us, self._lose, a, b, conn)
+            self.world.after_us(wait_us, self._close_if_broken, a, b, conn)
 
-    def _wanted(self, a: Host, b: Host) -> bool:
-        return a.knows(b.name) and b.knows(a.name)
+    def _are_configured_peers(self, a: Host, b: Host) -> bool:
+        return a.has_in_clusterips(b.name) and b.has_in_clusterips(a.name)
 
     def _reachable(self, a: Host, b: Host) -> bool:
         pair = (a.index, b.index)
@@ -123,10 +125,10 @@ class Network:
             and b.up
             and pair not in self.cut
             and pair[::-1] not in self.cut
-            and self._wanted(a, b)
+            and self._are_configured_peers(a, b)
         )
 
-    def reaches(self, a: Host, b: Host) -> bool:
+    def can_ping(self, a: Host, b: Host) -> bool:
         """Whether host `b` would answer a ping from host `a`, even if its daemon is down."""
         return b.md_up and not {(a.index, b.index), (b.index, a.index)} & self.cut
 
@@ -144,11 +146,11 @@ class Network:
         for source, target in ((a, b), (b, a)):
             conn = Conn(source, source.process, target, target.process)
             self.conns[source.index, target.index] = conn
-            self.by_node[source.index, target.life.node] = conn
+            self.by_node[source.index, target.incarnation.node] = conn
         for source, target in ((a, b), (b, a)):
-            source.deliver(PeerUp(target.life, target.name, target.starts))
+            source.deliver(PeerUp(target.incarnation, target.name, target.starts))
 
-    def _lose(self, a: Host, b: Host, conn: Conn) -> None:
+    def _close_if_broken(self, a: Host, b: Host, conn: Conn) -> None:
         if self.conns.get((a.index, b.index)) is conn and not self._intact(a, b, conn):
             self._close(a, b, conn)
 
@@ -171,13 +173,13 @@ class Network:
     def cut_pairs(self, pairs: set[tuple[int, int]]) -> None:
         self.cut |= pairs
         for a, b in pairs:
-            self.reconsider_pair(self.world.hosts[a], self.world.hosts[b])
+            self.update_connection(self.world.hosts[a], self.world.hosts[b])
 
     def heal_pairs(self, pairs: set[tuple[int, int]]) -> None:
         self.cut -= pairs
         for a, b in pairs:
-            self.reconsider_pair(self.world.hosts[a], self.world.hosts[b])
+            self.update_connection(self.world.hosts[a], self.world.hosts[b])
 
     def heal(self) -> None:
-        self.clogged_until.clear()
+        self.clogged_until_us.clear()
         self.heal_pairs(set(self.cut))

@@ -6,7 +6,7 @@ from mdcluster.core.events import TimingChanged
 from mdcluster.core.joint_timing import values_of
 
 
-def longer(timing):
+def with_longer_leases(timing):
     """Return timings whose leases outlast a whole election under `timing`."""
     names = ("lease", "election_min", "election_max", "io_lease", "evict")
     names += tuple(f"{name}_deadline" for name in ("apply", "prepare", "probe", "hold"))
@@ -20,16 +20,18 @@ def configure(hosts, timing):
             host.deliver(TimingChanged(timing))
 
 
-def edit_files(run):
+def change_settings(run):
     """Change the timings in the hosts' settings, but occasionally skip a host."""
     world = run.world
-    timing = run.rng.choice((world.timing, longer(world.timing), longer(world.timing)))
-    world.load["timing_edits"] += 1
+    timing = run.rng.choice(
+        (world.timing, with_longer_leases(world.timing), with_longer_leases(world.timing))
+    )
+    world.event_counts["timing_edits"] += 1
     configure([host for host in world.hosts if run.rng.random() < 0.95], timing)
 
 
-def waits(world):
-    clusters = {host.name: host.core.ledger.cluster for host in world.hosts if host.up}
+def unsettled_reasons(world):
+    clusters = {host.name: host.core.stable_state.cluster for host in world.hosts if host.up}
     settled = (values_of(world.timing), ())
     return [
         f"the timings of {name} have not settled"
@@ -41,15 +43,15 @@ def waits(world):
 def writer_cut_off_in_change(run):
     """The writer is cut off just as it starts a change to longer leases, which only it stores."""
     world = run.world
-    writer = next(host for host in world.hosts if host.gate_open())
+    writer = next(host for host in world.hosts if host.is_write_gate_open())
     others = [host for host in world.hosts if host is not writer]
-    configure(others, longer(world.timing))
+    configure(others, with_longer_leases(world.timing))
 
     def cut_off():
         for host in others:
             for pair in ((writer.index, host.index), (host.index, writer.index)):
-                world.network.clogged_until[pair] = world.now_us + 3_000_000
-        configure([writer], longer(world.timing))
+                world.network.clogged_until_us[pair] = world.now_us + 3_000_000
+        configure([writer], with_longer_leases(world.timing))
 
     world.after_us(300_000, cut_off)
     world.after_us(4_000_000, configure, world.hosts, world.timing)

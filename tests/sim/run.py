@@ -25,14 +25,14 @@ from dataclasses import dataclass, field
 
 from tests.sim import gate_worlds, hiccups, site_worlds, witness_worlds
 from tests.sim.cores import node_core
-from tests.sim.load import LOAD_MIN
+from tests.sim.minimum_counts import MINIMUM_COUNTS
+from tests.sim.replay_log import ReplayLog
 from tests.sim.swarm import run_seed
 from tests.sim.trace import Trace
-from tests.sim.witness_worlds import SHARE, witness_mix
-from tests.sim.words import Words
+from tests.sim.witness_worlds import SEED_MODULUS, witness_config
 
-SAMPLE = 8
-CHUNK = 10
+DETERMINISM_SAMPLE_SEEDS = 8
+SEEDS_PER_TASK = 10
 PROGRESS_SEEDS = 500
 
 
@@ -41,26 +41,26 @@ class Result:
     seed: int
     violation: str
     simulated_us: int
-    load: Counter[str] = field(default_factory=Counter)
+    event_counts: Counter[str] = field(default_factory=Counter)
 
 
-def mix_of(seed):
-    if seed % SHARE == 0:
-        return witness_mix(seed)
-    if seed % hiccups.SHARE == 0:
-        return hiccups.hiccup_mix(seed)
-    if seed % site_worlds.SHARE == 0:
-        return site_worlds.site_mix(seed)
-    return None if seed % gate_worlds.SHARE else gate_worlds.gate_mix(seed)
+def config_for_seed(seed):
+    if seed % SEED_MODULUS == 0:
+        return witness_config(seed)
+    if seed % hiccups.SEED_MODULUS == 0:
+        return hiccups.hiccup_config(seed)
+    if seed % site_worlds.SEED_MODULUS == 0:
+        return site_worlds.site_config(seed)
+    return None if seed % gate_worlds.SEED_MODULUS else gate_worlds.error_gate_config(seed)
 
 
-def one(seed: int) -> Result:
+def run_one(seed: int) -> Result:
     try:
-        world, violation = run_seed(seed, node_core, mix_of(seed))
+        world, violation = run_seed(seed, node_core, config_for_seed(seed))
     except Exception as error:  # noqa: BLE001 - report the seed; a replay shows the traceback
         return Result(seed, f"the simulator raised {error!r}", 0)
-    load = Counter(world.load)
-    load["witness worlds"] = int(seed % SHARE == 0)
+    load = Counter(world.event_counts)
+    load["witness worlds"] = int(seed % SEED_MODULUS == 0)
     load["events"] = world.events
     load["messages"] = world.network.sent
     load["messages lost"] = world.network.lost
@@ -71,29 +71,29 @@ def one(seed: int) -> Result:
     return Result(seed, violation, world.now_us, load)
 
 
-def chunk(seeds: list[int]) -> list[Result]:
-    return [one(seed) for seed in seeds]
+def run_chunk(seeds: list[int]) -> list[Result]:
+    return [run_one(seed) for seed in seeds]
 
 
 def run_all(seeds: list[int], jobs: int) -> Iterable[Result]:
     """Yield the results in the order of `seeds`, using `jobs` processes."""
-    chunks = [seeds[i : i + CHUNK] for i in range(0, len(seeds), CHUNK)]
+    chunks = [seeds[i : i + SEEDS_PER_TASK] for i in range(0, len(seeds), SEEDS_PER_TASK)]
     if jobs == 1:
         for some in chunks:
-            yield from chunk(some)
+            yield from run_chunk(some)
         return
     with ProcessPoolExecutor(jobs) as pool:
-        for results in pool.map(chunk, chunks):
+        for results in pool.map(run_chunk, chunks):
             yield from results
 
 
-def trace_of(seed: int, words: Words | None = None) -> str:
+def trace_of(seed: int, replay_log: ReplayLog | None = None) -> str:
     trace = Trace()
-    run_seed(seed, trace.core, mix_of(seed), words=words)
+    run_seed(seed, trace.core, config_for_seed(seed), replay_log=replay_log)
     return trace.digest
 
 
-def unrepeatable(seeds: list[int]) -> list[int]:
+def nondeterministic_seeds(seeds: list[int]) -> list[int]:
     """Return the seeds whose traces differ between two processes with different hash seeds."""
     command = [sys.executable, "-m", "tests.sim.run", "--traces", ",".join(map(str, seeds))]
 
@@ -106,11 +106,11 @@ def unrepeatable(seeds: list[int]) -> list[int]:
     return [seed for seed, a, b in zip(seeds, first, second, strict=True) if a != b]
 
 
-def too_low(load: Counter[str], seeds: int) -> list[str]:
+def counts_below_minimum(load: Counter[str], seeds: int) -> list[str]:
     """Describe each event count whose average per seed is below its minimum."""
-    wanted = witness_worlds.LOAD_MIN if load["witness worlds"] == seeds else LOAD_MIN
+    wanted = witness_worlds.MINIMUM_COUNTS if load["witness worlds"] == seeds else MINIMUM_COUNTS
     if load["site worlds"] == seeds:
-        wanted = site_worlds.LOAD_MIN
+        wanted = site_worlds.MINIMUM_COUNTS
     else:
         seeds -= load["site worlds"]  # runs with two sites issue no random commands
     return [
@@ -123,7 +123,7 @@ def too_low(load: Counter[str], seeds: int) -> list[str]:
 def report(results: list[Result], real_s: float) -> Counter[str]:
     load: Counter[str] = Counter()
     for result in results:
-        load.update(result.load)
+        load.update(result.event_counts)
     simulated_s = sum(result.simulated_us for result in results) / 1e6
     print(
         f"{len(results)} seeds, {simulated_s / 3600:.2f} simulated hours in {real_s:.1f} s: "
@@ -155,21 +155,23 @@ def main(argv: list[str] | None = None) -> int:
     if args.replay is not None:
         return replay(args.replay, everything=args.everything)
     print(f"seeds {args.first} to {args.first + args.seeds - 1}", flush=True)
-    step = SHARE if args.witness else site_worlds.SHARE if args.sites else 1
+    step = SEED_MODULUS if args.witness else site_worlds.SEED_MODULUS if args.sites else 1
     seeds = (step * n for n in itertools.count(args.first))
     if args.sites:
-        seeds = (seed for seed in seeds if seed % SHARE and seed % hiccups.SHARE)
-    return many(list(itertools.islice(seeds, args.seeds)), args.jobs, floors=not args.no_floors)
+        seeds = (seed for seed in seeds if seed % SEED_MODULUS and seed % hiccups.SEED_MODULUS)
+    return run_batch(
+        list(itertools.islice(seeds, args.seeds)), args.jobs, floors=not args.no_floors
+    )
 
 
 def replay(seed: int, *, everything: bool) -> int:
-    words = Words(sys.stdout, everything=everything)
-    _, violation = run_seed(seed, node_core, mix_of(seed), words=words)
+    words = ReplayLog(sys.stdout, everything=everything)
+    _, violation = run_seed(seed, node_core, config_for_seed(seed), replay_log=words)
     print(f"seed {seed}: {violation or 'no violation'}")
     return 1 if violation else 0
 
 
-def many(seeds: list[int], jobs: int, *, floors: bool) -> int:
+def run_batch(seeds: list[int], jobs: int, *, floors: bool) -> int:
     gc.freeze()
     gc.set_threshold(100_000)  # by default, garbage collection takes a fifth of the run time
     began_s = time.monotonic()
@@ -182,14 +184,14 @@ def many(seeds: list[int], jobs: int, *, floors: bool) -> int:
         if len(results) % PROGRESS_SEEDS == 0:
             print(f"{len(results)} of {len(seeds)} seeds done", flush=True)
     load = report(results, time.monotonic() - began_s)
-    low = too_low(load, len(results)) if floors else []
+    low = counts_below_minimum(load, len(results)) if floors else []
     for name, count in sorted(load.items()) if floors else ():
         if not name.startswith("seen_"):
             print(f"  {name:36} {count:>10}")
     if low:
         print("VOID, the load was too low: " + "; ".join(low))
-    sample = seeds[:: max(1, len(seeds) // SAMPLE)][:SAMPLE]
-    forks = unrepeatable(sample)
+    sample = seeds[:: max(1, len(seeds) // DETERMINISM_SAMPLE_SEEDS)][:DETERMINISM_SAMPLE_SEEDS]
+    forks = nondeterministic_seeds(sample)
     if forks:
         print(f"NOT DETERMINISTIC: seeds {forks} ran differently the second time")
     bad = sum(1 for result in results if result.violation)

@@ -1,6 +1,6 @@
 """Fault scripts that expose the planted bugs within a few seeds.
 
-A script is called once with the `Run`, when the fault phase begins. `mix_of` builds its `Mix`.
+A script is called once with the `Run`, when the fault phase begins. `config_factory` builds its `RunConfig`.
 """
 
 from __future__ import annotations
@@ -10,13 +10,19 @@ from copy import deepcopy
 from typing import Any
 
 from mdcluster.core.effects import PrepareDevices, WriteSuperblocks
-from mdcluster.core.events import Asked, FenceAcked, Line, RestartAsked, ShutdownAsked
-from mdcluster.core.model import (
-    ArrayId,
+from mdcluster.core.events import (
+    ChangeRequested,
+    FenceAcked,
+    NodeSpec,
+    RestartRequested,
+    ShutdownRequested,
+)
+from mdcluster.core.leader.commit.rounds import RoundKind
+from mdcluster.core.model.array import SyncKind
+from mdcluster.core.model.changes import (
     BeginSync,
     EraseDevice,
     FailMember,
-    HandOver,
     ReAddMember,
     ReleaseArray,
     RemoveMember,
@@ -25,19 +31,19 @@ from mdcluster.core.model import (
     SetSize,
     StartArray,
     StopArray,
-    SyncKind,
+    TransferWriter,
 )
+from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.node import Node
-from mdcluster.core.rounds import Kind
 from tests.sim.disks import EVERY_HOST, SIZE_SECTORS, Disk
 from tests.sim.faults import SECOND_US
 from tests.sim.hosts import Host
-from tests.sim.network import Weather
-from tests.sim.swarm import Mix, Run
+from tests.sim.network import NetworkQuality
+from tests.sim.swarm import Run, RunConfig
 
 
 def _writer(run: Run) -> int:
-    return next((h.index for h in run.world.hosts if h.up and h.gate_open()), 0)
+    return next((h.index for h in run.world.hosts if h.up and h.is_write_gate_open()), 0)
 
 
 def _others(run: Run, writer: int) -> list[int]:
@@ -48,7 +54,7 @@ def _both_ways(a: int, *others: int) -> set[tuple[int, int]]:
     return {(a, b) for b in others} | {(b, a) for b in others}
 
 
-def forgetful_voter(run: Run) -> None:
+def voter_restarts_during_lease(run: Run) -> None:
     """The writer has long lost one voter. The other voter restarts and loses the writer too."""
     world, writer = run.world, _writer(run)
     first, second = _others(run, writer)[:2]
@@ -64,12 +70,12 @@ def forgetful_voter(run: Run) -> None:
     world.after_us(run.rng.randrange(1_000_000, 1_700_000), restart)
 
 
-def hand_over(run: Run) -> None:
+def repeated_transfers(run: Run) -> None:
     """The writer role is transferred to a random follower every second."""
     world = run.world
     target = run.rng.choice(_others(run, _writer(run)))
-    world.workload.wish(HandOver(world.hosts[target].node))
-    world.after_us(SECOND_US, hand_over, run)
+    world.workload.submit_command(TransferWriter(world.hosts[target].node))
+    world.after_us(SECOND_US, repeated_transfers, run)
 
 
 def two_members_fail(run: Run) -> None:
@@ -106,19 +112,19 @@ def follower_fails_in_resync(run: Run, *, clogged: bool = False) -> None:
             disk.bad_writes.add(follower)
             for other in _others(run, copies[0].index) if clogged else ():
                 if other != follower:
-                    world.network.clogged_until[copies[0].index, other] = world.now_us + 350_000
-            world.after_us(60_000, disk.mend)
+                    world.network.clogged_until_us[copies[0].index, other] = world.now_us + 350_000
+            world.after_us(60_000, disk.clear_faults)
             world.after_us(run.rng.randrange(100_000, 200_000), fail)
 
     fail()
 
 
-def looks(run: Run) -> None:
+def repeated_checks(run: Run) -> None:
     """A check of each array is requested every two seconds, while applications write."""
     world = run.world
     for uuid in world.workload.arrays:
-        world.workload.wish(BeginSync(uuid, SyncKind.CHECK))
-    world.after_us(2 * SECOND_US, looks, run)
+        world.workload.submit_command(BeginSync(uuid, SyncKind.CHECK))
+    world.after_us(2 * SECOND_US, repeated_checks, run)
 
 
 def grows(run: Run) -> None:
@@ -135,16 +141,16 @@ def _new_size(run: Run, size_sectors: int) -> None:
     world, writer = run.world, _writer(run)
     slow, host = run.rng.choice(_others(run, writer)), world.hosts[writer]
     for uuid in world.workload.arrays:
-        world.workload.wish(SetSize(uuid, size_sectors), at=host)
+        world.workload.submit_command(SetSize(uuid, size_sectors), at=host)
     asked = False
 
     def clog() -> None:
         """Delay messages to the follower as soon as the resize's prepare round has ended."""
         nonlocal asked
         rounds = host.core.rounds.rounds.values() if isinstance(host.core, Node) else ()
-        asks = any(one.kind is Kind.RESHAPE for one in rounds)
+        asks = any(one.kind is RoundKind.RESHAPE for one in rounds)
         if asked and not asks:
-            world.network.clogged_until[writer, slow] = world.now_us + 350_000
+            world.network.clogged_until_us[writer, slow] = world.now_us + 350_000
         elif isinstance(host.core, Node):
             asked |= asks
             world.after_us(200, clog)
@@ -156,12 +162,12 @@ def late_apply(run: Run) -> None:
     """A member fails while messages to one follower are delayed."""
     world, writer = run.world, _writer(run)
     slow = run.rng.choice(_others(run, writer))
-    world.network.clogged_until[writer, slow] = world.now_us + 350_000
+    world.network.clogged_until_us[writer, slow] = world.now_us + 350_000
     disk = run.rng.choice(list(world.disks.values()))
     disk.bad_writes.add(EVERY_HOST)
 
 
-def slow_crash(run: Run) -> None:
+def crash_with_slow_disk(run: Run) -> None:
     """A follower dies with writes in flight, while one disk is slower than the other."""
     world = run.world
     run.rng.choice(list(world.disks.values())).slow_us = 60_000
@@ -182,7 +188,7 @@ def isolated_writer(run: Run) -> None:
     run.world.network.cut_pairs(_both_ways(writer, *_others(run, writer)))
 
 
-def lonely_commits(run: Run) -> None:
+def entry_on_writer_only(run: Run) -> None:
     """An isolated writer stores a change that no follower has, restarts, and may be re-elected."""
     world, writer = run.world, _writer(run)
     others = _others(run, writer)
@@ -192,7 +198,9 @@ def lonely_commits(run: Run) -> None:
         return
     cut = {(writer, other) for other in others}
     world.network.cut_pairs(cut)
-    host.deliver(Asked("lonely", FailMember(state.uuid, state.in_sync[0].device, "told to")))
+    host.deliver(
+        ChangeRequested("lonely", FailMember(state.uuid, state.in_sync[0].device, "told to"))
+    )
 
     def restart() -> None:
         host.crash()
@@ -255,7 +263,7 @@ def dies_in_a_recovery(run: Run) -> None:
     when_syncing(run, SyncKind.RECOVER, lambda _: run.world.after_us(400_000, host.crash))
 
 
-def fails_in_bitmap_pass(run: Run) -> None:
+def member_fails_in_bitmap_resync(run: Run) -> None:
     """A member fails while a dead host's chunks are resynced, and the writer role then moves.
 
     A spare is available, and the old writer has the dead host's bits in its own bitmap slot.
@@ -266,7 +274,9 @@ def fails_in_bitmap_pass(run: Run) -> None:
 
     def fail(writer: Host) -> None:
         run.rng.choice(disks[1:3]).bad_writes.add(EVERY_HOST)
-        run.world.after_us(run.rng.randrange(20_000, 600_000), run.world.workload.transfer, writer)
+        run.world.after_us(
+            run.rng.randrange(20_000, 600_000), run.world.workload.transfer_writer, writer
+        )
 
     when_syncing(run, SyncKind.BITMAP, fail)
 
@@ -285,16 +295,16 @@ def old_copy_comes_back(run: Run) -> None:
         world.after_us(SECOND_US, old_copy_comes_back, run)
         return
     array, device, old = state.uuid, disk.device, deepcopy(disk)
-    load.wish(BeginSync(array, SyncKind.CHECK))
+    load.submit_command(BeginSync(array, SyncKind.CHECK))
 
     def fail() -> None:
-        load.wish(FailMember(array, device, "told to"))
+        load.submit_command(FailMember(array, device, "told to"))
         world.after_us(30_000, exchange)
 
     def exchange() -> None:
         disk.superblock, disk.rings = old.superblock, old.rings
         disk.data, disk.bits = old.data, old.bits
-        load.wish(ReAddMember(array, device, disk.path))
+        load.submit_command(ReAddMember(array, device, disk.path))
 
     world.after_us(2 * SECOND_US, fail)
 
@@ -311,7 +321,7 @@ def last_write_on_a_missing_member(run: Run) -> None:
         disk.bad_writes.add(host.index)
 
     def die() -> None:
-        if not any(array.held for array in host.md.arrays.values()):
+        if not any(array.blocked_writes for array in host.md.arrays.values()):
             world.after_us(100, die)
             return
         load.io_until_us = 0  # later writes would hide the difference between the members
@@ -319,27 +329,27 @@ def last_write_on_a_missing_member(run: Run) -> None:
             one.crash(power=True)
             world.after_us(50_000, run.boot, one)
         for disk in disks[:-1]:
-            disk.mend()
+            disk.clear_faults()
         disks[-1].bad_reads.add(EVERY_HOST)
         disks[-1].bad_writes.add(EVERY_HOST)
         world.after_us(SECOND_US, start)
 
     def start() -> None:
-        load.wish(StartArray(state.uuid, run=True))
+        load.submit_command(StartArray(state.uuid, run=True))
         world.after_us(3 * SECOND_US, come_back)
 
     def come_back() -> None:
         device = disks[-1].device
-        disks[-1].mend()
+        disks[-1].clear_faults()
         if device is not None:
-            load.wish(ReAddMember(state.uuid, device, disks[-1].path))
+            load.submit_command(ReAddMember(state.uuid, device, disks[-1].path))
 
     die()
 
 
 def interrupted_chunks(run: Run) -> None:
     """A resync's windows end inside bitmap chunks, and its steps are often interrupted."""
-    run.world.quirks.copies_short = 0.3
+    run.world.quirks.short_step_probability = 0.3
     _new_array(run, 0)
 
 
@@ -356,7 +366,7 @@ def _new_array(run: Run, slow_us: int) -> tuple[ArrayId, list[str]]:
 
 def short_copies(run: Run) -> None:
     """md skips blocks while it resyncs a new array, and no application overwrites them."""
-    run.world.quirks.copies_short = 0.5
+    run.world.quirks.short_step_probability = 0.5
     run.world.workload.io_until_us = 0
     _new_array(run, 0)
 
@@ -367,12 +377,12 @@ def join_in_resync(run: Run) -> None:
     uuid, _ = _new_array(run, 25_000)
 
     def restart(writer: Host) -> None:
-        if not run.trouble:
+        if not run.in_fault_phase:
             return
         host = world.hosts[run.rng.choice(_others(run, writer.index))]
         host.crash()
         world.after_us(10_000, run.boot, host)
-        world.after_us(11_000, setattr, host, "holds_late_us", 150_000)
+        world.after_us(11_000, setattr, host, "suspend_delay_us", 150_000)
         world.after_us(600_000, when_copying, run, uuid, restart)
 
     when_copying(run, uuid, restart)
@@ -395,14 +405,16 @@ def late_superblock(run: Run) -> None:
         world.network.cut_pairs(pairs)
         world.after_us(1_300_000, world.network.heal_pairs, pairs)
 
-    world.at_stage = ((WriteSuperblocks,), cut)
-    world.workload.wish(FailMember(state.uuid, state.in_sync[0].device, "told to"), at=writer)
+    world.stage_trigger = ((WriteSuperblocks,), cut)
+    world.workload.submit_command(
+        FailMember(state.uuid, state.in_sync[0].device, "told to"), at=writer
+    )
 
 
 def two_deaths(run: Run) -> None:
     """A follower dies with writes in flight and is never fenced. Later the writer dies too."""
     world = run.world
-    world.fence_by_hand = True
+    world.manual_fencing = True
     run.rng.choice(list(world.disks.values())).slow_us = 60_000
     first = world.hosts[run.rng.choice(_others(run, _writer(run)))]
     world.after_us(300_000, first.crash)
@@ -413,22 +425,22 @@ def two_deaths(run: Run) -> None:
     world.after_us(1_300_000, second)
 
 
-def late_word(run: Run) -> None:
+def late_fence_ack(run: Run) -> None:
     """A --fence-ack for a dead host reaches the writer after the host has rebooted and frozen."""
     world = run.world
-    world.fence_by_hand = True
+    world.manual_fencing = True
     writer = _writer(run)
     first, second = _others(run, writer)[:2]
     host, relay = world.hosts[first], world.hosts[second]
     host.crash()
-    world.network.clogged_until[second, writer] = world.now_us + 1_900_000
+    world.network.clogged_until_us[second, writer] = world.now_us + 1_900_000
     world.after_us(20_000, relay.deliver, FenceAcked(host.node))
     world.after_us(50_000, run.boot, host)
     world.after_us(700_000, host.freeze)
     world.after_us(4_000_000, host.thaw)
 
 
-def restarts_out_of_sight(run: Run) -> None:
+def reboots_unseen_by_next_writer(run: Run) -> None:
     """A host reboots and rejoins while it is cut off from a node that then becomes the writer."""
     world = run.world
     writer = _writer(run)
@@ -437,26 +449,26 @@ def restarts_out_of_sight(run: Run) -> None:
     host.crash()
     world.network.cut_pairs(pairs)
     world.after_us(50_000, run.boot, host)
-    change = HandOver(world.hosts[heir].node)
+    change = TransferWriter(world.hosts[heir].node)
     at_us = run.rng.randrange(1_200_000, 2_500_000)
 
     def hand_over() -> None:
-        world.workload.wish(change, at=world.hosts[writer])
+        world.workload.submit_command(change, at=world.hosts[writer])
 
     world.after_us(at_us, hand_over)
     world.after_us(at_us + 1_500_000, world.network.heal_pairs, pairs)
 
 
-def newer_voters(run: Run) -> None:
+def voters_change_during_partition(run: Run) -> None:
     """Three of five voters remove the two that are down, and two of them then commit a change.
 
     The third reloads the old clusterips, and so would vote for the removed nodes when they return.
     """
     world, network = run.world, run.world.network
     hosts = world.hosts
-    full = hosts[0].lines
-    small = tuple(Line(x.name, x.name in ("n3", "n4"), x.priority) for x in full)
-    world.workload.wish(HandOver(hosts[1].node), at=hosts[_writer(run)])
+    full = hosts[0].node_specs
+    small = tuple(NodeSpec(x.name, x.name in ("n3", "n4"), x.priority) for x in full)
+    world.workload.submit_command(TransferWriter(hosts[1].node), at=hosts[_writer(run)])
 
     def shrink() -> None:
         for host in (hosts[0], hosts[3]):
@@ -477,7 +489,7 @@ def newer_voters(run: Run) -> None:
         state = world.workload.array()
         if state is not None:
             device = state.in_sync[0].device
-            world.workload.wish(FailMember(state.uuid, device, "told to"), at=hosts[1])
+            world.workload.submit_command(FailMember(state.uuid, device, "told to"), at=hosts[1])
 
     world.after_us(SECOND_US, shrink)
     world.after_us(3_500_000, part)
@@ -485,10 +497,10 @@ def newer_voters(run: Run) -> None:
     world.after_us(4_100_000 + run.rng.randrange(400_000), network.heal_pairs, pairs)
 
 
-def orderly_stops(run: Run) -> None:
+def clean_stops(run: Run) -> None:
     """A random daemon is stopped cleanly every second."""
     run.rng.choice(run.world.hosts).shut_down()
-    run.world.after_us(SECOND_US, orderly_stops, run)
+    run.world.after_us(SECOND_US, clean_stops, run)
 
 
 def stop_while_joining(run: Run) -> None:
@@ -497,14 +509,14 @@ def stop_while_joining(run: Run) -> None:
     host = world.hosts[run.rng.choice(_others(run, _writer(run)))]
     host.crash()
     world.after_us(10_000, run.boot, host)
-    world.at_stage = ((PrepareDevices,), Host.shut_down)
+    world.stage_trigger = ((PrepareDevices,), Host.shut_down)
 
 
 def becomes_spectator(run: Run) -> None:
     """The other nodes demote a voter to a spectator. It must stop its arrays without a restart."""
     world = run.world
     host = world.hosts[_others(run, _writer(run))[0]]
-    lines = tuple(Line(x.name, x.name == host.name, x.priority) for x in host.lines)
+    lines = tuple(NodeSpec(x.name, x.name == host.name, x.priority) for x in host.node_specs)
     for other in world.hosts:
         if other is not host:
             run.reload(other, lines)
@@ -544,7 +556,7 @@ def _when_settled(run: Run, proposal: str, then: Callable[[], None]) -> None:
     """Call `then` once the proposal is done or refused."""
 
     def look() -> None:
-        if run.world.workload.wishes[proposal].settled:
+        if run.world.workload.commands[proposal].is_finished:
             then()
         else:
             run.world.after_us(20_000, look)
@@ -560,13 +572,13 @@ def released_while_away(run: Run) -> None:
 
     def stopped() -> None:
         away.crash()
-        _when_settled(run, world.workload.wish(ReleaseArray(uuid)), released)
+        _when_settled(run, world.workload.submit_command(ReleaseArray(uuid)), released)
 
     def released() -> None:
         world.hosts[writer].crash()
         run.boot(away)
 
-    _when_settled(run, world.workload.wish(StopArray(uuid)), stopped)
+    _when_settled(run, world.workload.submit_command(StopArray(uuid)), stopped)
 
 
 def released_over_a_bad_disk(run: Run) -> None:
@@ -576,9 +588,9 @@ def released_over_a_bad_disk(run: Run) -> None:
 
     def stopped() -> None:
         run.rng.choice(list(world.disks.values())).bad_writes.add(EVERY_HOST)
-        world.workload.wish(ReleaseArray(uuid))
+        world.workload.submit_command(ReleaseArray(uuid))
 
-    _when_settled(run, world.workload.wish(StopArray(uuid)), stopped)
+    _when_settled(run, world.workload.submit_command(StopArray(uuid)), stopped)
 
 
 def voters_leave_early(run: Run) -> None:
@@ -591,7 +603,7 @@ def voters_leave_early(run: Run) -> None:
     world.network.cut_pairs(_both_ways(writer, *deaf))
     world.workload.fail_member()
     kept = {writer, *deaf}
-    lines = tuple(Line(h.name, False, 100) for h in world.hosts if h.index in kept)
+    lines = tuple(NodeSpec(h.name, False, 100) for h in world.hosts if h.index in kept)
 
     def leave() -> None:
         world.network.heal()
@@ -630,12 +642,12 @@ def never_restarts(run):
     """A follower's daemon announces a restart and exits with its array running, but stays down."""
     world = run.world
     host = world.hosts[run.rng.choice(_others(run, _writer(run)))]
-    host.deliver(RestartAsked(15_000))
-    host.deliver(ShutdownAsked())
+    host.deliver(RestartRequested(15_000))
+    host.deliver(ShutdownRequested())
     host.start_again = lambda: None if host.md_up else type(host).start_again(host)
 
 
-def cannot_follow(run: Run) -> None:
+def follower_cannot_apply(run: Run) -> None:
     """A follower answers heartbeats, but has lost its disks and cannot apply commits."""
     world = run.world
     writer = world.hosts[_writer(run)]
@@ -643,8 +655,10 @@ def cannot_follow(run: Run) -> None:
     state = world.workload.array()
     if state is None:
         return
-    host.applies_nothing = True
-    world.workload.wish(FailMember(state.uuid, state.in_sync[0].device, "told to"), at=writer)
+    host.fails_every_apply = True
+    world.workload.submit_command(
+        FailMember(state.uuid, state.in_sync[0].device, "told to"), at=writer
+    )
 
 
 def slow_providers(run: Run) -> None:
@@ -664,7 +678,7 @@ def daemon_restarts(run: Run) -> None:
     uuid, _ = _new_array(run, 60_000)
 
     def restart(writer: Host) -> None:
-        if not run.trouble:
+        if not run.in_fault_phase:
             return
         host = run.world.hosts[run.rng.choice(_others(run, writer.index))]
         host.crash()
@@ -708,13 +722,13 @@ def power_fails_after_restart(run: Run) -> None:
     def fail() -> None:
         host.crash(power=True)
         for disk in world.disks.values():
-            disk.mend()
+            disk.clear_faults()
 
     world.after_us(run.rng.randrange(312_000, 370_000), fail)
     world.after_us(3_500_000, run.boot, host)
 
 
-def stopped_behind_its_back(run: Run) -> None:
+def array_stopped_without_daemon(run: Run) -> None:
     """A follower's array is force-stopped with writes in flight, while its daemon is down."""
     world = run.world
     for disk in world.disks.values():
@@ -728,7 +742,7 @@ def stopped_behind_its_back(run: Run) -> None:
         world.workload.io_until_us = 0  # later writes would hide the difference between the members
         host.md.arrays.clear()
         for disk in world.disks.values():
-            disk.mend()
+            disk.clear_faults()
 
     world.after_us(300_000, stop)
     world.after_us(310_000, run.boot, host)
@@ -743,13 +757,13 @@ def read_only(run: Run) -> None:
     def insist() -> None:
         """Retry --readonly, which is refused while the array is open, then restart a follower."""
         state = world.array(uuid)
-        if uuid in world.workload.shut:
+        if uuid in world.workload.readonly_arrays:
             follower = world.hosts[run.rng.choice(_others(run, writer))]
             follower.crash()
             world.after_us(SECOND_US // 2, run.boot, follower)
             return
         if state is not None and not state.readonly:
-            world.workload.wish(SetReadonly(uuid, on=True))
+            world.workload.submit_command(SetReadonly(uuid, on=True))
         world.after_us(SECOND_US // 4, insist)
 
     insist()
@@ -761,7 +775,7 @@ def paused(run: Run) -> None:
     uuid, _ = _new_array(run, 60_000)
 
     def pause(_: Host) -> None:
-        proposal = world.workload.wish(SetPaused(uuid, on=True, now_s=1))
+        proposal = world.workload.submit_command(SetPaused(uuid, on=True, now_s=1))
         _when_settled(run, proposal, die)
 
     def die() -> None:
@@ -779,17 +793,17 @@ def erases(run: Run) -> None:
         return
     device = state.in_sync[0].device
     erase = EraseDevice(state.uuid, device, world.workload.paths[device])
-    world.network.clogged_until[writer.index, slow] = world.now_us + 400_000
-    world.workload.wish(FailMember(state.uuid, device, "told to"), at=writer)
+    world.network.clogged_until_us[writer.index, slow] = world.now_us + 400_000
+    world.workload.submit_command(FailMember(state.uuid, device, "told to"), at=writer)
 
     def then(change: RemoveMember | EraseDevice) -> None:
-        world.workload.wish(change, at=writer)
+        world.workload.submit_command(change, at=writer)
 
     world.after_us(100_000, then, RemoveMember(state.uuid, device))
     world.after_us(200_000, then, erase)
 
 
-def comes_back_early(run: Run) -> None:
+def re_added_while_follower_lags(run: Run) -> None:
     """A member is failed and re-added while messages to one follower are delayed."""
     world, writer = run.world, run.world.hosts[_writer(run)]
     state = world.workload.array()
@@ -797,12 +811,12 @@ def comes_back_early(run: Run) -> None:
         return
     device = state.in_sync[0].device
     slow = run.rng.choice(_others(run, writer.index))
-    world.network.clogged_until[writer.index, slow] = world.now_us + 400_000
-    world.workload.wish(FailMember(state.uuid, device, "told to"), at=writer)
+    world.network.clogged_until_us[writer.index, slow] = world.now_us + 400_000
+    world.workload.submit_command(FailMember(state.uuid, device, "told to"), at=writer)
     back = ReAddMember(state.uuid, device, world.workload.paths[device])
 
     def again() -> None:
-        world.workload.wish(back, at=writer)
+        world.workload.submit_command(back, at=writer)
 
     world.after_us(60_000, again)
 
@@ -815,11 +829,11 @@ def refused_too_early(run: Run) -> None:
         return
     device = state.in_sync[0].device
     asked = run.rng.choice(_others(run, writer.index))
-    world.network.clogged_until[writer.index, asked] = world.now_us + 400_000
-    world.workload.wish(RemoveMember(state.uuid, device), at=world.hosts[asked])
+    world.network.clogged_until_us[writer.index, asked] = world.now_us + 400_000
+    world.workload.submit_command(RemoveMember(state.uuid, device), at=world.hosts[asked])
 
     def fail() -> None:
-        world.workload.wish(FailMember(state.uuid, device, "told to"), at=writer)
+        world.workload.submit_command(FailMember(state.uuid, device, "told to"), at=writer)
 
     world.after_us(20_000, fail)
 
@@ -829,13 +843,13 @@ def erases_members(run: Run) -> None:
     run.world.workload.erase_device()
 
 
-def nothing_more(run: Run) -> None:
+def no_faults(run: Run) -> None:
     """Inject no fault. The normal workload is enough to expose the bug."""
 
 
-def mix_of(script: Callable[[Run], None], **facts: Any) -> Callable[[], Mix]:
-    def make() -> Mix:
-        given = {"weather": Weather(), "trouble_us": 5 * SECOND_US, **facts}
-        return Mix(script=script, **given)
+def config_factory(script: Callable[[Run], None], **facts: Any) -> Callable[[], RunConfig]:
+    def make() -> RunConfig:
+        given = {"weather": NetworkQuality(), "fault_phase_us": 5 * SECOND_US, **facts}
+        return RunConfig(script=script, **given)
 
     return make

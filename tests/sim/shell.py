@@ -1,6 +1,6 @@
 """The simulated executor, which runs a daemon's effects on md and on the members' metadata.
 
-The effects of one array run one at a time. `HoldRange` and `LimitSync` start in that order, but
+The effects of one array run one at a time. `SetSuspendedRange` and `LimitSync` start in that order, but
 then move to separate queues. Superblock writes, nonces, probes and device checks never wait there.
 
 A metadata write first checks the write gate on the host's own clock, and is issued afterwards. A
@@ -15,63 +15,55 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from mdcluster.core.effects import (
-    Activate,
     Apply,
     DropNonces,
     Effect,
     EraseSuperblock,
+    FailEarly,
     ForgetPrepared,
-    Hasten,
-    HoldRange,
     LeaveArray,
     LimitSync,
     MergeBits,
     PinReads,
     PrepareDevices,
     ProbeMember,
-    SampleStates,
+    ResumeWrites,
+    SampleMemberStates,
     SetBits,
+    SetSuspendedRange,
     StartSync,
     StopSync,
-    Unblock,
+    UnblockMembers,
     WriteNonces,
     WriteSuperblocks,
     ZeroSlot,
 )
 from mdcluster.core.events import (
     Applied,
-    ArrayKept,
+    ArrayInUse,
     ArrayLeft,
     BitsSet,
     Erased,
     Event,
-    Held,
+    MemberStatesSampled,
     NoncesWritten,
     Prepared,
     Probed,
-    Sampled,
+    RangeSuspended,
     SlotZeroed,
     StoppedUncleanly,
     SuperblocksWritten,
 )
-from mdcluster.core.model import (
-    ZERO,
-    AdoptArray,
-    ArrayId,
-    ArrayState,
-    Claim,
-    DeviceId,
-    Entry,
-    NewMember,
-    Slot,
-    Stamp,
-)
-from mdcluster.core.rules.old_copies import least_stamp
-from tests.sim import leaving
-from tests.sim.copying import GATE_SHUT, Copying
+from mdcluster.core.model.array import ArrayState, BitmapSlot
+from mdcluster.core.model.changes import AdoptArray, DeviceClaim, NewMember
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
+from mdcluster.core.rules.old_copies import min_version
+from tests.sim import leave_records
+from tests.sim.copying import WRITE_GATE_CLOSED, SyncSteps
 from tests.sim.disks import Disk, mask_of
-from tests.sim.mdmodel import LAST_GOOD, MdArray
-from tests.sim.stopping import StoppedArray
+from tests.sim.mdmodel import LAST_GOOD_MEMBER_ERROR, MdArray
+from tests.sim.prepared_stops import StoppedArray
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -79,7 +71,7 @@ if TYPE_CHECKING:
 HUNG_US = 4_000_000
 
 
-class ArrayShell(Copying):
+class ArrayShell(SyncSteps):
     """Runs one daemon's effects that concern arrays."""
 
     array_class = MdArray
@@ -94,22 +86,22 @@ class ArrayShell(Copying):
         self.stopped: dict[ArrayId, StoppedArray] = {}
         self.stop_rounds: dict[int, ArrayId] = {}
         self.torn_if_crashed: dict[str, list[Disk]] = {}
-        self.activations: Counter[ArrayId] = Counter()  # how often this host has left each array
-        self.gone = False
+        self.leave_counts: Counter[ArrayId] = Counter()  # how often this host has left each array
+        self.daemon_exited = False
         entries = host.store.entries.values()
         states = [entry.state for entry in entries if isinstance(entry.state, ArrayState)]
-        self.slots_known = {(s.uuid, s.slot_of(host.life)) for s in states}
-        self.starters: dict[type, Callable[[Any], None]] = {
+        self.used_slots = {(s.uuid, s.slot_of(host.incarnation)) for s in states}
+        self.handlers: dict[type, Callable[[Any], None]] = {
             WriteSuperblocks: self._write_superblocks,
             WriteNonces: self._write_nonces,
             EraseSuperblock: self._erase,
             PrepareDevices: self._prepare,
             Apply: self._apply,
             LeaveArray: self._leave,
-            Unblock: self._unblock,
-            SampleStates: self._sample,
-            Activate: self._activate,
-            Hasten: self._hasten,
+            UnblockMembers: self._unblock,
+            SampleMemberStates: self._sample,
+            ResumeWrites: self._activate,
+            FailEarly: self._fail_early,
             PinReads: self._pin,
             ProbeMember: self._probe,
             SetBits: self._set_bits,
@@ -122,36 +114,36 @@ class ArrayShell(Copying):
 
     def crash(self) -> None:
         """Model a killed daemon: superblock writes may tear, and array stops may still finish."""
-        self.gone = True
-        for array in list(self.host.md.arrays.values()) if self.host.outlives else ():
+        self.daemon_exited = True
+        for array in list(self.host.md.arrays.values()) if self.host.arrays_outlive_daemon else ():
             busy = array.in_flight or (array.sync is not None and array.sync.copying)
             if array.closing and not busy and self.world.rng.random() < 0.5:
-                self.world.load["stopped_unseen"] += 1
+                self.world.event_counts["stopped_unseen"] += 1
                 self._stop_array(array)
             array.closing = False
-            array.drained.clear()  # these callbacks belong to the dead daemon
-            array.idle.clear()
+            array.drain_callbacks.clear()  # these callbacks belong to the dead daemon
+            array.idle_callbacks.clear()
             array.resubmit()
         for disk in [disk for disks in self.torn_if_crashed.values() for disk in disks]:
             if self.world.rng.random() < 0.3:
                 disk.torn = True
-                self.world.load["torn_superblocks"] += 1
+                self.world.event_counts["torn_superblocks"] += 1
 
     # --- effect queues --------------------------------------------------------------------
 
     def add(self, effect: Effect) -> None:
         if isinstance(effect, DropNonces):
             for disk, nonce in self.nonces.pop(effect.op, []):
-                if disk.nonce == nonce:  # like `members/nonces.py`, keep a later claim's nonce
+                if disk.nonce == nonce:  # like `members/claims.py`, keep a later claim's nonce
                     disk.drop_nonce()
             return
         if isinstance(effect, ForgetPrepared):
-            self._forget(effect.op)
+            self._abandon_round(effect.op)
             return
         if isinstance(effect, PrepareDevices):
             self._note_round(effect)
-        if isinstance(effect, HoldRange | LimitSync):
-            self._put(effect.array, lambda: self._launch(effect))
+        if isinstance(effect, SetSuspendedRange | LimitSync):
+            self._put(effect.array, lambda: self._move_to_own_queue(effect))
         else:
             self._put(_queue_of(effect), lambda: self._start(effect))
 
@@ -160,7 +152,7 @@ class ArrayShell(Copying):
         if queue is None:
             queue = self.queues[key] = deque()
         queue.append(call)
-        self.world.check.bounded("effects queued for one array", len(queue), 300)
+        self.world.check.check_bound("effects queued for one array", len(queue), 300)
         self._next(key)
 
     def _next(self, key: str) -> None:
@@ -169,35 +161,35 @@ class ArrayShell(Copying):
             self.host.later(self.world.rng.randrange(50, 1500), self.queues[key].popleft())
 
     def _start(self, effect: Effect) -> None:
-        self.starters[type(effect)](effect)
+        self.handlers[type(effect)](effect)
 
-    def _launch(self, effect: HoldRange | LimitSync) -> None:
+    def _move_to_own_queue(self, effect: SetSuspendedRange | LimitSync) -> None:
         """Move the effect to its own queue, so that the array's later effects need not wait."""
         start = partial(self._start, effect)
-        if isinstance(effect, HoldRange):
-            start = partial(self._hold, effect, self.activations[effect.array])
+        if isinstance(effect, SetSuspendedRange):
+            start = partial(self._suspend_range, effect, self.leave_counts[effect.array])
         self._put(_queue_of(effect), start)
-        self._free(effect.array)
+        self._release_queue(effect.array)
 
     def done(self, effect: Effect, event: Event | None) -> None:
-        if self.gone:
+        if self.daemon_exited:
             return
         key = _queue_of(effect)
         self.busy.discard(key)
         if event is not None:
-            self.host.event(event)
+            self.host.step_core(event)
         self._next(key)
 
-    def _free(self, key: str) -> None:
+    def _release_queue(self, key: str) -> None:
         self.busy.discard(key)
         self._next(key)
 
     def md(self, array: ArrayId) -> MdArray | None:
         return self.host.md.arrays.get(array)
 
-    def gate_lets_through(self) -> bool:
-        if not self.host.gate_open():
-            self.world.load["writes_refused_by_gate"] += 1
+    def check_write_gate(self) -> bool:
+        if not self.host.is_write_gate_open():
+            self.world.event_counts["writes_refused_by_gate"] += 1
             return False
         self.world.check.gated_write(self.host)
         return True
@@ -205,7 +197,7 @@ class ArrayShell(Copying):
     def find(self, device: DeviceId) -> Disk | None:
         """Return the disk with this device UUID, or None if this host cannot read it."""
         disk = self.world.disk_of(device)
-        return disk if disk is not None and disk.reads_for(self.host.index) else None
+        return disk if disk is not None and disk.is_readable_by(self.host.index) else None
 
     # --- metadata writes ------------------------------------------------------------------
 
@@ -213,22 +205,22 @@ class ArrayShell(Copying):
         entry = effect.entry
         state = entry.state
         if not isinstance(state, ArrayState):
-            self.done(effect, SuperblocksWritten(ArrayId(entry.key), entry.stamp, (), ()))
+            self.done(effect, SuperblocksWritten(ArrayId(entry.key), entry.version, (), ()))
             return
         disks = [(m.device, self.world.disk_of(m.device)) for m in state.writable]
-        if not self.gate_lets_through():
-            failed = tuple((device, GATE_SHUT) for device, _ in disks)
-            self.done(effect, SuperblocksWritten(state.uuid, entry.stamp, (), failed))
+        if not self.check_write_gate():
+            failed = tuple((device, WRITE_GATE_CLOSED) for device, _ in disks)
+            self.done(effect, SuperblocksWritten(state.uuid, entry.version, (), failed))
             return
         for _, disk in disks:
             if disk is None or _is_old_copy(disk, effect):
                 continue
-            if disk.writes_for(self.host.index) and _takes(disk, state):
+            if disk.is_writable_by(self.host.index) and _may_write_superblock(disk, state):
                 self.world.check.disk_written(self.host, disk)
                 if not state.released:
                     disk.rings[self.host.node, state.uuid] = entry
         self.torn_if_crashed[entry.key] = [
-            disk for _, disk in disks if disk is not None and _takes(disk, state)
+            disk for _, disk in disks if disk is not None and _may_write_superblock(disk, state)
         ]
         slow_us = max((disk.slow_us for _, disk in disks if disk is not None), default=0)
         delay_us = self.world.rng.randrange(100, 2500) + slow_us
@@ -244,11 +236,11 @@ class ArrayShell(Copying):
         for device, disk in disks:
             if disk is None or disk.device != device:
                 failed.append((device, "the disk is not to be found"))
-            elif not disk.writes_for(self.host.index):
+            elif not disk.is_writable_by(self.host.index):
                 failed.append((device, self.write_error))
             elif _is_old_copy(disk, effect):
                 failed.append((device, "it is an old copy"))
-            elif not _takes(disk, entry.state):
+            elif not _may_write_superblock(disk, entry.state):
                 if isinstance(entry.state, ArrayState) and entry.state.released:
                     written.append(device)  # the superblock is already plain, and stays unchanged
                 else:
@@ -257,17 +249,17 @@ class ArrayShell(Copying):
                 self.world.check.superblock_written(self.host, disk, entry)
                 disk.write_superblock(entry)
                 written.append(device)
-        event = SuperblocksWritten(ArrayId(entry.key), entry.stamp, tuple(written), tuple(failed))
-        self.host.later(self.host.answers_late_us, self.done, effect, event)
+        event = SuperblocksWritten(ArrayId(entry.key), entry.version, tuple(written), tuple(failed))
+        self.host.later(self.host.superblock_reply_delay_us, self.done, effect, event)
 
     def _write_nonces(self, effect: WriteNonces) -> None:
-        problem = "" if self.gate_lets_through() else GATE_SHUT
+        problem = "" if self.check_write_gate() else WRITE_GATE_CLOSED
         claimed: list[tuple[DeviceId, bytes]] = []
         disks: list[Disk] = []
         for member in effect.members if not problem else ():
             world = self.world
             disk = world.disks.get(member.path) if member.path else world.disk_of(member.device)
-            if disk is None or not disk.writes_for(self.host.index):
+            if disk is None or not disk.is_writable_by(self.host.index):
                 problem = f"{member.path}: cannot be written"
                 continue
             if why := self._claim(effect, member, disk):
@@ -287,7 +279,7 @@ class ArrayShell(Copying):
         """Write a nonce, and return any error text. Only a new member loses its superblock."""
         known = self.host.store.entries.get(effect.array)
         state = known.state if known is not None else None
-        known_as = (state.member, state.former) if isinstance(state, ArrayState) else ()
+        known_as = (state.member, state.removed_member) if isinstance(state, ArrayState) else ()
         again = any(find(member.device) is not None for find in known_as)
         if effect.adopt is not None and not _adoptable(disk, effect.adopt):
             return f"{member.path}: is no plain member of that array any more"
@@ -303,14 +295,14 @@ class ArrayShell(Copying):
         if new:
             disk.write_nonce(member.device, nonce)
         else:
-            disk.claim(nonce)
+            disk.write_nonce_only(nonce)
         return ""
 
     def _erase(self, effect: EraseSuperblock) -> None:
         disk, problem = self.world.disk_of(effect.device), ""
-        if not self.gate_lets_through():
-            problem = GATE_SHUT
-        elif disk is None or disk.plain or not disk.writes_for(self.host.index):
+        if not self.check_write_gate():
+            problem = WRITE_GATE_CLOSED
+        elif disk is None or disk.plain or not disk.is_writable_by(self.host.index):
             problem = f"{effect.path}: not to be found, or cannot be written"
         elif disk.before_nonce and any(disk is d for held in self.nonces.values() for d, _ in held):
             problem = f"{effect.path}: is just being taken"
@@ -324,11 +316,13 @@ class ArrayShell(Copying):
     def _prepare(self, effect: PrepareDevices) -> None:
         if effect.check_unused:
             array = self.md(effect.array)
-            problem = "the array is open" if array and (array.mounted or array.held) else ""
+            problem = (
+                "the array is open" if array and (array.mounted or array.blocked_writes) else ""
+            )
             self.done(effect, Prepared(effect.op, problem, (), ()))
             return
         if effect.readonly:
-            self.done(effect, self._prepare_shut(effect))
+            self.done(effect, self._prepare_readonly(effect))
             return
         if effect.stopping:
             self._prepare_stop(effect)
@@ -337,63 +331,63 @@ class ArrayShell(Copying):
         if array and any(leg.faulty for write in array.in_flight for leg in write.pending):
             self.done(effect, Prepared(effect.op, "a faulty member does not answer", (), ()))
             return
-        found: list[tuple[DeviceId, Stamp]] = []
+        found: list[tuple[DeviceId, CommitVersion]] = []
         missing: list[tuple[DeviceId, str]] = []
         for claim in effect.claims:
-            stamp, why = self._prove(claim)
-            if stamp is None:
+            version, why = self._verify_claim(claim)
+            if version is None:
                 missing.append((claim.device, why))
             else:
-                found.append((claim.device, stamp))
+                found.append((claim.device, version))
         self.done(effect, Prepared(effect.op, "", tuple(found), tuple(missing)))
 
-    def _prove(self, claim: Claim) -> tuple[Stamp | None, str]:
+    def _verify_claim(self, claim: DeviceClaim) -> tuple[CommitVersion | None, str]:
         if claim.nonce:
             world = self.world
             disk = world.disks.get(claim.path) if claim.path else world.disk_of(claim.device)
-            good = disk is not None and disk.reads_for(self.host.index)
+            good = disk is not None and disk.is_readable_by(self.host.index)
             if not good or disk is None or disk.nonce != claim.nonce:
                 return None, f"{claim.path} does not show the nonce"
-            return (disk.superblock.stamp if disk.superblock is not None else ZERO), ""
+            return (disk.superblock.version if disk.superblock is not None else ZERO_VERSION), ""
         disk = self.find(claim.device)
         if disk is None:
             return None, "not to be found"
         if disk.torn or disk.superblock is None:
             return None, "its superblock is torn"
-        return disk.superblock.stamp, ""
+        return disk.superblock.version, ""
 
     def _note_round(self, effect: PrepareDevices) -> None:
         """Track prepared stops. As in the executor, a later round about devices cancels them."""
         if effect.stopping:
             self.stop_rounds[effect.op] = effect.array
         elif not (effect.readonly or effect.check_unused) and effect.array in self.stopped:
-            self._put(effect.array, lambda: self._void_stops(effect.array))
+            self._put(effect.array, lambda: self._cancel_prepared_stops(effect.array))
 
-    def _void_stops(self, uuid: ArrayId) -> None:
+    def _cancel_prepared_stops(self, uuid: ArrayId) -> None:
         if stopped := self.stopped.get(uuid):
             for op in stopped.ops:
                 self.stop_rounds.pop(op, None)
             stopped.ops.clear()
-        self._free(uuid)
+        self._release_queue(uuid)
 
     def _prepare_stop(self, effect: PrepareDevices) -> None:
         array = self.md(effect.array)
         if array is not None:
-            busy = array.in_flight or array.waiting or array.failure_held
+            busy = array.in_flight or array.waiting or array.is_blocked_by_failure
             if not array.closing and (busy or array.mounted or self.world.rng.random() < 0.1):
                 self.done(effect, Prepared(effect.op, "the array is open", (), ()))
                 return
-            if self._drains(array, self._prepare_stop, effect):
+            if self._wait_for_io(array, self._prepare_stop, effect):
                 return
             self.world.check.stop_prepared(self.host, effect.array)
             self.stopped[effect.array] = StoppedArray.of(array)
-            array.young_bits = 0
-            array.clean_bits()
+            array.recent_bits = 0
+            array.clear_idle_bits()
             self._stop_array(array)
         stopped = self.stopped.setdefault(effect.array, StoppedArray())
         if not stopped.clean:
-            self.world.load["unclean stops refused"] += 1
-            self.host.event(StoppedUncleanly(effect.array))
+            self.world.event_counts["unclean stops refused"] += 1
+            self.host.step_core(StoppedUncleanly(effect.array))
             self.done(effect, Prepared(effect.op, "the stop was unclean", (), ()))
             return
         stopped.ops.add(effect.op)
@@ -403,9 +397,11 @@ class ArrayShell(Copying):
         stopped = self.stopped.get(ArrayId(entry.key))
         if stopped is None:
             return False
-        stopped.note(entry.state)
-        if (stopped.outlasts(entry) or not stopped.clean) and self.host.life in entry.state.running:
-            self.world.load["commits during a prepared stop"] += 1
+        stopped.note_commit(entry.state)
+        if (
+            stopped.survives_commit(entry) or not stopped.clean
+        ) and self.host.incarnation in entry.state.running:
+            self.world.event_counts["commits during a prepared stop"] += 1
             return True
         stopped.ops.clear()
         return False
@@ -414,52 +410,60 @@ class ArrayShell(Copying):
         """Restart the array after its prepared stop was abandoned, and retry if that fails."""
         if (stopped := self.stopped.get(uuid)) and stopped.clean:
             stopped.ops.discard(op)
-            if not stopped.ops and stopped.state is not None and self._bring(stopped.state):
+            if not stopped.ops and stopped.state is not None and self._apply_to_md(stopped.state):
                 self.host.later(400_000, self._put, uuid, lambda: self._restart(uuid, op))
-        self._free(uuid)
+        self._release_queue(uuid)
 
-    def _prepare_shut(self, effect: PrepareDevices) -> Prepared:
+    def _prepare_readonly(self, effect: PrepareDevices) -> Prepared:
         """Make the array read-only for a prepare round, unless an application has it open."""
         array = self.md(effect.array)
         if array is not None:
-            busy = array.in_flight or array.held or array.waiting or array.failure_held
+            busy = (
+                array.in_flight
+                or array.blocked_writes
+                or array.waiting
+                or array.is_blocked_by_failure
+            )
             if busy or self.world.rng.random() < 0.1:
                 return Prepared(effect.op, "the array is open", (), ())
             if array.sync is not None and array.sync.copying:
                 self.world.check.fail(f"(6) {self.host.name} is shut while it copies")
-            array.shut_by.add(effect.op)
-            self.world.load["shut"] += 1
+            array.readonly_rounds.add(effect.op)
+            self.world.event_counts["shut"] += 1
         return Prepared(effect.op, "", (), ())
 
-    def _forget(self, op: int) -> None:
+    def _abandon_round(self, op: int) -> None:
         for shut in (*self.host.md.arrays.values(), *self.stopped.values()):
-            shut.shut_by.discard(op)
+            shut.readonly_rounds.discard(op)
         if uuid := self.stop_rounds.pop(op, None):
             self._put(uuid, lambda: self._restart(uuid, op))
 
     def _apply(self, effect: Apply) -> None:
         entry = effect.entry
         state = entry.state
-        if self.host.applies_nothing:
-            self.done(effect, Applied(entry.key, entry.stamp, "the disks are gone"))
+        if self.host.fails_every_apply:
+            self.done(effect, Applied(entry.key, entry.version, "the disks are gone"))
             return
         problem = ""
         if isinstance(state, ArrayState) and not self._stays_stopped(entry):
             array = self.md(state.uuid)
             if array is not None:
                 array.freeze_to_fail(state)
-            if array is not None and array.jammed:
-                array.drained.append(lambda: self._apply(effect))
-                self.host.later(HUNG_US, self._give_up_if_deadlocked, array, array.held[0])
+            if array is not None and array.waits_for_failed_write:
+                array.drain_callbacks.append(lambda: self._apply(effect))
+                self.host.later(
+                    HUNG_US, self._give_up_if_deadlocked, array, array.blocked_writes[0]
+                )
                 return
-            leaves = array is not None and self.host.life not in state.running
-            if leaves and array is not None and self._drains(array, self._apply, effect):
+            leaves = array is not None and self.host.incarnation not in state.running
+            if leaves and array is not None and self._wait_for_io(array, self._apply, effect):
                 return
             if array is not None and (
-                state.readonly or not any(op >> 32 >= entry.stamp.term for op in array.shut_by)
+                state.readonly
+                or not any(op >> 32 >= entry.version.term for op in array.readonly_rounds)
             ):
-                array.shut_by.clear()
-            problem = self._bring(state)
+                array.readonly_rounds.clear()
+            problem = self._apply_to_md(state)
             array = self.md(state.uuid)
             if not problem and array is not None and array.misses_a_member:
                 # The commit counts as applied only when all writes in flight reach the new member.
@@ -467,88 +471,100 @@ class ArrayShell(Copying):
                 return
         self.world.check.applied(self.host, entry, problem)
         # Only the embedded driver reports a lost last copy. With a kernel, planning fails first.
-        lost = problem == LAST_GOOD and self.world.quirks.embedded
+        lost = problem == LAST_GOOD_MEMBER_ERROR and self.world.quirks.embedded
         block_bytes = self.world.quirks.block_bytes if self.md(ArrayId(entry.key)) else 0
-        self.done(effect, Applied(entry.key, entry.stamp, problem, lost, block_bytes))
+        self.done(effect, Applied(entry.key, entry.version, problem, lost, block_bytes))
 
     def _give_up_if_deadlocked(self, array: MdArray, write) -> None:
         """Report md as hung if a sync stop here and a range move elsewhere wait for each other.
 
         The kernel driver's deadline ends this deadlock with a reset. No other jam may need one.
         """
-        if self.md(array.uuid) is not array or write not in array.held or array.moving:
+        if (
+            self.md(array.uuid) is not array
+            or write not in array.blocked_writes
+            or array.is_moving_range
+        ):
             return
         others = (x.md.arrays.get(array.uuid) for x in self.world.hosts if x.up)
-        if array.jammed and any(x and x.jammed and x.moving for x in others):
-            self.host.event(Held(array.uuid, 0, 0, False, "while stopping a sync", hung=True))
+        if array.waits_for_failed_write and any(
+            x and x.waits_for_failed_write and x.is_moving_range for x in others
+        ):
+            self.host.step_core(
+                RangeSuspended(array.uuid, 0, 0, False, "while stopping a sync", hung=True)
+            )
         else:
             self.host.later(HUNG_US, self._give_up_if_deadlocked, array, write)
 
-    def _bring(self, state: ArrayState) -> str:
+    def _apply_to_md(self, state: ArrayState) -> str:
         host = self.host
         array = self.md(state.uuid)
-        if host.life not in state.running:
+        if host.incarnation not in state.running:
             if array is not None:
                 self._stop_array(array)
             self.stopped.pop(state.uuid, None)
-            self.activations[state.uuid] += 1
+            self.leave_counts[state.uuid] += 1
             return ""
         if array is not None:
             array.caught_up = True
-            if state.readonly and not array.shut and (array.in_flight or array.held):
+            if (
+                state.readonly
+                and not array.rejects_writes
+                and (array.in_flight or array.blocked_writes)
+            ):
                 return "the array is open"
-            return array.follow(state, self.find)
-        slot = state.slot_of(host.life)
+            return array.apply_state(state, self.find)
+        slot = state.slot_of(host.incarnation)
         if slot is None:
             return "the commit lists no bitmap slot for this life"
         if host.spectator:
             return ""  # the commit lists this host because its previous daemon was a voter
         array = self.array_class(host, state, slot.index)
-        if self.is_fresh(state.uuid, slot):
+        if self.is_unused_slot(state.uuid, slot):
             self._clear_slot(state, slot.index)
-        problem = array.follow(state, self.find)
+        problem = array.apply_state(state, self.find)
         if problem:
             return problem
         self.world.check.assembled(host, array, state)
-        leaving.check_assembly(host, state)
+        leave_records.check_assembly(host, state)
         array.load_bits()
         host.md.arrays[state.uuid] = array
-        self.slots_known.add((state.uuid, slot))
-        self.world.load["assembled"] += 1
+        self.used_slots.add((state.uuid, slot))
+        self.world.event_counts["assembled"] += 1
         if stopped := self.stopped.pop(state.uuid, None):
             stopped.restore(array)
-            self.world.load["restarted after a prepared stop"] += 1
+            self.world.event_counts["restarted after a prepared stop"] += 1
         return problem
 
-    def is_fresh(self, array: ArrayId, slot: Slot) -> bool:
+    def is_unused_slot(self, array: ArrayId, slot: BitmapSlot) -> bool:
         """Whether this incarnation has certainly not written to the bitmap slot yet."""
-        return (array, slot) not in self.slots_known
+        return (array, slot) not in self.used_slots
 
     def _clear_slot(self, state: ArrayState, index: int) -> None:
         for member in state.writable:
             disk = self.find(member.device)
-            if disk is not None and disk.writes_for(self.host.index) and disk.bits[index]:
+            if disk is not None and disk.is_writable_by(self.host.index) and disk.bits[index]:
                 self.world.check.disk_written(self.host, disk)
                 disk.bits[index] = 0
 
     def _leave(self, effect: LeaveArray) -> None:
         array = self.md(effect.array)
         if array is not None and not effect.force:
-            busy = array.in_flight or array.held or array.waiting
+            busy = array.in_flight or array.blocked_writes or array.waiting
             if busy or self.world.rng.random() < 0.5:
-                self.done(effect, ArrayKept(effect.array, "it is in use"))
+                self.done(effect, ArrayInUse(effect.array, "it is in use"))
                 return
         stopped = self.stopped.get(effect.array, StoppedArray())
-        clean = stopped.clean if array is None else not (array.held or array.torn)
+        clean = stopped.clean if array is None else not (array.blocked_writes or array.torn)
         if array is not None:
-            if self._drains(array, self._leave, effect):
+            if self._wait_for_io(array, self._leave, effect):
                 return
             self._stop_array(array)
         self.stopped.pop(effect.array, None)
-        self.activations[effect.array] += 1
+        self.leave_counts[effect.array] += 1
         self.done(effect, ArrayLeft(effect.array, clean))
 
-    def _drains(self, array: MdArray, again: Callable[[Any], None], effect: Effect) -> bool:
+    def _wait_for_io(self, array: MdArray, again: Callable[[Any], None], effect: Effect) -> bool:
         """Begin closing the array. If I/O is in flight, return True and call `again` later."""
         array.closing = True
         if array.sync is not None and array.sync.copying:
@@ -561,18 +577,18 @@ class ArrayShell(Copying):
 
     def _stop_array(self, array: MdArray) -> None:
         array.note_torn()
-        for write in array.held + array.waiting:
+        for write in array.blocked_writes + array.waiting:
             self.host.workload.write_ended(array, write, acked=False)
-        array.held, array.waiting = [], []
+        array.blocked_writes, array.waiting = [], []
         del self.host.md.arrays[array.uuid]
 
     # --- member failures ------------------------------------------------------------------
 
-    def _unblock(self, effect: Unblock) -> None:
+    def _unblock(self, effect: UnblockMembers) -> None:
         array = self.md(effect.array)
-        if array is not None and array.jammed:
+        if array is not None and array.waits_for_failed_write:
             # The driver retries while md is jammed, because more writes may still fail.
-            array.free_hold(tuple(x for x in effect.devices if x in array.readable()))
+            array.unblock_early(tuple(x for x in effect.devices if x in array.readable()))
             self.host.later(1000, self._unblock, effect)
             return
         if array is not None:
@@ -580,13 +596,13 @@ class ArrayShell(Copying):
                 array.unblock(device)
         self.done(effect, None)
 
-    def _sample(self, effect: SampleStates) -> None:
+    def _sample(self, effect: SampleMemberStates) -> None:
         array = self.md(effect.array)
-        clean = array is None or array.sample_clean
+        clean = array is None or array.may_activate
         what = "" if clean else "a member is blocked or writes are in flight"
-        self.done(effect, Sampled(effect.array, clean, what))
+        self.done(effect, MemberStatesSampled(effect.array, clean, what))
 
-    def _activate(self, effect: Activate) -> None:
+    def _activate(self, effect: ResumeWrites) -> None:
         array = self.md(effect.array)
         if array is not None:
             array.activate()
@@ -597,62 +613,69 @@ class ArrayShell(Copying):
     def _probe(self, effect: ProbeMember) -> None:
         disk = self.find(effect.device)
         problem = "" if disk is not None else "cannot be read"
-        if disk is not None and not disk.writes_for(self.host.index):
+        if disk is not None and not disk.is_writable_by(self.host.index):
             problem = "write error"
         self.done(effect, Probed(effect.op, problem))
 
     # --- suspended ranges and pinned reads ------------------------------------------------
 
-    def _is_outdated(self, effect: HoldRange, activation: int) -> bool:
+    def _is_outdated(self, effect: SetSuspendedRange, activation: int) -> bool:
         """If the host has left the array since the effect was queued, reply and return True."""
-        if activation == self.activations[effect.array]:
+        if activation == self.leave_counts[effect.array]:
             return False
         runs = self.md(effect.array) is not None
         problem = "the array was restarted" * runs
         self.done(
-            effect, Held(effect.array, effect.lo_sectors, effect.hi_sectors, not runs, problem)
+            effect,
+            RangeSuspended(effect.array, effect.lo_sectors, effect.hi_sectors, not runs, problem),
         )
         return True
 
-    def _hold(self, effect: HoldRange, activation: int) -> None:
+    def _suspend_range(self, effect: SetSuspendedRange, activation: int) -> None:
         if self._is_outdated(effect, activation):
             return
         array = self.md(effect.array)
         lo, hi = effect.lo_sectors, effect.hi_sectors
         if array is None:
-            self._note_hold(effect)
-            self.done(effect, Held(effect.array, lo, hi, True, ""))
+            self._note_suspended_range(effect)
+            self.done(effect, RangeSuspended(effect.array, lo, hi, True, ""))
             return
 
         def drained() -> None:
             held = self.md(effect.array) or array  # the array may have restarted during the delay
-            held.moving = False
+            held.is_moving_range = False
             count = self.world.quirks.write_count
-            self.done(effect, Held(effect.array, lo, hi, held.clean, "", write_count=count))
+            self.done(
+                effect, RangeSuspended(effect.array, lo, hi, held.clean, "", write_count=count)
+            )
 
-        if self.host.holds_late_us:
-            self.host.later(self.host.holds_late_us, self._hold_late, effect, activation, drained)
+        if self.host.suspend_delay_us:
+            self.host.later(
+                self.host.suspend_delay_us, self._suspend_after_delay, effect, activation, drained
+            )
         else:
-            array.hold_range(lo, hi, drained)
+            array.suspend_range(lo, hi, drained)
 
-    def _note_hold(self, effect: HoldRange) -> None:
+    def _note_suspended_range(self, effect: SetSuspendedRange) -> None:
         if effect.array in self.stopped:
-            self.stopped[effect.array].hold = effect.lo_sectors, effect.hi_sectors
+            self.stopped[effect.array].suspended_range = effect.lo_sectors, effect.hi_sectors
 
-    def _hold_late(self, effect: HoldRange, activation: int, drained: Callable[[], None]) -> None:
+    def _suspend_after_delay(
+        self, effect: SetSuspendedRange, activation: int, drained: Callable[[], None]
+    ) -> None:
         if self._is_outdated(effect, activation):
             return
         array = self.md(effect.array)
         if array is None:  # the array was stopped during the delay
-            self._note_hold(effect)
+            self._note_suspended_range(effect)
             drained()
         else:
-            array.hold_range(effect.lo_sectors, effect.hi_sectors, drained)
+            array.suspend_range(effect.lo_sectors, effect.hi_sectors, drained)
 
-    def _hasten(self, effect: Hasten) -> None:
+    def _fail_early(self, effect: FailEarly) -> None:
         array = self.md(effect.array)
-        if array is not None and effect.free:
-            array.free_hold(effect.failed)
+        if array is not None and effect.applied_everywhere:
+            array.unblock_early(effect.failed)
         self.done(effect, None)
 
     def _pin(self, effect: PinReads) -> None:
@@ -666,7 +689,7 @@ class ArrayShell(Copying):
 
     # --- bitmap slots ---------------------------------------------------------------------
 
-    def _bits_answer(self, effect: SetBits | MergeBits, mask: int) -> None:
+    def _set_bits_and_reply(self, effect: SetBits | MergeBits, mask: int) -> None:
         array = self.md(effect.array)
         if array is None:
             event = BitsSet(effect.array, effect.serial, 0, "the array does not run here")
@@ -678,32 +701,32 @@ class ArrayShell(Copying):
     def _set_bits(self, effect: SetBits) -> None:
         array = self.md(effect.array)
         blocks = array.layout.blocks_in(effect.lo_sectors, effect.hi_sectors) if array else range(0)
-        self._bits_answer(effect, mask_of(blocks))
+        self._set_bits_and_reply(effect, mask_of(blocks))
 
     def _merge_bits(self, effect: MergeBits) -> None:
         array = self.md(effect.array)
-        self._bits_answer(effect, array.slot_bits(effect.slots) if array is not None else 0)
+        self._set_bits_and_reply(effect, array.slot_bits(effect.slots) if array is not None else 0)
 
     def _zero_slot(self, effect: ZeroSlot) -> None:
         array = self.md(effect.array)
         problem = ""
         if array is None:
             problem = "the array does not run here"
-        elif not self.gate_lets_through():
-            problem = GATE_SHUT
+        elif not self.check_write_gate():
+            problem = WRITE_GATE_CLOSED
         else:
-            self.world.check.slot_zeroed(self.host, array, effect.index, effect.life)
-            for leg in [leg for leg in array.legs if not leg.faulty]:
-                if leg.disk.writes_for(self.host.index):
+            self.world.check.slot_zeroed(self.host, array, effect.index, effect.incarnation)
+            for leg in [leg for leg in array.members if not leg.faulty]:
+                if leg.disk.is_writable_by(self.host.index):
                     self.world.check.disk_written(self.host, leg.disk)
                     leg.disk.bits[effect.index] = 0
                 else:
                     problem = f"write error on {leg.device}"
                     array.member_error(leg, "write error of the bitmap")
-        self.done(effect, SlotZeroed(effect.array, effect.life, problem))
+        self.done(effect, SlotZeroed(effect.array, effect.incarnation, problem))
 
 
-def _takes(disk: Disk, state: object) -> bool:
+def _may_write_superblock(disk: Disk, state: object) -> bool:
     """Whether the superblock may be written. A plain one is replaced only by an adoption."""
     if not isinstance(state, ArrayState) or not disk.plain or disk.torn:
         return True
@@ -715,7 +738,7 @@ def _is_old_copy(disk: Disk, effect: WriteSuperblocks) -> bool:
     member = effect.entry.state.member(disk.device)
     if member is None or disk.superblock is None or disk.plain:
         return False
-    return disk.newest < least_stamp(effect.entry.state, member, effect.projected)
+    return disk.newest_version < min_version(effect.entry.state, member, effect.on_members)
 
 
 def _adoptable(disk: Disk, adopt: AdoptArray) -> bool:
@@ -735,4 +758,8 @@ def _queue_of(effect: Effect) -> str:
     if isinstance(effect, PrepareDevices) and not (effect.stopping or effect.readonly):
         return f"{kind} {effect.op}"
     array: str = effect.array  # type: ignore[union-attr]
-    return f"{kind} {array}" if isinstance(effect, Hasten | HoldRange | LimitSync) else array
+    return (
+        f"{kind} {array}"
+        if isinstance(effect, FailEarly | SetSuspendedRange | LimitSync)
+        else array
+    )

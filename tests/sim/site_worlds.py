@@ -14,24 +14,25 @@ from functools import partial
 from random import Random
 
 from mdcluster.core.effects import NEVER
-from mdcluster.core.events import Fenced, FenceWaits, SitesFound
-from mdcluster.core.model import AddMember, MemberState, ReAddMember, RemoveMember
-from mdcluster.core.reservations import to_preempt
-from mdcluster.fence.provider import reprieve
+from mdcluster.core.events import Fenced, FencePending, SitesFound
+from mdcluster.core.liveness.reservations import to_preempt
+from mdcluster.core.model.array import MemberState
+from mdcluster.core.model.changes import AddMember, ReAddMember, RemoveMember
+from mdcluster.fence.provider import reason_to_spare
 from tests.sim.faults import SECOND_US
 from tests.sim.gate_worlds import install_gates
-from tests.sim.network import Weather
-from tests.sim.swarm import Mix
+from tests.sim.network import NetworkQuality
+from tests.sim.swarm import RunConfig
 from tests.sim.witness_worlds import with_witness
 from tests.sim.world import SIM_TIMING, WATCHDOG_TIMING, Quirks
 
-SHARE = 23
+SEED_MODULUS = 23
 """Seeds divisible by this number have two sites, unless `run.mix_of` picks another kind first."""
 SITES = ("east", "west")
-LOOK_US = 100_000
-LANDED_US = 5 * SECOND_US
-RETURN_US = 40 * SECOND_US
-LOAD_MIN = {
+POLL_US = 100_000
+WRITE_SETTLE_US = 5 * SECOND_US
+RECOVERY_LIMIT_US = 40 * SECOND_US
+MINIMUM_COUNTS = {
     "sites, power": 0.2,
     "sites, cut": 0.2,
     "sites, storage_cut": 0.2,
@@ -47,33 +48,35 @@ class Reservations:
 
     def __init__(self, world, aborts):
         self.world = world
-        self._wait_us = 0 if aborts else LANDED_US
+        self._wait_us = 0 if aborts else WRITE_SETTLE_US
         self._seen_us = {}  # by (core, victim, disk): when that core first preempted the victim
 
     def fence(self, host, ask):
-        waits = partial(FenceWaits, ask.life, heard_ms=ask.heard_ms)
-        if ask.succeeded_ms != NEVER:
-            return Fenced(ask.life, "it has rebooted", ask.heard_ms, ask.deferred)
-        if said := reprieve(replace(ask, closed=False), host.clock_ms()):
+        waits = partial(FencePending, ask.incarnation, last_request_ms=ask.last_request_ms)
+        if ask.successor_seen_ms != NEVER:
+            return Fenced(ask.incarnation, "it has rebooted", ask.last_request_ms, ask.deferred)
+        if said := reason_to_spare(replace(ask, daemon_exited=False), host.clock_ms()):
             return waits(said.why, retry_ms=said.retry_ms)
-        targets = to_preempt(host.core, ask.life)
+        targets = to_preempt(host.core, ask.incarnation)
         if targets.obstacle:
             return waits(targets.obstacle)
         disks = {d: host.shell.find(d) for d in (targets.required, targets.deferred)[ask.deferred]}
         if lost := tuple(device for device, disk in disks.items() if disk is None):
-            up = self.world.network.reaches(host, self.world.lives[ask.life])
+            up = self.world.network.can_ping(host, self.world.incarnations[ask.incarnation])
             return waits("unreachable", unreachable=lost, host_up=up)
-        if any(host.life in disk.preempted for disk in disks.values()):
+        if any(host.incarnation in disk.preempted for disk in disks.values()):
             return waits("this host's key is gone")
         for disk in disks.values():
-            self.world.say(host, "preempts", ask.life.boot_id, "on", disk.device)
-            disk.preempted.add(ask.life)
+            self.world.log(host, "preempts", ask.incarnation.boot_id, "on", disk.device)
+            disk.preempted.add(ask.incarnation)
         now_us = self.world.now_us
-        since_us = [self._seen_us.setdefault((host.core, ask.life, d), now_us) for d in disks]
+        since_us = [
+            self._seen_us.setdefault((host.core, ask.incarnation, d), now_us) for d in disks
+        ]
         if any(now_us - one < self._wait_us for one in since_us):
-            self.world.load["waits after a preemption"] += 1
+            self.world.event_counts["waits after a preemption"] += 1
             return waits("writes in flight", retry_ms=500, locked_out=tuple(disks))
-        return Fenced(ask.life, "it is preempted", ask.heard_ms, ask.deferred)
+        return Fenced(ask.incarnation, "it is preempted", ask.last_request_ms, ask.deferred)
 
 
 class SiteFaults:
@@ -85,21 +88,21 @@ class SiteFaults:
         self.uuid = self.world.workload.arrays[0]
         self._state = None
         self._read = {}  # by block: the newest value that a surviving host has read
-        self._calm_by_us = self.world.now_us + RETURN_US
-        self._lost = None
-        self._struck = 0
+        self._settle_deadline_us = self.world.now_us + RECOVERY_LIMIT_US
+        self._site_to_flap = None
+        self._fault_count = 0
         self.world.check.on_read = self._check_read
-        run.also_waits = self._waits
-        self._look()
+        run.extra_unsettled_reasons = self._unsettled_reasons
+        self._poll()
 
     def hosts(self, site):
         return [host for host in self.world.hosts if host.index % 2 == site]
 
-    def box(self, site):
+    def disks_at(self, site):
         return [disk for path, disk in self.world.disks.items() if int(path[-1]) % 2 == site]
 
     def _writer_site(self):
-        return next(h.index % 2 for h in self.world.hosts if h.up and h.gate_open())
+        return next(h.index % 2 for h in self.world.hosts if h.up and h.is_write_gate_open())
 
     # --- the kinds of site fault ----------------------------------------------------------
 
@@ -128,25 +131,25 @@ class SiteFaults:
         self._cut_storage(1 - site, site)
 
     def _cut_storage(self, hosts_at, box_at):
-        for disk in self.box(box_at):
+        for disk in self.disks_at(box_at):
             disk.bad_reads.update(host.index for host in self.hosts(hosts_at))
             disk.bad_writes.update(disk.bad_reads)
 
     def _flap(self, site):
-        self.world.load["sites, flaps"] += 1
-        self.world.say(None, "the box of", SITES[site], "flaps")
+        self.world.event_counts["sites, flaps"] += 1
+        self.world.log(None, "the box of", SITES[site], "flaps")
         for hosts_at in (0, 1):
             self._cut_storage(hosts_at, site)
         self.world.after_us(self.rng.randrange(SECOND_US // 2, 3 * SECOND_US), self._heal_storage)
 
     def _heal_storage(self):
         for disk in self.world.disks.values():
-            disk.mend()
+            disk.clear_faults()
 
     def _heal(self):
         """Bring back the network, the storage and the hosts, in random order."""
         world = self.world
-        world.say(None, "the site returns")
+        world.log(None, "the site returns")
         world.after_us(self.rng.randrange(SECOND_US), self._heal_storage)
         world.after_us(self.rng.randrange(SECOND_US), world.network.heal)
         for host in world.hosts:
@@ -155,46 +158,52 @@ class SiteFaults:
 
     def _reboot_locked_out(self):
         for host in self.world.hosts:
-            if host.md_up and any(host.life in d.preempted for d in self.world.disks.values()):
+            if host.md_up and any(
+                host.incarnation in d.preempted for d in self.world.disks.values()
+            ):
                 host.crash(power=True)
                 self.world.after_us(SECOND_US // 2, self.run.boot, host)
-        if self._waits():
+        if self._unsettled_reasons():
             self.world.after_us(2 * SECOND_US, self._reboot_locked_out)
 
     # --- scheduling faults and checking the recovery --------------------------------------
 
-    def _look(self):
+    def _poll(self):
         world = self.world
-        world.after_us(LOOK_US // 10 if self._lost is not None else LOOK_US, self._look)
-        self._follow(world.array(self.uuid))
-        if not world.trouble or world.now_us < self._calm_by_us - RETURN_US:
+        world.after_us(POLL_US // 10 if self._site_to_flap is not None else POLL_US, self._poll)
+        self._note_state(world.array(self.uuid))
+        if not world.in_fault_phase or world.now_us < self._settle_deadline_us - RECOVERY_LIMIT_US:
             return
-        wishes = list(world.workload.wishes.values())
-        if self._state is None and all(wish.answer == "refused" for wish in wishes):
-            world.workload.wish(wishes[0].change)  # retry a --create refused during witness setup
-        if not self.run.waits():
-            self._strike()
-        elif world.now_us > self._calm_by_us:
-            world.check.fail(f"(9) the site does not return: {'; '.join(self.run.waits())}")
+        requests = list(world.workload.commands.values())
+        if self._state is None and all(request.answer == "refused" for request in requests):
+            world.workload.submit_command(
+                requests[0].change
+            )  # retry a --create refused during witness setup
+        if not self.run.unsettled_reasons():
+            self._inject_fault()
+        elif world.now_us > self._settle_deadline_us:
+            world.check.fail(
+                f"(9) the site does not return: {'; '.join(self.run.unsettled_reasons())}"
+            )
 
-    def _strike(self):
+    def _inject_fault(self):
         world, kind = self.world, self.rng.choice(self.kinds)
-        world.load[f"sites, {kind}"] += 1
-        self._struck += 1
-        world.say(None, "two sites:", kind)
+        world.event_counts[f"sites, {kind}"] += 1
+        self._fault_count += 1
+        world.log(None, "two sites:", kind)
         winner, bound_us = getattr(self, kind)(), self._bound_us(kind)
         for_us = bound_us + SECOND_US
         if winner is None or self.rng.random() < 0.3:  # the site returns during the takeover
             for_us = self.rng.randrange(SECOND_US // 2, bound_us)
         else:
             world.after_us(bound_us - SECOND_US, self._expect_writes, winner, world.workload)
-            self._lost = 1 - winner if self.rng.random() < 0.4 else None
+            self._site_to_flap = 1 - winner if self.rng.random() < 0.4 else None
         world.after_us(for_us, self._heal)
         if self.rng.random() < 0.2:
             world.after_us(
-                self.rng.randrange(for_us, 2 * for_us), self._restart_a_daemon, self._struck
+                self.rng.randrange(for_us, 2 * for_us), self._restart_a_daemon, self._fault_count
             )
-        self._calm_by_us = world.now_us + for_us + 6 * SECOND_US + RETURN_US
+        self._settle_deadline_us = world.now_us + for_us + 6 * SECOND_US + RECOVERY_LIMIT_US
 
     def _bound_us(self, kind):
         """Return how soon writes must resume. This does not allow for `device_timeout_ms`."""
@@ -205,47 +214,50 @@ class SiteFaults:
     def _expect_writes(self, site, workload):
         def check(first):
             hosts = len(self.world.hosts)
-            acked = self.world.check.acked.items()
+            acked = self.world.check.acked_writes.items()
             if not any(block % hosts % 2 == site and value > first for (_, block), value in acked):
                 self.world.check.fail(f"(9) writes do not go on at {SITES[site]}")
 
-        if self.run.trouble:
+        if self.run.in_fault_phase:
             self.world.after_us(SECOND_US, check, workload.last_value)
 
     def _restart_a_daemon(self, struck):
         """Restart a daemon, unless the next fault has begun: the writer could then change sites."""
-        if self.world.trouble and struck == self._struck:
+        if self.world.in_fault_phase and struck == self._fault_count:
             host = self.rng.choice(self.world.hosts)
             host.crash()
             self.world.after_us(self.rng.randrange(1000, SECOND_US // 4), self.run.boot, host)
 
-    def _follow(self, state):
+    def _note_state(self, state):
         before, self._state = self._state, state
         if before is None or state is before:
             return
-        load = self.world.load
-        load["fences deferred"] += len(state.unfenced) > len(before.unfenced)
+        load = self.world.event_counts
+        load["fences deferred"] += len(state.deferred_fences) > len(before.deferred_fences)
         for member in state.members:
             if (was := before.member(member.device)) is None:
                 continue
             if member.state is MemberState.RECOVERING and was.state is MemberState.FAULTY:
-                load["members back by bitmap"] += member.by_bitmap
-                load["members back in full"] += not member.by_bitmap
+                load["members back by bitmap"] += member.bitmap_covered
+                load["members back in full"] += not member.bitmap_covered
                 load["members back unverified"] += member.unverified
                 load["recoveries resumed"] += member.resume_sectors > 0
             if member.state is MemberState.FAULTY and was.state is MemberState.IN_SYNC:
                 self._read = {}  # an unfinished write may vanish with the member that served it
         recovers = state.sync and any(m.state is MemberState.RECOVERING for m in state.members)
-        if recovers and self._lost is not None and self.world.trouble:
-            self.world.after_us(self.rng.randrange(400_000), self._flap, self._lost)
-            self._calm_by_us, self._lost = self.world.now_us + 4 * SECOND_US + RETURN_US, None
+        if recovers and self._site_to_flap is not None and self.world.in_fault_phase:
+            self.world.after_us(self.rng.randrange(400_000), self._flap, self._site_to_flap)
+            self._settle_deadline_us, self._site_to_flap = (
+                self.world.now_us + 4 * SECOND_US + RECOVERY_LIMIT_US,
+                None,
+            )
 
     def _check_read(self, array, block, value):
         state = array.state
         settled = not any(slot.dirty for slot in state.slots) and array.clean
-        if self._state != state or not settled or any(map(self.world.dead, state.running)):
+        if self._state != state or not settled or any(map(self.world.is_dead, state.running)):
             self._read.pop(block, None)
-        elif value > self.world.check.acked.get((self.uuid, block), 0) and any(
+        elif value > self.world.check.acked_writes.get((self.uuid, block), 0) and any(
             key == (self.uuid, block) for key in self.world.workload.outstanding
         ):
             return  # a write to this block is in flight, so either value is valid
@@ -254,54 +266,57 @@ class SiteFaults:
         else:
             self._read[block] = value
 
-    def _waits(self):
+    def _unsettled_reasons(self):
         """List the members and hosts that are still out, and re-add those that need a command."""
         if (state := self.world.array(self.uuid)) is None:
             return ["the array is not created"]
         out = [m for m in state.members if m.state is not MemberState.IN_SYNC]
         away = [m for m in out if m.site or m.site_loss or m.state is MemberState.RECOVERING]
         out += state.removed if state.degraded else ()
-        if all(wish.settled for wish in self.world.workload.wishes.values()):
+        if all(request.is_finished for request in self.world.workload.commands.values()):
             for member in out:
                 if self._has_torn_superblock(member):
-                    self._add_anew(state, member)
+                    self._add_as_new(state, member)
                 elif member not in away and member in state.members:
-                    self.world.workload.wish(ReAddMember(self.uuid, member.device, ""))
+                    self.world.workload.submit_command(ReAddMember(self.uuid, member.device, ""))
         locked = [
             host.name
             for host in self.world.hosts
-            if host.md_up and any(host.life in d.preempted for d in self.world.disks.values())
+            if host.md_up
+            and any(host.incarnation in d.preempted for d in self.world.disks.values())
         ]
-        return [f"{x} is out" for x in (*(m.device for m in out), *locked, *state.unfenced)]
+        return [f"{x} is out" for x in (*(m.device for m in out), *locked, *state.deferred_fences)]
 
     def _has_torn_superblock(self, member):
         disk = self.world.disk_of(member.device)
         return member.state is MemberState.FAULTY and disk is not None and disk.torn
 
-    def _add_anew(self, state, member):
+    def _add_as_new(self, state, member):
         """Remove the member, then add its disk as new. A torn superblock rules out a re-add."""
         load = self.world.workload
         if member in state.members:
-            load.wish(RemoveMember(self.uuid, member.device))
+            load.submit_command(RemoveMember(self.uuid, member.device))
         else:
             new = load.new_member(self.world.disk_of(member.device).path)
-            load.wish(AddMember(self.uuid, replace(new, site=member.site)), force=True)
+            load.submit_command(AddMember(self.uuid, replace(new, site=member.site)), force=True)
 
 
 def _setup(named, reservations, aborts, run):
     world = run.world
     install_gates(run)
     with_witness(run)
-    world.load["site worlds"] = 1
+    world.event_counts["site worlds"] = 1
     world.reservations = Reservations(world, aborts) if reservations else None
     make_core = world.make_core
 
     def core(host):
         if named:
-            host.lines = tuple(replace(x, site=SITES[int(x.name[1:]) % 2]) for x in host.lines)
+            host.node_specs = tuple(
+                replace(x, site=SITES[int(x.name[1:]) % 2]) for x in host.node_specs
+            )
         node = make_core(host)
-        node.registers = reservations
-        node.keeper.re_adder.only_after_site_loss = True
+        node.uses_reservations = reservations
+        node.reconciler.re_adder.only_after_site_loss = True
         if named:
             node.sites.on_found(SitesFound(tuple((f"dev-{n + 1}", SITES[n % 2]) for n in range(4))))
         return node
@@ -309,35 +324,47 @@ def _setup(named, reservations, aborts, run):
     world.make_core = core
 
 
-def mix_with(
-    *kinds, reservations=True, aborts=True, named=True, overtaking=True, stalls=False, **facts
+def config_with(
+    *kinds,
+    reservations=True,
+    preempt_aborts_io=True,
+    sites_configured=True,
+    crash_loses_bits=True,
+    stalls=False,
+    **facts,
 ):
-    return Mix(
-        setup=partial(_setup, named, reservations, aborts),
+    return RunConfig(
+        setup=partial(_setup, sites_configured, reservations, preempt_aborts_io),
         script=partial(SiteFaults, kinds),
         assume_clean=True,
-        overtaking=overtaking,
+        crash_loses_bits=crash_loses_bits,
         timing=SIM_TIMING if reservations else replace(WATCHDOG_TIMING, device_timeout_ms=8000),
         quirks=Quirks(
-            kernel_md=True, outlives=True, stalls=stalls, re_add_delay_ms=200, window_max_blocks=4
+            kernel_md=True,
+            arrays_outlive_daemon=True,
+            sync_stop_blocks_md=stalls,
+            re_add_delay_ms=200,
+            window_max_blocks=4,
         ),
-        quiet_us=RETURN_US + 20 * SECOND_US,
-        **{"hosts": 2, "trouble_us": 22 * SECOND_US, **facts},
+        settle_limit_us=RECOVERY_LIMIT_US + 20 * SECOND_US,
+        **{"hosts": 2, "fault_phase_us": 22 * SECOND_US, **facts},
     )
 
 
-def site_mix(seed):
+def site_config(seed):
     rng = Random(f"sites {seed}")
-    return mix_with(
+    return config_with(
         *("power", "power", "cut", "cut", "storage_cut", "storage_cut", "hung_daemon"),
         reservations=rng.random() < 0.6,
-        named=rng.random() < 0.6,
-        overtaking=rng.random() < 0.8,
+        sites_configured=rng.random() < 0.6,
+        crash_loses_bits=rng.random() < 0.8,
         stalls=rng.random() < 0.3,
         hosts=rng.choice((2, 2, 4)),
         disks=rng.choice((2, 2, 2, 4)),
         raid10=rng.choice((None, None, None, (4, 2, 1))),
         drift=True,
-        weather=Weather(delay_max_us=rng.choice((1_000, 10_000)), in_order=rng.random() < 0.6),
-        aborts=rng.random() < 0.4,
+        network_quality=NetworkQuality(
+            delay_max_us=rng.choice((1_000, 10_000)), in_order=rng.random() < 0.6
+        ),
+        preempt_aborts_io=rng.random() < 0.4,
     )

@@ -2,7 +2,8 @@
 
 from mdcluster.core.effects import Apply, LeaveArray
 from mdcluster.core.events import Applied
-from mdcluster.core.model import ArrayState, FailMember
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import FailMember
 
 
 def _readable(state):
@@ -21,7 +22,7 @@ class DroppedMembers:
 
     def applying(self, entry):
         old = self.newest.get(entry.key)
-        if old is not None and old.stamp >= entry.stamp:
+        if old is not None and old.version >= entry.version:
             return
         self.newest[entry.key] = entry
         readable = _readable(entry.state)
@@ -36,7 +37,7 @@ class DroppedMembers:
     def _check_all(self):
         for host in self.world.hosts:
             if host.up:
-                host.reads.check(kernel=host.outlives and not host.frozen)
+                host.reads.check(kernel=host.arrays_outlive_daemon and not host.frozen)
 
 
 class SpectatorReads:
@@ -50,7 +51,7 @@ class SpectatorReads:
 
     def allow(self, effect):
         self.until_ms[effect.array] = effect.until_ms
-        self.host.world.load["read_leases" if effect.until_ms else "reads_blocked"] += 1
+        self.host.world.event_counts["read_leases" if effect.until_ms else "reads_blocked"] += 1
         self.check()
 
     def on_effect(self, effect):
@@ -69,9 +70,11 @@ class SpectatorReads:
         bound_ms = 4 * timing.election_max_ms + len(self.dropped.newest) // 8 * timing.heartbeat_ms
         self.dropped.bound_us = max(self.dropped.bound_us, 1000 * bound_ms)
         if isinstance(event, Applied) and not event.problem and event.key in self.states:
-            self.states[event.key] = [e for e in self.states[event.key] if e.stamp >= event.stamp]
+            self.states[event.key] = [
+                e for e in self.states[event.key] if e.version >= event.version
+            ]
 
-    def serves(self, array, *, kernel=False):
+    def serves_reads(self, array, *, kernel=False):
         """Whether reads succeed. With `kernel`, they succeed until the daemon blocks them."""
         until_ms = self.until_ms.get(array)
         return until_ms is None or until_ms > (0 if kernel else self.host.clock_ms())
@@ -79,7 +82,7 @@ class SpectatorReads:
     def check(self, *, kernel=False):
         world = self.host.world
         for array, entries in self.states.items():
-            if not self.serves(array, kernel=kernel):
+            if not self.serves_reads(array, kernel=kernel):
                 continue
             for device in sorted(set().union(*(_readable(entry.state) for entry in entries))):
                 age_us = world.now_us - self.dropped.since_us.get((array, device), world.now_us)
@@ -90,7 +93,7 @@ class SpectatorReads:
                     )
 
 
-def misses_a_failure(run):
+def spectator_misses_a_failure(run):
     """The spectator is cut off while a member fails. Once reconnected, it must serve reads."""
     world = run.world
     spectator, array = world.hosts[-1], world.workload.arrays[0]
@@ -98,10 +101,12 @@ def misses_a_failure(run):
     def cut():
         pairs = {(host.index, spectator.index) for host in world.hosts[:-1]}
         world.network.cut_pairs(pairs | {(b, a) for a, b in pairs})
-        world.workload.wish(FailMember(array, world.array(array).in_sync[0].device, "told to"))
+        world.workload.submit_command(
+            FailMember(array, world.array(array).in_sync[0].device, "told to")
+        )
 
     def look():
-        if not spectator.reads.serves(array):
+        if not spectator.reads.serves_reads(array):
             world.check.fail(f"(9) {spectator.name} has caught up, but serves no reads")
 
     world.after_us(500_000, cut)

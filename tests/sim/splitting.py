@@ -4,9 +4,9 @@ from functools import partial
 
 from mdcluster.core.effects import PrepareDevices
 from mdcluster.core.events import Prepared
-from mdcluster.core.model import (
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import (
     AddMember,
-    ArrayState,
     ForgetSnapshot,
     ReAddMember,
     ReplaceMember,
@@ -17,7 +17,7 @@ from mdcluster.core.model import (
 from tests.sim.disks import BLOCK_SECTORS
 
 
-class Snapshots:
+class SnapshotCheck:
     """Checks that each snapshot is one point in time, using the writes' sequence numbers."""
 
     def __init__(self, world):
@@ -30,12 +30,12 @@ class Snapshots:
     def _follow_up(self, uuid):
         """Keep issuing commands for the snapshot or its array until the snapshot has ended."""
         world, workload = self.world, self.world.workload
-        if not world.trouble or (state := world.array(uuid)).snapshot is None:
+        if not world.in_fault_phase or (state := world.array(uuid)).snapshot is None:
             return
         if world.rng.random() < 0.5:
             self.split_or_rejoin(state)
         else:
-            world.rng.choice((workload.replace_soon, workload.stop_or_start))()
+            world.rng.choice((workload.add_spare_and_replace, workload.stop_or_start))()
         world.after_us(world.rng.randrange(300_000, 2_000_000), self._follow_up, uuid)
 
     def split_or_rejoin(self, state=None):
@@ -48,19 +48,25 @@ class Snapshots:
             world.after_us(rng.randrange(300_000, 3_000_000), self._follow_up, state.uuid)
         elif rng.random() < 0.4:
             node = rng.choice(snapshot.readers or [host.node for host in world.hosts])
-            workload.wish(SetSnapshotReader(state.uuid, snapshot.uuid, node, not snapshot.readers))
+            workload.submit_command(
+                SetSnapshotReader(state.uuid, snapshot.uuid, node, not snapshot.readers)
+            )
         else:
             self._ending.add(snapshot.uuid)
             path = workload.paths.get(snapshot.device, "")
             rejoin = ReAddMember(state.uuid, snapshot.device, path, snapshot=snapshot.uuid)
-            workload.wish(rng.choice([rejoin] * 3 + [ForgetSnapshot(state.uuid, snapshot.uuid)]))
-        writers = [host for host in world.hosts if host.up and host.gate_open()]
+            workload.submit_command(
+                rng.choice([rejoin] * 3 + [ForgetSnapshot(state.uuid, snapshot.uuid)])
+            )
+        writers = [host for host in world.hosts if host.up and host.is_write_gate_open()]
         if writers and rng.random() < 1 / 3:
             world.after_us(int(10 ** rng.uniform(3, 5.6)), self._kill, writers[0])
 
     def split(self, state, device):
-        name = f"snap{len(self.world.workload.wishes)}"
-        self.world.workload.wish(SplitMember(state.uuid, device, name, name, 1), force=True)
+        name = f"snap{len(self.world.workload.commands)}"
+        self.world.workload.submit_command(
+            SplitMember(state.uuid, device, name, name, 1), force=True
+        )
 
     def _kill(self, host):
         if host.up:
@@ -87,22 +93,24 @@ class Snapshots:
         if old and (new is None or new.uuid != old.uuid):
             if old.ready and (old.readers or old.uuid not in self._ending):
                 world.check.fail(f"(11) {old.name} has ended under its users")
-            world.load["snapshots_ended" if old.ready else "splits_failed"] += 1
+            world.event_counts["snapshots_ended" if old.ready else "splits_failed"] += 1
             self._frozen.pop(array, None)
             self._acked.pop(array, None)
         if new is None or array in self._frozen:
             return
-        earlier = [(b, value, None) for (a, b), value in world.check.acked.items() if a == array]
+        earlier = [
+            (b, value, None) for (a, b), value in world.check.acked_writes.items() if a == array
+        ]
         self._acked.setdefault(array, earlier)
         if new.ready:
             disk = world.disk_of(new.device)
             data = self._frozen[array] = list(disk.data)
-            # Skip an old copy, because `mdcluster.runtime.snapshots` refuses to assemble it.
-            if disk.newest >= state.member(new.device).left_at:
-                self._check_cut(state, data[: state.size_sectors // BLOCK_SECTORS])
+            # Skip an old copy, because `mdcluster.runtime.effects.snapshots` refuses to assemble it.
+            if disk.newest_version >= state.member(new.device).version_at_failure:
+                self._check_point_in_time(state, data[: state.size_sectors // BLOCK_SECTORS])
 
-    def _check_cut(self, state, data):
-        self.world.load["snapshots"] += 1
+    def _check_point_in_time(self, state, data):
+        self.world.event_counts["snapshots"] += 1
         for block, value, begun in self._acked.pop(state.uuid):
             missing = block < len(data) and data[block] < value
             if missing and (begun is None or max(data) > begun):
@@ -120,11 +128,11 @@ def _split_last(world):
 def one_node_is_late(run):
     """One follower keeps writing to the split member for a while after the others have stopped."""
     world = run.world
-    late = next(host for host in world.hosts if not host.gate_open())
+    late = next(host for host in world.hosts if not host.is_write_gate_open())
     for array in late.md.arrays.values():
         array.pinned = True  # otherwise its stale reads would violate invariant 5 first
-    late.applies_nothing = True
-    world.after_us(400_000, setattr, late, "applies_nothing", False)
+    late.fails_every_apply = True
+    world.after_us(400_000, setattr, late, "fails_every_apply", False)
     _split_last(world)
 
 
@@ -148,13 +156,13 @@ def replaced_while_stopped(run):
     """
     world, load = run.world, run.world.workload
     uuid, spare = load.arrays[0], load.new_member(world.add_disk("/disk/new").path)
-    node, busy = [host for host in world.hosts if not host.gate_open()]
+    node, busy = [host for host in world.hosts if not host.is_write_gate_open()]
 
     def stop():
         load.io_until_us = 0  # later writes would hide the difference between the members
-        world.after_us(100_000, load.wish, StopArray(uuid))
-        busy.shell.starters[PrepareDevices] = partial(_refuse_stop, busy.shell)
-        node.shell._forget = lambda _: None  # act as if the `Abandon` message were lost
+        world.after_us(100_000, load.submit_command, StopArray(uuid))
+        busy.shell.handlers[PrepareDevices] = partial(_refuse_stop, busy.shell)
+        node.shell._abandon_round = lambda _: None  # act as if the `Abandon` message were lost
 
     def rejoin():
         state = world.array(uuid)
@@ -162,13 +170,15 @@ def replaced_while_stopped(run):
             return
         world.check.snapshots._ending.add(state.snapshot.uuid)
         path = load.paths[state.snapshot.device]
-        load.wish(ReAddMember(uuid, state.snapshot.device, path, snapshot=state.snapshot.uuid))
+        load.submit_command(
+            ReAddMember(uuid, state.snapshot.device, path, snapshot=state.snapshot.uuid)
+        )
 
-    load.wish(AddMember(uuid, spare), force=True)
+    load.submit_command(AddMember(uuid, spare), force=True)
     first = world.array(uuid).in_sync[0].device
     world.after_us(300_000, _split_last, world)
     world.after_us(1_000_000, stop)
-    world.after_us(1_500_000, load.wish, ReplaceMember(uuid, first))
+    world.after_us(1_500_000, load.submit_command, ReplaceMember(uuid, first))
     world.after_us(3_500_000, rejoin)
 
 

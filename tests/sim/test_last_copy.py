@@ -5,13 +5,13 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.core.local.departures import Departures
-from mdcluster.core.model import FailMember, StartArray, StopArray
+from mdcluster.core.model.changes import FailMember, StartArray, StopArray
 from tests.sim.cores import node_core
 from tests.sim.disks import EVERY_HOST
 from tests.sim.faults import SECOND_US
 from tests.sim.mdmodel import MdArray
-from tests.sim.planted import Planted, planted
-from tests.sim.scenes import mix_of
+from tests.sim.planted import PlantedBug, planted
+from tests.sim.scenes import config_factory
 from tests.sim.swarm import run_seed
 from tests.sim.world import Quirks
 
@@ -28,12 +28,12 @@ def mirror_fails_as_a_member_is_dropped(run):
             world.after_us(100, drop)
             return
         array = only.md.arrays[uuid]
-        array.member_error(array.leg(dropped), "write error")
+        array.member_error(array.member(dropped), "write error")
 
     only, *others = world.hosts
     for host in others:
-        world.workload.wish(StopArray(uuid, host.node))
-    world.after_us(SECOND_US, world.workload.wish, FailMember(uuid, failed, "told to"))
+        world.workload.submit_command(StopArray(uuid, host.node))
+    world.after_us(SECOND_US, world.workload.submit_command, FailMember(uuid, failed, "told to"))
     world.after_us(SECOND_US, drop)
 
 
@@ -45,10 +45,10 @@ def torn_write_and_two_stops(run):
 
     def degrade():
         first, second, _ = (member.device for member in world.array(uuid).in_sync)
-        world.workload.wish(FailMember(uuid, first, "told to"))
+        world.workload.submit_command(FailMember(uuid, first, "told to"))
         disk = world.disk_of(second)
         world.after_us(500_000, disk.bad_writes.add, EVERY_HOST)
-        world.after_us(1_500_000, disk.mend)
+        world.after_us(1_500_000, disk.clear_faults)
 
     def pause():
         world.workload.io_until_us = 0
@@ -56,8 +56,8 @@ def torn_write_and_two_stops(run):
     world.after_us(500_000, degrade)
     world.after_us(1_900_000, pause)
     for at_us in range(2_500_000, 5 * SECOND_US, 250_000):
-        world.after_us(at_us, world.workload.wish, StopArray(uuid))
-    world.after_us(5 * SECOND_US, world.workload.wish, StartArray(uuid))
+        world.after_us(at_us, world.workload.submit_command, StopArray(uuid))
+    world.after_us(5 * SECOND_US, world.workload.submit_command, StartArray(uuid))
 
 
 def leave_cleanly(self, ev, array_left=Departures.array_left):
@@ -65,22 +65,22 @@ def leave_cleanly(self, ev, array_left=Departures.array_left):
 
 
 PLANTED = {
-    "apply_without_the_last_copy_is_retried": Planted(
+    "apply_without_the_last_copy_is_retried": PlantedBug(
         ((Departures, "member_lost", lambda self, array: None),),
-        mix_of(mirror_fails_as_a_member_is_dropped, disks=2, assume_clean=True),
+        config_factory(mirror_fails_as_a_member_is_dropped, disks=2, assume_clean=True),
         "is not settled",
     ),
-    "stop_forgets_a_torn_write": Planted(
+    "stop_forgets_a_torn_write": PlantedBug(
         ((Departures, "array_left", leave_cleanly),),
-        mix_of(torn_write_and_two_stops, arrays=0, trouble_us=6 * SECOND_US),
+        config_factory(torn_write_and_two_stops, arrays=0, fault_phase_us=6 * SECOND_US),
         "differs with no bit set",
     ),
-    "torn_write_is_not_completed": Planted(
+    "torn_write_is_not_completed": PlantedBug(
         ((MdArray, "_complete", lambda self, write: True),),
-        mix_of(
+        config_factory(
             torn_write_and_two_stops,
             arrays=0,
-            trouble_us=6 * SECOND_US,
+            fault_phase_us=6 * SECOND_US,
             quirks=Quirks(kernel_md=True),
         ),
         "differs with no bit set",
@@ -93,6 +93,9 @@ def test_violation_returns_only_without_its_fix(name):
     bug = PLANTED[name]
     with planted(bug):
         seeds = range(1, bug.seeds + 1)
-        seed = next((s for s in seeds if bug.shows in run_seed(s, node_core, bug.mix())[1]), None)
+        seed = next(
+            (s for s in seeds if bug.expected_text in run_seed(s, node_core, bug.make_config())[1]),
+            None,
+        )
     assert seed is not None
-    assert run_seed(seed, node_core, bug.mix())[1] == ""
+    assert run_seed(seed, node_core, bug.make_config())[1] == ""

@@ -2,17 +2,17 @@
 
 import pytest
 
-from mdcluster.core.leader.commits import Commits
+from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.model import FailMember
+from mdcluster.core.model.changes import FailMember
 from tests.sim import scenes
 from tests.sim.cores import node_core
-from tests.sim.planted import Planted, planted
+from tests.sim.planted import PlantedBug, planted
 from tests.sim.swarm import run_seed
 from tests.sim.world import Quirks
 
-KERNEL = Quirks(outlives=True)
+KERNEL = Quirks(arrays_outlive_daemon=True)
 
 
 def stays_down(run):
@@ -54,25 +54,25 @@ def returns_before_its_record_is_read(run):
 def fails_while_a_node_is_frozen(run):
     world, state = run.world, run.world.workload.array()
     world.hosts[scenes._others(run, scenes._writer(run))[0]].freeze()
-    world.workload.wish(FailMember(state.uuid, state.in_sync[0].device, "told to"))
+    world.workload.submit_command(FailMember(state.uuid, state.in_sync[0].device, "told to"))
 
 
 PLANTED_HEALTH = {
-    "leave_record_is_waited_for": Planted(
-        ((Commits, "excuse", lambda self, track, record: None),),
-        scenes.mix_of(stays_down, quirks=KERNEL, trouble_us=12_000_000),
+    "leave_record_is_waited_for": PlantedBug(
+        ((Commits, "excuse", lambda self, pipeline, record: None),),
+        scenes.config_factory(stays_down, quirks=KERNEL, fault_phase_us=12_000_000),
         "is waited for",
     ),
-    "runs_again_despite_its_leave_record": Planted(
+    "runs_again_despite_its_leave_record": PlantedBug(
         ((Departures, "before_apply", lambda self, state: None),),
-        scenes.mix_of(
-            returns_before_its_record_is_read, hosts=5, quirks=KERNEL, trouble_us=12_000_000
+        scenes.config_factory(
+            returns_before_its_record_is_read, hosts=5, quirks=KERNEL, fault_phase_us=12_000_000
         ),
         "despite its leave record",
     ),
-    "unreleased_writes_are_not_reported": Planted(
+    "unreleased_writes_are_not_reported": PlantedBug(
         ((Replica, "unreleased", lambda self: []),),
-        scenes.mix_of(fails_while_a_node_is_frozen, quirks=KERNEL),
+        scenes.config_factory(fails_while_a_node_is_frozen, quirks=KERNEL),
         "(12)",
     ),
 }
@@ -83,6 +83,9 @@ def test_is_caught(name):
     bug = PLANTED_HEALTH[name]
     with planted(bug):
         seeds = range(1, bug.seeds + 1)
-        seed = next((s for s in seeds if bug.shows in run_seed(s, node_core, bug.mix())[1]), None)
+        seed = next(
+            (s for s in seeds if bug.expected_text in run_seed(s, node_core, bug.make_config())[1]),
+            None,
+        )
     assert seed is not None
-    assert run_seed(seed, node_core, bug.mix())[1] == ""
+    assert run_seed(seed, node_core, bug.make_config())[1] == ""

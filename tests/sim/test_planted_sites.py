@@ -5,27 +5,27 @@ from functools import partial
 
 import pytest
 
+from mdcluster.core.leader.commit.pipeline import Pipeline
+from mdcluster.core.leader.commit.site_tie_break import SiteTieBreaker
 from mdcluster.core.leader.deferred_fences import DeferredFences
-from mdcluster.core.leader.ties import Ties
-from mdcluster.core.leader.tracks import Track
-from mdcluster.core.model import FailMember, ReAddMember
+from mdcluster.core.model.changes import FailMember, ReAddMember
 from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules import re_add
-from tests.sim import overtaking, scenes
+from tests.sim import lost_bits, scenes
 from tests.sim.cores import node_core
-from tests.sim.network import Weather
-from tests.sim.planted import Planted, planted
-from tests.sim.site_worlds import mix_with, site_mix
+from tests.sim.network import NetworkQuality
+from tests.sim.planted import PlantedBug, planted
+from tests.sim.site_worlds import config_with, site_config
 from tests.sim.swarm import run_seed
 from tests.sim.world import SIM_TIMING, Quirks
 
-_on_waits = DeferredFences.on_waits
+_on_waits = DeferredFences.on_fence_pending
 _on_return = re_add.on_return
-_at_failure = re_add.at_failure
+_at_failure = re_add.with_re_add_fields
 
 
 def _host_is_never_up(self, ev):
-    self._node.membership._closed.clear()
+    self._node.membership._daemon_exited.clear()
     _on_waits(self, replace(ev, host_up=False))
 
 
@@ -38,12 +38,14 @@ def _resumes_too_late(state, member, change, level):
     return replace(member, full_recovery=False, resume_sectors=0)
 
 
-def world(*kinds, **facts):
-    return partial(mix_with, *kinds, **{"trouble_us": 8_000_000, **facts})
+def site_config_factory(*kinds, **facts):
+    return partial(config_with, *kinds, **{"fault_phase_us": 8_000_000, **facts})
 
 
-def unclean(script, **facts):
-    return scenes.mix_of(script, overtaking=True, quirks=Quirks(kernel_md=True), **facts)
+def config_with_lost_bits(script, **facts):
+    return scenes.config_factory(
+        script, crash_loses_bits=True, quirks=Quirks(kernel_md=True), **facts
+    )
 
 
 def flaps_in_its_recovery(run):
@@ -51,59 +53,63 @@ def flaps_in_its_recovery(run):
 
     def flap():
         if member := next((m for m in world.array(state.uuid).members if m.recovery_sectors), None):
-            world.workload.wish(FailMember(state.uuid, member.device, "told to"))
-            world.after_us(500_000, world.workload.wish, ReAddMember(state.uuid, member.device, ""))
-        elif run.trouble:
+            world.workload.submit_command(FailMember(state.uuid, member.device, "told to"))
+            world.after_us(
+                500_000, world.workload.submit_command, ReAddMember(state.uuid, member.device, "")
+            )
+        elif run.in_fault_phase:
             world.after_us(1000, flap)
 
     world.workload.io_until_us = world.now_us + 1_000_000  # so all bits are clear at the failure
     failure = FailMember(state.uuid, state.in_sync[-1].device, "told to")
-    world.after_us(4_000_000, world.workload.wish, failure)
+    world.after_us(4_000_000, world.workload.submit_command, failure)
     flap()
 
 
 PLANTED_SITES = {
-    "deferred_while_the_host_is_up": Planted(
-        ((DeferredFences, "on_waits", _host_is_never_up),), world("hung_daemon")
+    "deferred_while_the_host_is_up": PlantedBug(
+        ((DeferredFences, "on_fence_pending", _host_is_never_up),), site_config_factory("hung_daemon")
     ),
-    "unblocked_before_the_reset": Planted(
+    "unblocked_before_the_reset": PlantedBug(
         ((DeferredFences, "_cannot_write", staticmethod(lambda state, progress: True)),),
-        world("cut", "hung_daemon", reservations=False),
+        site_config_factory("cut", "hung_daemon", reservations=False),
     ),
-    "returns_while_unfenced": Planted(
-        ((re_add, "unfenced_problem", lambda state, device: ""),), world("cut")
+    "returns_while_unfenced": PlantedBug(
+        ((re_add, "unfenced_problem", lambda state, device: ""),), site_config_factory("cut")
     ),
-    "returns_without_a_repair": Planted(
+    "returns_without_a_repair": PlantedBug(
         ((re_add, "on_return", _returns_without_repair),),
-        unclean(partial(overtaking.member_fails_before_the_repair, first=True)),
+        config_with_lost_bits(partial(lost_bits.member_fails_before_the_repair, first=True)),
         "differs with no bit",
     ),
-    "returns_ahead_of_the_survivor": Planted(
+    "returns_ahead_of_the_survivor": PlantedBug(
         (
-            (re_add, "_is_behind", lambda state, role: True),
-            (re_add, "must_close_ranks", lambda state: False),
+            (re_add, "_has_earlier_copy", lambda state, role: True),
+            (re_add, "must_compact_roles", lambda state: False),
         ),
-        unclean(partial(overtaking.member_fails_before_the_repair, first=True)),
+        config_with_lost_bits(partial(lost_bits.member_fails_before_the_repair, first=True)),
         "changes as a member returns",
     ),
-    "every_failure_counts_as_unseen": Planted(
-        ((Track, "unaware_of", lambda self, life: tuple(self.failed_at)),),
-        unclean(overtaking.crashes_while_a_member_is_out, disks=3),
+    "every_failure_counts_as_unseen": PlantedBug(
+        ((Pipeline, "unsent_failures", lambda self, incarnation: tuple(self.failed_at)),),
+        config_with_lost_bits(lost_bits.crashes_while_a_member_is_out, disks=3),
         "acknowledged was",
     ),
-    "interrupted_recovery_counts_as_done": Planted(
-        ((re_add, "at_failure", _resumes_too_late),),
-        scenes.mix_of(
+    "interrupted_recovery_counts_as_done": PlantedBug(
+        ((re_add, "with_re_add_fields", _resumes_too_late),),
+        scenes.config_factory(
             flaps_in_its_recovery,
             spares=1,
             quirks=Quirks(window_max_blocks=2),
-            weather=Weather(delay_max_us=20_000),
-            trouble_us=9_000_000,
+            network_quality=NetworkQuality(delay_max_us=20_000),
+            fault_phase_us=9_000_000,
             timing=replace(SIM_TIMING, checkpoint_ms=20),
         ),
     ),
-    "first_report_wins_a_tie": Planted(
-        ((Ties, "referee", lambda self, lives: None),), world("storage_cut"), "(9)"
+    "first_report_wins_a_tie": PlantedBug(
+        ((SiteTieBreaker, "referee", lambda self, incarnations: None),),
+        site_config_factory("storage_cut"),
+        "(9)",
     ),
 }
 
@@ -113,16 +119,19 @@ def test_is_caught(name):
     bug = PLANTED_SITES[name]
     with planted(bug):
         found = (
-            (seed, run_seed(seed, node_core, bug.mix())[1]) for seed in range(1, bug.seeds + 1)
+            (seed, run_seed(seed, node_core, bug.make_config())[1])
+            for seed in range(1, bug.seeds + 1)
         )
         seed, why = next(((seed, why) for seed, why in found if why), (None, ""))
-    assert seed is not None and bug.shows in why and "the core raised" not in why
-    assert run_seed(seed, node_core, bug.mix())[1] == ""
+    assert seed is not None and bug.expected_text in why and "the core raised" not in why
+    assert run_seed(seed, node_core, bug.make_config())[1] == ""
 
 
 def test_a_member_with_a_torn_superblock_is_added_anew(monkeypatch):
     seed = 110646307  # in this seed, the power fails while the writer writes a superblock
-    monkeypatch.setattr(WitnessVoter, "_sparse_ms", 0)  # skipped renewals would shift the timing
-    after, violation = run_seed(seed, node_core, site_mix(seed))
-    assert violation == "" and after.load["torn_superblocks"]
+    monkeypatch.setattr(
+        WitnessVoter, "_idle_renewal_ms", 0
+    )  # skipped renewals would shift the timing
+    after, violation = run_seed(seed, node_core, site_config(seed))
+    assert violation == "" and after.event_counts["torn_superblocks"]
     assert "dev-3" in [member.device for member in after.workload.array().in_sync]

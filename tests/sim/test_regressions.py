@@ -2,21 +2,21 @@
 
 import pytest
 
-from mdcluster.core.election import Election
 from mdcluster.core.events import Prepared
-from mdcluster.core.local.holds import Holds
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.model import FailMember, ReleaseArray, RemoveMember, StopArray
+from mdcluster.core.local.suspensions import Suspensions
+from mdcluster.core.model.changes import FailMember, ReleaseArray, RemoveMember, StopArray
+from mdcluster.core.quorum.election import Election
 from tests.sim.checkers import Checkers
 from tests.sim.cores import node_core
 from tests.sim.disks import EVERY_HOST
 from tests.sim.faults import SECOND_US
+from tests.sim.lost_bits import LostBits
 from tests.sim.mdmodel import MdArray, Sync
-from tests.sim.network import Weather
-from tests.sim.overtaking import Overtaking
-from tests.sim.planted import Planted, planted
-from tests.sim.run import one as run_as_make_sim
-from tests.sim.scenes import _both_ways, _others, _writer, mix_of
+from tests.sim.network import NetworkQuality
+from tests.sim.planted import PlantedBug, planted
+from tests.sim.run import run_one as run_as_make_sim
+from tests.sim.scenes import _both_ways, _others, _writer, config_factory
 from tests.sim.shell import ArrayShell
 from tests.sim.swarm import run_seed
 from tests.sim.workload import Workload
@@ -48,7 +48,7 @@ def member_fails_in_resync(run):
         if state is None or state.sync is None:
             world.after_us(50_000, fail)
         else:
-            world.workload.wish(FailMember(uuid, state.in_sync[-1].device, "told to"))
+            world.workload.submit_command(FailMember(uuid, state.in_sync[-1].device, "told to"))
 
     fail()
 
@@ -65,9 +65,9 @@ def member_removed_as_recovery_begins(run):
         if world.array(uuid).sync is None:
             world.after_us(5_000, remove)
         else:
-            world.after_us(30_000, world.workload.wish, RemoveMember(uuid, device))
+            world.after_us(30_000, world.workload.submit_command, RemoveMember(uuid, device))
 
-    world.after_us(100_000, world.workload.wish, FailMember(uuid, device, "told to"))
+    world.after_us(100_000, world.workload.submit_command, FailMember(uuid, device, "told to"))
     remove()
 
 
@@ -78,7 +78,7 @@ def stopped_node_misses_the_commit(run):
     uuid, host = world.workload.arrays[0], world.hosts[stopped]
 
     def cut():
-        if host.life in world.check.newest_seen[uuid].state.running:
+        if host.incarnation in world.check.newest_seen[uuid].state.running:
             world.after_us(100, cut)
             return
         world.network.cut_pairs(_both_ways(stopped, writer, follower))
@@ -86,7 +86,7 @@ def stopped_node_misses_the_commit(run):
         world.after_us(60_000, world.hosts[writer].boot)
         world.after_us(2 * SECOND_US, next(iter(world.disks.values())).bad_writes.add, EVERY_HOST)
 
-    world.workload.wish(StopArray(uuid, host.node))
+    world.workload.submit_command(StopArray(uuid, host.node))
     cut()
 
 
@@ -103,11 +103,11 @@ def last_copy_and_spare_fail_in_recovery(run):
             return
         for disk in world.disks.values():
             disk.bad_writes.add(EVERY_HOST)
-            world.after_us(300_000, disk.mend)
+            world.after_us(300_000, disk.clear_faults)
 
     for index in _others(run, writer.index):
-        world.hosts[index].holds_late_us = 100_000
-    world.workload.wish(FailMember(uuid, world.array(uuid).in_sync[-1].device, "told to"))
+        world.hosts[index].suspend_delay_us = 100_000
+    world.workload.submit_command(FailMember(uuid, world.array(uuid).in_sync[-1].device, "told to"))
     fail()
 
 
@@ -118,7 +118,7 @@ def release_answered_after_adoption(run):
     load.io_until_us = 0
 
     def release():
-        _, second = (load.wish(ReleaseArray(uuid), at=writer) for _ in range(2))
+        _, second = (load.submit_command(ReleaseArray(uuid), at=writer) for _ in range(2))
         load.answered = lambda host, effect: world.after_us(
             1_400_000 * (effect.proposal == second), answered, host, effect
         )
@@ -138,14 +138,14 @@ def voter_misses_an_admission(run):
         host.boot()
 
     def cut():
-        if not writer.core.ledger.cluster.voter(admitted.node):
+        if not writer.core.stable_state.cluster.voter(admitted.node):
             world.after_us(50, cut)
             return
         behind.crash()
         world.after_us(300_000, lose, writer)
 
     lose(admitted)
-    world.after_us(SECOND_US, world.workload.admit_again)
+    world.after_us(SECOND_US, world.workload.readmit_voters)
     cut()
 
 
@@ -153,22 +153,22 @@ def prepare_without_stopping(self, effect):
     self.done(effect, Prepared(effect.op, "", (), ()))
 
 
-def free_unless_last_copy_refused(self, failed, free_hold=MdArray.free_hold):
-    last = [self.leg(device) for device in self.readable()]
+def unblock_unless_last_copy_refused(self, failed, unblock_early=MdArray.unblock_early):
+    last = [self.member(device) for device in self.readable()]
     if len(last) > 1 or last[0].device in failed or not last[0].blocked:
         free_hold(self, failed)
-    elif self.jammed:
-        self.may_go.update(failed)
+    elif self.waits_for_failed_write:
+        self.early_unblock_members.update(failed)
 
 
-def hasten_only_with_faulty_member(self, state, others, hasten=Replica._hasten):
+def fail_early_only_with_faulty_member(self, state, others, hasten=Replica._fail_early):
     if any(member.state == "faulty" for member in getattr(state, "members", ())):
         hasten(self, state, others)
 
 
 def faulty_on_a_live_host(self, reader, leg):
     arrays = (x for host in self.world.hosts if host.md_up for x in host.md.arrays.values())
-    return any(one.faulty for array in arrays for one in array.legs if one.disk is leg.disk)
+    return any(one.faulty for array in arrays for one in array.members if one.disk is leg.disk)
 
 
 def always(value):
@@ -185,94 +185,98 @@ def crash_after_md_dropped_a_member(run):
 
     def crash():
         array = host.md.arrays[uuid]
-        if array.held:
-            array.set_faulty(array.leg(disk.device))
+        if array.blocked_writes:
+            array.set_faulty(array.member(disk.device))
             host.crash(power=True)
             world.workload.io_until_us = 0
-        elif run.trouble:
+        elif run.in_fault_phase:
             world.after_us(1_000, crash)
 
     crash()
 
 
 REVERTED = {
-    "lost_bit_of_a_dropped_member_is_not_noted": Planted(
-        ((Overtaking, "_copies", staticmethod(MdArray.holders)),),
-        mix_of(
+    "lost_bit_of_a_dropped_member_is_not_noted": PlantedBug(
+        ((LostBits, "_copies", staticmethod(MdArray.members_with_copy)),),
+        config_factory(
             crash_after_md_dropped_a_member,
             assume_clean=True,
-            overtaking=True,
-            quirks=Quirks(kernel_md=True, outlives=True),
+            crash_loses_bits=True,
+            quirks=Quirks(kernel_md=True, arrays_outlive_daemon=True),
         ),
         "differs with no bit set",
     ),
-    "new_voter_is_never_elected": Planted(
-        ((Election, "_note_shown", lambda *_: None),),
-        mix_of(voter_misses_an_admission, trouble_us=3 * SECOND_US, quiet_us=10 * SECOND_US),
+    "new_voter_is_never_elected": PlantedBug(
+        ((Election, "_note_voter_set", lambda *_: None),),
+        config_factory(
+            voter_misses_an_admission, fault_phase_us=3 * SECOND_US, settle_limit_us=10 * SECOND_US
+        ),
         "no writer",
     ),
-    "late_answer_gives_adopted_disks_back": Planted(
+    "late_answer_gives_adopted_disks_back": PlantedBug(
         ((Workload, "_is_overtaken", lambda *_: False),),
-        mix_of(release_answered_after_adoption, assume_clean=True, trouble_us=SECOND_US),
+        config_factory(
+            release_answered_after_adoption, assume_clean=True, fault_phase_us=SECOND_US
+        ),
         "(3)",
     ),
-    "failover_is_forgotten_with_its_hosts": Planted(
+    "failover_is_forgotten_with_its_hosts": PlantedBug(
         ((Checkers, "_failed_elsewhere", faulty_on_a_live_host),),
-        mix_of(isolated_reader),
+        config_factory(isolated_reader),
         "(7)",
     ),
-    "sync_thread_survives_its_freeze": Planted(
+    "sync_thread_survives_its_freeze": PlantedBug(
         ((Sync, "has_thread", always(True)),),
-        mix_of(
+        config_factory(
             member_fails_in_resync,
             arrays=0,
-            trouble_us=SECOND_US,
-            quiet_us=6 * SECOND_US,
-            quirks=Quirks(stalls=True),
-            weather=Weather(delay_max_us=20_000),
+            fault_phase_us=SECOND_US,
+            settle_limit_us=6 * SECOND_US,
+            quirks=Quirks(sync_stop_blocks_md=True),
+            network_quality=NetworkQuality(delay_max_us=20_000),
         ),
         "holds writes of a failure",
     ),
-    "duplicate_hold_moves_out_of_turn": Planted(
-        ((Holds, "_numbered_turns", always(lambda: False)),),
-        mix_of(
+    "duplicate_hold_moves_out_of_turn": PlantedBug(
+        ((Suspensions, "_numbered_turns", always(lambda: False)),),
+        config_factory(
             member_fails_in_resync,
             arrays=0,
             hosts=4,
-            trouble_us=SECOND_US,
-            quirks=Quirks(serial_holds=True),
-            weather=Weather(delay_max_us=20_000, duplicate=0.9, in_order=False),
+            fault_phase_us=SECOND_US,
+            quirks=Quirks(serial_suspend=True),
+            network_quality=NetworkQuality(delay_max_us=20_000, duplicate=0.9, in_order=False),
         ),
         "move holds at once",
         seeds=300,
     ),
-    "array_runs_through_prepared_stop": Planted(
+    "array_runs_through_prepared_stop": PlantedBug(
         ((ArrayShell, "_prepare_stop", prepare_without_stopping),),
-        mix_of(stopped_node_misses_the_commit, assume_clean=True),
+        config_factory(stopped_node_misses_the_commit, assume_clean=True),
         "still uses",
     ),
-    "last_copy_blocks_failure_of_spare": Planted(
-        ((MdArray, "free_hold", free_unless_last_copy_refused),),
-        mix_of(
+    "last_copy_blocks_failure_of_spare": PlantedBug(
+        ((MdArray, "unblock_early", unblock_unless_last_copy_refused),),
+        config_factory(
             last_copy_and_spare_fail_in_recovery,
             disks=2,
             spares=1,
             assume_clean=True,
-            trouble_us=2 * SECOND_US,
-            quiet_us=6 * SECOND_US,
-            quirks=Quirks(stalls=True),
+            fault_phase_us=2 * SECOND_US,
+            settle_limit_us=6 * SECOND_US,
+            quirks=Quirks(sync_stop_blocks_md=True),
         ),
         "holds writes of a failure",
     ),
-    "removed_member_blocks_range_move": Planted(
-        ((Replica, "_hasten", hasten_only_with_faulty_member),),
-        mix_of(
+    "removed_member_blocks_range_move": PlantedBug(
+        ((Replica, "_fail_early", fail_early_only_with_faulty_member),),
+        config_factory(
             member_removed_as_recovery_begins,
             spares=1,
             assume_clean=True,
-            trouble_us=SECOND_US,
-            quiet_us=4 * SECOND_US,
-            quirks=Quirks(serial_holds=True, jams=True),
+            fault_phase_us=SECOND_US,
+            settle_limit_us=4 * SECOND_US,
+            quirks=Quirks(serial_suspend=True, range_move_blocks_md=True),
         ),
         "holds writes of a failure",
     ),
@@ -284,9 +288,12 @@ def test_violation_returns_only_without_its_fix(name):
     bug = REVERTED[name]
     with planted(bug):
         seeds = range(1, bug.seeds + 1)
-        seed = next((s for s in seeds if bug.shows in run_seed(s, node_core, bug.mix())[1]), None)
+        seed = next(
+            (s for s in seeds if bug.expected_text in run_seed(s, node_core, bug.make_config())[1]),
+            None,
+        )
     assert seed is not None
-    assert run_seed(seed, node_core, bug.mix())[1] == ""
+    assert run_seed(seed, node_core, bug.make_config())[1] == ""
 
 
 @pytest.mark.parametrize(

@@ -6,16 +6,16 @@ import os
 
 import pytest
 
-from mdcluster.core.model import Stamp
+from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.rules.policy import POLICIES
 from mdcluster.runtime.loop import CODEC
 from mdcluster.wire.codec import Codec
 from tests.sim.cores import node_core
-from tests.sim.load import COMMANDS
+from tests.sim.minimum_counts import COMMAND_MINIMUMS
 from tests.sim.planted import PLANTED, planted
-from tests.sim.run import trace_of, unrepeatable
+from tests.sim.replay_log import ReplayLog
+from tests.sim.run import nondeterministic_seeds, trace_of
 from tests.sim.swarm import run_seed
-from tests.sim.words import Words
 
 
 @pytest.mark.parametrize("name", sorted(PLANTED))
@@ -24,33 +24,37 @@ def test_planted_bug_is_caught(name: str) -> None:
     bug = PLANTED[name]
     with planted(bug):
         seeds = range(1, bug.seeds + 1)
-        caught = (s for s in seeds if bug.shows in run_seed(s, node_core, bug.mix())[1])
+        caught = (
+            s for s in seeds if bug.expected_text in run_seed(s, node_core, bug.make_config())[1]
+        )
         seed = next(caught, None)
     assert seed is not None, f"{name} was not caught in {bug.seeds} seeds"
-    assert run_seed(seed, node_core, bug.mix())[1] == ""
+    assert run_seed(seed, node_core, bug.make_config())[1] == ""
 
 
 AUTOMATIC = (
-    "JoinRunner LeaveRunner EndLife Checkpoint EndSync MarkMembers SettleSize SettleBitmap "
-    "SettleSplit AddVoter RemoveVoter SetWitness ForgetArray Reconfigure HandOver "
-    "CancelRepair RaiseBlockSize DeferFence SettleFence CloseRanks SetSites NoteBadSectors "
+    "AddRunningNode RemoveRunningNode EndIncarnation Checkpoint EndSync BumpEventCount CompleteResize TrustBitmap "
+    "CompleteSplit AddVoter RemoveVoter SetWitness ForgetArray Reconfigure TransferWriter "
+    "CancelRepair RaiseBlockSize DeferFence CompleteFence CompactRoles SetSites NoteBadSectors "
     "ForgetWriter SetRestart"
 )
 """Changes that the cluster proposes by itself, or never commits."""
 
 
-def test_every_command_has_a_floor():
-    assert {kind.__name__ for kind in POLICIES} - set(COMMANDS) == set(AUTOMATIC.split())
+def test_every_command_has_a_minimum_count():
+    assert {kind.__name__ for kind in POLICIES} - set(COMMAND_MINIMUMS) == set(AUTOMATIC.split())
 
 
 def test_runs_repeat_in_another_process() -> None:
     """A run must not depend on Python's hash seed, the real clock or the order of sets."""
-    assert unrepeatable([3, 5, 8, 13]) == []
+    assert nondeterministic_seeds([3, 5, 8, 13]) == []
 
 
 def test_the_trace_shows_a_changed_value(monkeypatch):
     before = trace_of(3)
-    monkeypatch.setattr(Stamp, "next", lambda s, t: Stamp(t, s.seq + 4 if t == s.term else 2))
+    monkeypatch.setattr(
+        CommitVersion, "next", lambda s, t: CommitVersion(t, s.seq + 4 if t == s.term else 2)
+    )
     assert trace_of(3) != before
 
 
@@ -60,11 +64,11 @@ def test_the_trace_shows_changed_bytes_of_a_message(monkeypatch):
     assert trace_of(3) != before
 
 
-def test_replay_tells_the_run_in_words(tmp_path: object) -> None:
+def test_the_replay_log_does_not_change_the_run(tmp_path: object) -> None:
     """Each log line starts with a time, and logging does not change the run."""
     path = os.path.join(str(tmp_path), "words.txt")
     with open(path, "w", encoding="utf-8") as out:
-        told = trace_of(7, Words(out))
+        told = trace_of(7, ReplayLog(out))
     with open(path, encoding="utf-8") as lines:
         text = lines.readlines()
     assert told == trace_of(7)

@@ -1,6 +1,6 @@
 """Replays of recordings from real kernels, which the simulator's md model must reproduce.
 
-`DIFFERS` lists the known differences, each with the first step that differs and the reason.
+`KNOWN_DIFFERENCES` lists the known differences, each with the first step that differs and the reason.
 """
 
 from typing import Final
@@ -8,15 +8,15 @@ from typing import Final
 import pytest
 
 from tests.sim.trace_bench import ModelBench
-from tests.unit.md.trace_player import Line, Player
-from tests.unit.md.trace_replay import SERIES, Differs, recorded, replay
+from tests.unit.md.trace_player import Player, TraceLine
+from tests.unit.md.trace_replay import KERNEL_VERSIONS, TraceMismatchError, load_traces, replay
 
-SETTLED_S: Final = 0.02
+STEP_TIMEOUT_S: Final = 0.02
 """The time allowed for a step. The model is instant, but its replies go through the event loop."""
 NOT_MODELLED: Final = ("raid10", "spectator")
 """Skipped recordings. The model places raid10 blocks differently; spectators have other tests."""
 
-DIFFERS: Final = {
+KNOWN_DIFFERENCES: Final = {
     "last good member": (11, "its refused write ends with the next activate"),
     "6.1 hold over a failed write": (7, "it returns at once, there when the member is unblocked"),
     "6.12 hold over a failed write": (10, "what waits behind a failure has not passed the hold"),
@@ -31,25 +31,29 @@ DIFFERS: Final = {
 }
 
 
-def _differs(series: str, name: str, length: int) -> int:
-    found = DIFFERS.get(f"{series} {name}") or DIFFERS.get(name)
+def _first_differing_step(series: str, name: str, length: int) -> int:
+    found = KNOWN_DIFFERENCES.get(f"{series} {name}") or KNOWN_DIFFERENCES.get(name)
     return found[0] if found else length
 
 
 CASES: Final = [
-    pytest.param(series, trace, _differs(series, name, len(trace)), id=f"{series} {name}")
-    for series in SERIES
-    for name, trace in recorded(series).items()
+    pytest.param(
+        series, trace, _first_differing_step(series, name, len(trace)), id=f"{series} {name}"
+    )
+    for series in KERNEL_VERSIONS
+    for name, trace in load_traces(series).items()
     if name not in NOT_MODELLED
 ]
 
 
 @pytest.mark.parametrize(("series", "trace", "same"), CASES)
-async def test_the_model_does_as_the_kernel(series: str, trace: list[Line], same: int) -> None:
+async def test_the_model_matches_the_kernel_recording(
+    series: str, trace: list[TraceLine], same: int
+) -> None:
     """The model must match the recording up to the known difference, and differ exactly there."""
     try:
-        await replay(Player(ModelBench(series)), trace, SETTLED_S)
-    except Differs as found:
-        assert found.at == same, str(found)
+        await replay(Player(ModelBench(series)), trace, STEP_TIMEOUT_S)
+    except TraceMismatchError as found:
+        assert found.step_index == same, str(found)
     else:
         assert same == len(trace), "it does not differ any more"

@@ -5,7 +5,7 @@ from dataclasses import fields, is_dataclass
 from enum import Enum
 
 from mdcluster.core.effects import Send
-from mdcluster.core.reasons import Reason
+from mdcluster.core.model.reasons import Reason
 from mdcluster.runtime.loop import CODEC
 from tests.sim.cores import node_core
 

@@ -12,20 +12,9 @@ from dataclasses import replace
 from typing import Any, Final, cast
 
 from mdcluster.core import effects, events
-from mdcluster.core.model import (
-    ArrayId,
-    ArrayState,
-    DeviceId,
-    Entry,
-    Life,
-    Member,
-    MemberState,
-    NodeId,
-    Slot,
-    Stamp,
-    SyncKind,
-)
-from mdcluster.gate import GateShutError
+from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, SyncKind
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.md.driver import (
     ArrayBusyError,
     ArrayStatus,
@@ -34,23 +23,24 @@ from mdcluster.md.driver import (
     MemberStatus,
     SyncStep,
 )
-from tests.sim.bad_sectors import Medium
+from mdcluster.write_gate import WriteGateClosedError
+from tests.sim.bad_sectors import BadSectorModel
 from tests.sim.checkers import Checkers
-from tests.sim.copying import BESIDE_RECOVERY, GATE_SHUT
+from tests.sim.copying import KINDS_DURING_RECOVERY, WRITE_GATE_CLOSED
 from tests.sim.disks import BLOCK_SECTORS, SLOTS, Disk
 from tests.sim.hosts import Core, Host
-from tests.sim.mdmodel import Leg, MdArray, Write
-from tests.sim.network import Weather
+from tests.sim.mdmodel import MdArray, MdMember, Write
+from tests.sim.network import NetworkQuality
 from tests.sim.workload import Workload
 from tests.sim.world import Quirks, World
-from tests.unit.md.port_suite import ARRAY, SECTOR, SLOT_SECTORS, device
+from tests.unit.md.driver_suite import ARRAY, SECTOR, SLOT_SECTORS, device
 from tests.unit.md.trace_player import BLOCKS, CHUNK_BLOCKS
 
 DISKS: Final = 7
 BLOCK_BYTES: Final = BLOCK_SECTORS * SECTOR
 OPEN_MS: Final = 1 << 40
 LONG_US: Final = 60_000_000
-LIFE: Final = Life(NodeId("n1-0"), "n1-boot-1")
+INCARNATION: Final = Incarnation(NodeId("n1-0"), "n1-boot-1")
 
 
 class _Unchecked:
@@ -60,7 +50,7 @@ class _Unchecked:
         return lambda *_: None
 
 
-class _Programs:
+class _WriteResults:
     """A stand-in for `Workload` that passes each write's result to the waiting script."""
 
     def __init__(self) -> None:
@@ -78,23 +68,28 @@ class ModelBench:
     def __init__(self, series: str) -> None:
         quirks = Quirks(
             kernel_md=True,
-            outlives=True,
-            keeps_needed=True,
+            arrays_outlive_daemon=True,
+            keeps_needed_bits=True,
             chunk_blocks=CHUNK_BLOCKS,
-            serial_holds=series == "6.1",
+            serial_suspend=series == "6.1",
         )
-        self._world = world = World(1, _no_core, Weather(), quirks=quirks)
-        self._programs = _Programs()
+        self._world = world = World(1, _no_core, NetworkQuality(), quirks=quirks)
+        self._programs = _WriteResults()
         world.check = cast(Checkers, _Unchecked())
-        world.check.medium = Medium(world)
+        world.check.bad_sectors = BadSectorModel(world)
         world.workload = cast(Workload, self._programs)
         self._host = host = world.add_host("n1")
-        host.life, host.up, host.md_up, host.gate = LIFE, True, True, (1, OPEN_MS)
-        host.event = self._heard  # type: ignore[method-assign]
+        host.incarnation, host.up, host.md_up, host.write_gate = (
+            INCARNATION,
+            True,
+            True,
+            (1, OPEN_MS),
+        )
+        host.step_core = self._on_event  # type: ignore[method-assign]
         self._events: list[events.Event] = []
         self._failures: list[DeviceId] = []
-        self._told: set[DeviceId] = set()
-        self._held = True
+        self._reported: set[DeviceId] = set()
+        self._range_suspended = True
         self._serial = self._seq = self._begun_sectors = 0
         self._state: ArrayState
         for number in range(DISKS):
@@ -105,20 +100,20 @@ class ModelBench:
     def driver(self) -> MdDriver:
         return cast(MdDriver, self)  # this class implements only the methods that scripts call
 
-    def _heard(self, event: events.Event) -> None:
-        if isinstance(event, events.Held):
-            self._held = True
+    def _on_event(self, event: events.Event) -> None:
+        if isinstance(event, events.RangeSuspended):
+            self._range_suspended = True
         elif not isinstance(event, events.MemberFailed):
             self._events.append(event)
-        elif event.device not in self._told:  # a driver reports only a member's first error
-            self._told.add(event.device)
+        elif event.device not in self._reported:  # a driver reports only a member's first error
+            self._reported.add(event.device)
             self._failures.append(event.device)
 
     def settle(self) -> None:
         """Run simulated time until the model is idle."""
         self._world.run_until(self._world.now_us + LONG_US)
 
-    def _do(self, effect: effects.Effect) -> list[events.Event]:
+    def _run_effect(self, effect: effects.Effect) -> list[events.Event]:
         """Run an effect to completion, and return the resulting events."""
         self._host.shell.add(effect)
         self.settle()
@@ -133,8 +128,8 @@ class ModelBench:
             raise DriverError("no such array runs")
         return array
 
-    def _leg(self, device: DeviceId) -> Leg:
-        leg = self._array.leg(device)
+    def _leg(self, device: DeviceId) -> MdMember:
+        leg = self._array.member(device)
         if leg is None:
             raise DriverError(f"{device} is no member")
         return leg
@@ -148,7 +143,9 @@ class ModelBench:
     def _commit(self, state: ArrayState) -> None:
         """Apply the state as a new commit. Raise `DriverError` if the model refuses it."""
         self._seq += 1
-        (applied,) = self._do(effects.Apply(Entry(ARRAY, Stamp(1, self._seq), state)))
+        (applied,) = self._run_effect(
+            effects.Apply(Entry(ARRAY, CommitVersion(1, self._seq), state))
+        )
         assert isinstance(applied, events.Applied)
         if applied.problem:
             raise DriverError(applied.problem)
@@ -159,9 +156,18 @@ class ModelBench:
         self._commit(replace(self._state, members=tuple(members)))
 
     async def assemble(self, state: ArrayState, slot: int = 0, *, read_only: bool = False) -> None:
-        self._host.shell.slots_known = {(ARRAY, Slot(slot, LIFE))}  # keeps the slot's bits
-        self._commit(replace(state, running=(LIFE,), slots=(Slot(slot, LIFE),), readonly=read_only))
-        self._array.resync_from = BLOCKS
+        self._host.shell.used_slots = {
+            (ARRAY, BitmapSlot(slot, INCARNATION))
+        }  # keeps the slot's bits
+        self._commit(
+            replace(
+                state,
+                running=(INCARNATION,),
+                slots=(BitmapSlot(slot, INCARNATION),),
+                readonly=read_only,
+            )
+        )
+        self._array.resync_start_block = BLOCKS
 
     start = assemble
 
@@ -169,12 +175,12 @@ class ModelBench:
         """Do nothing, because `assemble` has already started the simulated array."""
 
     async def activate(self, array: ArrayId) -> None:
-        if not any(leg.blocked for leg in self._array.legs):
-            self._do(effects.Activate(array))
+        if not any(leg.blocked for leg in self._array.members):
+            self._run_effect(effects.ResumeWrites(array))
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
-        (left,) = self._do(effects.LeaveArray(array, force))
-        if isinstance(left, events.ArrayKept):
+        (left,) = self._run_effect(effects.LeaveArray(array, force))
+        if isinstance(left, events.ArrayInUse):
             raise ArrayBusyError(left.why)
         return isinstance(left, events.ArrayLeft) and left.clean
 
@@ -185,12 +191,12 @@ class ModelBench:
         self._change(device, state=MemberState.FAULTY, role=-1)
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None:
-        leg = self._array.leg(device)
+        leg = self._array.member(device)
         last = self._array.readable() == (device,)
         if leg is not None and leg.blocked and not leg.faulty and not last:
             raise DriverError("it is not faulty")
-        self._do(effects.Unblock(array, (device,)))
-        self._told.discard(device)
+        self._run_effect(effects.UnblockMembers(array, (device,)))
+        self._reported.discard(device)
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
         leg = self._leg(device)
@@ -200,7 +206,7 @@ class ModelBench:
         self._commit(replace(self._state, members=left))
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
-        taken = any(leg.role == member.role and not leg.faulty for leg in self._array.legs)
+        taken = any(leg.role == member.role and not leg.faulty for leg in self._array.members)
         if taken and not member.replacement:
             raise DriverError("its role is taken")
         self._commit(replace(self._state, members=(*self._state.members, member)))
@@ -221,51 +227,51 @@ class ModelBench:
         )
         self._commit(replace(self._state, raid_disks=raid_disks, members=members))
 
-    async def set_size(self, array: ArrayId, size_sectors: int, shown_sectors: int) -> None:
+    async def set_size(self, array: ArrayId, size_sectors: int, visible_sectors: int) -> None:
         self._refuse_while_copying()
         if size_sectors > BLOCKS * BLOCK_SECTORS:
             raise DriverError("no member has so much")
-        former = None if shown_sectors == size_sectors else shown_sectors
-        self._commit(replace(self._state, size_sectors=size_sectors, former_sectors=former))
+        former = None if visible_sectors == size_sectors else visible_sectors
+        self._commit(replace(self._state, size_sectors=size_sectors, old_size_sectors=former))
 
     # --- driver calls for suspended ranges, bitmaps and syncs -----------------------------
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        self._held = False
-        self._do(effects.HoldRange(array, lo_sectors, hi_sectors))
-        while not self._held:  # noqa: ASYNC110 -- the script may first have to unblock a member
+        self._range_suspended = False
+        self._run_effect(effects.SetSuspendedRange(array, lo_sectors, hi_sectors))
+        while not self._range_suspended:  # noqa: ASYNC110 -- the script may first have to unblock a member
             await asyncio.sleep(0.001)
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
-        self._host.md.set_hold_all(on)
+        self._host.md.set_all_suspended(on)
         self.settle()
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
-        self._do(effects.PinReads(array, on))
+        self._run_effect(effects.PinReads(array, on))
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        self._do(effects.SetBits(array, 0, lo_sectors, hi_sectors))
+        self._run_effect(effects.SetBits(array, 0, lo_sectors, hi_sectors))
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
         slots = tuple(SLOT_SECTORS.index(offset) for offset in slot_offsets_sectors)
-        self._do(effects.MergeBits(array, 0, slots))
+        self._run_effect(effects.MergeBits(array, 0, slots))
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         md = self._array
         self._refuse_while_copying()
-        if md.recovering and kind not in BESIDE_RECOVERY:
+        if md.recovering and kind not in KINDS_DURING_RECOVERY:
             raise DriverError("a member has to recover first")
         by_bitmap = kind in (SyncKind.RESYNC, SyncKind.BITMAP)
         if by_bitmap and self.next_dirty(array, 0) < position_sectors:
             raise DriverError("md would begin below")
         self._serial, self._begun_sectors = self._serial + 1, position_sectors
-        self._do(effects.StartSync(array, self._serial, kind, position_sectors))
+        self._run_effect(effects.StartSync(array, self._serial, kind, position_sectors))
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
-        (reached,) = self._do(effects.LimitSync(array, self._serial, hi_sectors))
+        (reached,) = self._run_effect(effects.LimitSync(array, self._serial, hi_sectors))
         assert isinstance(reached, events.SyncReached)
-        if reached.problem == GATE_SHUT:
-            raise GateShutError(GATE_SHUT)
+        if reached.problem == WRITE_GATE_CLOSED:
+            raise WriteGateClosedError(WRITE_GATE_CLOSED)
         if reached.problem:
             raise DriverError(reached.problem)
         return SyncStep(
@@ -277,7 +283,7 @@ class ModelBench:
         )
 
     async def stop_sync(self, array: ArrayId) -> None:
-        self._do(effects.StopSync(array, self._serial))
+        self._run_effect(effects.StopSync(array, self._serial))
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
         return ""
@@ -294,18 +300,18 @@ class ModelBench:
         md = self._array
         return ArrayStatus(
             array,
-            tuple(_member(leg) for leg in md.legs),
+            tuple(_member(leg) for leg in md.members),
             md.write_pending,
             True,
             len(md.in_flight),
-            *md.hold,
+            *md.suspended_range,
             md.sync.kind if md.sync else None,
             max(md.sync.position, self._begun_sectors) if md.sync else 0,
             0,
             md.layout.disks,
-            md.size * BLOCK_SECTORS,
-            md.shown * BLOCK_SECTORS,
-            md.shut,
+            md.size_blocks * BLOCK_SECTORS,
+            md.visible_blocks * BLOCK_SECTORS,
+            md.rejects_writes,
         )
 
     def failures(self) -> list[DeviceId]:
@@ -317,7 +323,7 @@ class ModelBench:
     # --- application I/O, direct disk access and faults -----------------------------------
 
     async def write(self, offset_bytes: int, data: bytes) -> None:
-        if offset_bytes // BLOCK_BYTES >= self._array.shown:
+        if offset_bytes // BLOCK_BYTES >= self._array.visible_blocks:
             raise OSError("it is behind the end")
         write = Write(offset_bytes // BLOCK_BYTES, data[0])
         told = self._programs.waiting[id(write)] = asyncio.get_running_loop().create_future()
@@ -365,25 +371,25 @@ class ModelBench:
         self._disk(device).bad_reads.add(self._host.index)
 
     def heal(self, device: DeviceId) -> None:
-        self._disk(device).mend()
+        self._disk(device).clear_faults()
 
     def shut_gate(self) -> None:
-        self._host.gate = (1, 0)
+        self._host.write_gate = (1, 0)
 
     async def restart(self, state: ArrayState) -> None:
         md = self._host.md
-        while not md.hold_still():
+        while not md.stop_syncs():
             self.settle()
         md.inherit()
-        self._told.clear()
-        for failed in md.still_blocked():
-            self._heard(failed)
+        self._reported.clear()
+        for failed in md.pending_failures():
+            self._on_event(failed)
 
 
 def _no_core(_: Host) -> Core:
     raise AssertionError("this host has none")
 
 
-def _member(leg: Leg) -> MemberStatus:
+def _member(leg: MdMember) -> MemberStatus:
     in_sync = leg.in_sync and not leg.faulty
     return MemberStatus(leg.device, leg.role, in_sync, leg.faulty, leg.blocked, 0)

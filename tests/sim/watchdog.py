@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from mdcluster.core.model import Life
+from mdcluster.core.model.ids import Incarnation
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -26,9 +26,9 @@ class Watchdog:
         self.rate_ppm = 0  # the drift of the watchdog's clock
         self.after_check: Callable[[], None] | None = None  # runs once, just before a feed
         self._fed_us = STOPPED
-        self._opened_by: tuple[Life, int] | None = None  # the daemon that feeds the watchdog
+        self._opened_by: tuple[Incarnation, int] | None = None  # the daemon that feeds the watchdog
         self._until_ms = 0
-        self._starves = False
+        self._deadline_passed = False
         self._extended_ms = 0
 
     @property
@@ -45,11 +45,11 @@ class Watchdog:
             self._opened_by, self._extended_ms = host.process, 0
             self._feed()
             self._tick_later()
-        elif self._starves and self._opened_by == host.process:
+        elif self._deadline_passed and self._opened_by == host.process:
             self._check()
 
     def extend(self, timeout_ms: int) -> None:
-        self.world.load["restarts announced"] += 1
+        self.world.event_counts["restarts announced"] += 1
         if self._opened_by == self.host.process and self.host.clock_ms() < self._until_ms:
             self._extended_ms = timeout_ms
             self._feed()
@@ -62,8 +62,8 @@ class Watchdog:
         self._tick_later()
 
     def _check(self) -> None:
-        self._starves = self.host.clock_ms() >= self._until_ms
-        if self._starves:
+        self._deadline_passed = self.host.clock_ms() >= self._until_ms
+        if self._deadline_passed:
             return
         self.host.later(0, self._feed)
         if self.after_check is not None:
@@ -88,5 +88,5 @@ class Watchdog:
     def _fire(self, fed_us: int) -> None:
         if self._fed_us == fed_us and self.world.now_us >= self.fires_at_us:
             self._fed_us = STOPPED
-            self.world.load["watchdog_resets"] += 1
+            self.world.event_counts["watchdog_resets"] += 1
             self.host.reset()

@@ -5,12 +5,12 @@ from functools import partial
 from random import Random
 
 from tests.sim.faults import SECOND_US
-from tests.sim.swarm import random_mix
+from tests.sim.swarm import random_config
 
-SHARE = 8
+SEED_MODULUS = 8
 """Seeds divisible by this number use a witness or --continue-without."""
 FAULTS = ("slow", "hangs", "lost", "one_side", "torn", "changes")
-LOAD_MIN = {
+MINIMUM_COUNTS = {
     "elections": 2.0,
     "commits": 8.0,
     "commits that needed the witness": 1.0,
@@ -29,18 +29,25 @@ def with_witness(run, last_man_standing=False, kind="disk"):
     witnesses.configure(witnesses.new(last_man_standing, kind))
 
 
-def witness_mix(seed):
+def witness_config(seed):
     """Extend the seed's normal configuration with more host faults and with witness faults."""
-    rng, mix = Random(seed * 69_069 + 3), random_mix(seed)
+    rng, mix = Random(seed * 69_069 + 3), random_config(seed)
     faults = [kind for kind in mix.faults if kind != "lost_state"][:4]
     faults += rng.sample(("crash", "power", "isolate", "partition", "freeze"), 2)
-    mix = replace(mix, faults=tuple(faults), arrays=1, trouble_us=8 * SECOND_US)
+    mix = replace(mix, faults=tuple(faults), arrays=1, fault_phase_us=8 * SECOND_US)
     if rng.random() < 0.1:
-        admin = tuple(kind for kind in mix.admin if kind not in ("reload", "roles"))
+        admin = tuple(kind for kind in mix.admin_actions if kind not in ("reload", "roles"))
         faults = (*faults, "power", "power")
-        return replace(mix, hosts=2, late_voter=False, admin=admin, faults=faults, script=waives)
+        return replace(
+            mix,
+            hosts=2,
+            late_voter=False,
+            admin_actions=admin,
+            faults=faults,
+            script=keep_trying_continue_without,
+        )
     kinds = rng.sample(FAULTS, rng.randrange(1, 5))
-    if "changes" not in kinds and not {"reload", "roles"} & {*mix.admin}:
+    if "changes" not in kinds and not {"reload", "roles"} & {*mix.admin_actions}:
         kinds.append("lost_state")
     return replace(
         mix,
@@ -52,9 +59,9 @@ def witness_mix(seed):
     )
 
 
-def waives(run):
-    if run.trouble:
-        run.world.after_us(run.rng.randrange(100_000, 600_000), waives, run)
+def keep_trying_continue_without(run):
+    if run.in_fault_phase:
+        run.world.after_us(run.rng.randrange(100_000, 600_000), keep_trying_continue_without, run)
         for host in run.world.hosts:
             run.world.witnesses.continue_without(host)
 
@@ -65,15 +72,15 @@ class WitnessFaults:
         self.world, self.rng = run.world, run.rng
 
     def next(self):
-        if not self.run.trouble:
+        if not self.run.in_fault_phase:
             return
         self.world.after_us(self.rng.randrange(300_000, 3 * SECOND_US), self.next)
         kind = self.rng.choice(self.kinds)
         storage = self.rng.choice(list(self.world.witnesses.storages.values())[-2:])
-        self.world.load["witness_" + kind] += 1
-        self.world.say(None, storage.id, kind)
+        self.world.event_counts["witness_" + kind] += 1
+        self.world.log(None, storage.id, kind)
         getattr(self, kind)(storage)
-        self.world.after_us(self.rng.randrange(200_000, 3 * SECOND_US), storage.mend)
+        self.world.after_us(self.rng.randrange(200_000, 3 * SECOND_US), storage.clear_faults)
 
     def _some_hosts(self):
         return self.rng.sample(self.world.hosts, self.rng.randrange(1, len(self.world.hosts)))
@@ -88,13 +95,13 @@ class WitnessFaults:
             storage.hangs_until_us[host.index] = until_us
 
     def lost(self, storage):
-        storage.unseen_by = {host.index for host in self.world.hosts}
+        storage.unreachable_from = {host.index for host in self.world.hosts}
 
     def one_side(self, storage):
-        storage.unseen_by = {host.index for host in self._some_hosts()}
+        storage.unreachable_from = {host.index for host in self._some_hosts()}
 
     def torn(self, storage):
-        storage.tears = self.rng.choice((0.05, 0.3))
+        storage.torn_probability = self.rng.choice((0.05, 0.3))
 
     def changes(self, storage):
         """Replace, remove, reweight or restore the witness, sometimes on only a few hosts."""

@@ -11,25 +11,19 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from mdcluster.core.effects import Answer
-from mdcluster.core.events import Asked, FenceAcked, Wondered
-from mdcluster.core.model import (
-    ZERO,
+from mdcluster.core.effects import ClientReply
+from mdcluster.core.events import ChangeRequested, DryRunRequested, FenceAcked
+from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
+from mdcluster.core.model.changes import (
     AddMember,
     AdoptArray,
-    ArrayId,
-    ArrayState,
     BeginSync,
     BindVoter,
+    CancelScrub,
     Change,
     CreateArray,
-    DeviceId,
-    Entry,
     EraseDevice,
     FailMember,
-    HandOver,
-    Life,
-    MemberState,
     NewMember,
     ReAddMember,
     ReleaseArray,
@@ -40,15 +34,15 @@ from mdcluster.core.model import (
     SetRaidDisks,
     SetReadonly,
     SetSize,
-    Stamp,
     StartArray,
     StopArray,
-    StopLooking,
-    SyncKind,
+    TransferWriter,
 )
-from mdcluster.core.reasons import Code, reason_of
-from mdcluster.core.rules.geometry import NEAR
-from mdcluster.core.rules.unowned import as_reported
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId, Incarnation
+from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.core.rules.geometry import NEAR_LAYOUT_BASE
+from mdcluster.core.rules.sync.unowned import reported_state
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, SIZE_SECTORS, Disk
 from tests.sim.layout import layout_of, size_blocks
 from tests.sim.mdmodel import MdArray, Write
@@ -58,19 +52,19 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 DATA_OFFSET_SECTORS = 8192
-INSIST_US = 1_500_000
-ARRAYS = 3
+RETRY_US = 1_500_000
+ARRAYS_MAX = 3
 BLOCKS_MIN = 6
 """The smallest size to which administrators shrink an array."""
 RAID10_SHAPES = ((4, 2, 1), (4, 2, 2), (3, 2, 1), (5, 2, 2), (4, 3, 1), (2, 2, 2))
 """The simulated raid10 geometries, as (disks, copies, blocks per chunk)."""
-DRY_RUN = "dry-"
-DRY_RUNS = 0.5
+DRY_RUN_PREFIX = "dry-"
+DRY_RUN_PROBABILITY = 0.5
 """The probability that a dry run precedes a command, if the seed enables dry runs."""
 
 
 @dataclass(slots=True)
-class Wish:
+class Command:
     """An administrator's command, and the latest answer to it."""
 
     proposal: str
@@ -78,16 +72,18 @@ class Wish:
     force: bool = False
     answer: str = ""
     text: str = ""
-    asked: int = 0
+    attempts: int = 0
     daemons: set = field(default_factory=set)  # the daemons that have received this command
-    since: Stamp = ZERO  # for --release: the array's commit version when the command was issued
+    issued_at_version: CommitVersion = (
+        ZERO_VERSION  # for --release: the array's commit version when the command was issued
+    )
 
     @property
-    def is_unknown(self):
+    def has_unknown_outcome(self):
         return self.answer == "refused" and reason_of(self.text).code == Code.OUTCOME_UNKNOWN
 
     @property
-    def settled(self) -> bool:
+    def is_finished(self) -> bool:
         return self.answer in ("done", "refused")
 
 
@@ -100,18 +96,22 @@ class Workload:
         self.outstanding: dict[tuple[ArrayId, int], int] = {}  # by block: the writing host's index
         self.undefined: set[tuple[ArrayId, int]] = set()  # blocks whose last write failed
         self.last_value = 0
-        self.wishes: dict[str, Wish] = {}
+        self.commands: dict[str, Command] = {}
         self.devices = 0
         self.size_blocks = BLOCKS  # the size of new arrays, which can grow to `BLOCKS`
         self.paths: dict[DeviceId, str] = {}
         self.dry_runs = False
         self.bitmap = True  # whether new arrays get a bitmap
-        self.shut: set[ArrayId] = set()  # read-only arrays, to which no host may issue a write
+        self.readonly_arrays: set[ArrayId] = (
+            set()
+        )  # read-only arrays, to which no host may issue a write
         self.were_committed: set[str] = set()
         # By array: the proposals that were superseded when the array last became writable.
-        self.before_reopening: dict[ArrayId, set[str]] = {}
+        self.superseded_proposals: dict[ArrayId, set[str]] = {}
         self.paused: set[ArrayId] = set()  # paused arrays, in which no sync may copy
-        self.taken_back: dict[ArrayId, Stamp] = {}  # the version of the last --release to be undone
+        self.undone_releases: dict[
+            ArrayId, CommitVersion
+        ] = {}  # the version of the last --release to be undone
 
     # --- application I/O ------------------------------------------------------------------
 
@@ -125,23 +125,23 @@ class Workload:
         world.after_us(world.rng.randrange(self.pause_us // 2, self.pause_us), self._work, host)
         if not host.md_up or host.frozen:
             return
-        for array in (array for array in host.md.arrays.values() if array.shown):
-            self._read(array, world.rng.randrange(array.shown))
+        for array in (array for array in host.md.arrays.values() if array.visible_blocks):
+            self._read(array, world.rng.randrange(array.visible_blocks))
             self._write(host, array)
 
     def _write(self, host: Host, array: MdArray) -> None:
         count = len(self.world.hosts)
-        block = self.world.rng.randrange(array.shown) // count * count + host.index
-        if block >= array.shown or (array.uuid, block) in self.outstanding:
+        block = self.world.rng.randrange(array.visible_blocks) // count * count + host.index
+        if block >= array.visible_blocks or (array.uuid, block) in self.outstanding:
             return
         self.outstanding[array.uuid, block] = host.index
         self.last_value += 1
-        self.world.load["writes"] += 1
+        self.world.event_counts["writes"] += 1
         array.submit(Write(block, self.last_value))
 
     def _read(self, array: MdArray, block: int) -> None:
         answer = array.read(block)
-        self.world.load["reads"] += 1
+        self.world.event_counts["reads"] += 1
         if answer is not None:
             self.world.check.app_read(array, block, *answer)
 
@@ -151,101 +151,117 @@ class Workload:
             self.undefined.add((array.uuid, write.block))
         else:
             self.undefined.discard((array.uuid, write.block))
-            self.world.load["writes_acked"] += 1
+            self.world.event_counts["writes_acked"] += 1
             if write.failed:
-                self.world.load["writes_acked_after_failure"] += 1
+                self.world.event_counts["writes_acked_after_failure"] += 1
             self.world.check.app_write_acked(array, write)
 
     def host_died(self, host: Host) -> None:
         for key in [k for k, index in self.outstanding.items() if index == host.index]:
             del self.outstanding[key]
 
-    def clean_bits(self) -> None:
+    def clear_idle_bits(self) -> None:
         for host in self.world.hosts:
             if host.md_up and not host.frozen:
                 for array in host.md.arrays.values():
-                    array.clean_bits()
+                    array.clear_idle_bits()
 
     # --- submitting commands and checking their answers -----------------------------------
 
-    def wish(self, change: Change, *, force: bool = False, at: Host | None = None) -> str:
-        proposal = f"wish-{len(self.wishes) + 1}"
-        self.wishes[proposal] = wish = Wish(proposal, change, force)
+    def submit_command(self, change: Change, *, force: bool = False, at: Host | None = None) -> str:
+        proposal = f"wish-{len(self.commands) + 1}"
+        self.commands[proposal] = request = Command(proposal, change, force)
         if isinstance(change, ReleaseArray):
             entry = self.world.check.committed_newest.get(change.array)
             if entry is not None:
-                wish.since = entry.state.released_at if entry.state.released else entry.stamp
-        if _opens(change):
-            self.shut.discard(change.array)  # type: ignore[union-attr]
-        if _resumes(change):
+                request.issued_at_version = (
+                    entry.state.released_at if entry.state.released else entry.version
+                )
+        if _ends_readonly(change):
+            self.readonly_arrays.discard(change.array)  # type: ignore[union-attr]
+        if _ends_pause(change):
             self.paused.discard(change.array)  # type: ignore[union-attr]
-        self._ask(proposal, at)
+        self._send_command(proposal, at)
         return proposal
 
-    def _ask(self, proposal: str, at: Host | None = None) -> None:
-        wish = self.wishes[proposal]
+    def _send_command(self, proposal: str, at: Host | None = None) -> None:
+        request = self.commands[proposal]
         world = self.world
-        if wish.settled:
+        if request.is_finished:
             return
-        pause_us = INSIST_US + world.rng.randrange(INSIST_US)
-        world.after_us(pause_us, self._ask, proposal)
+        pause_us = RETRY_US + world.rng.randrange(RETRY_US)
+        world.after_us(pause_us, self._send_command, proposal)
         able = [h for h in world.hosts if h.up and not h.frozen]
         if not able:
             return
         host = at if at in able else world.rng.choice(able)
-        wish.asked += 1
-        wish.daemons.add((host.index, host.starts))
-        if self.dry_runs and wish.asked % 3 == 1 and world.rng.random() < DRY_RUNS:
-            host.deliver(Wondered(f"{DRY_RUN}{proposal}", (wish.change,), wish.force))
-        world.say(host, "is asked:", proposal, wish.change)
-        host.deliver(Asked(proposal, wish.change, wish.force))
+        request.attempts += 1
+        request.daemons.add((host.index, host.starts))
+        if self.dry_runs and request.attempts % 3 == 1 and world.rng.random() < DRY_RUN_PROBABILITY:
+            host.deliver(
+                DryRunRequested(f"{DRY_RUN_PREFIX}{proposal}", (request.change,), request.force)
+            )
+        world.log(host, "is asked:", proposal, request.change)
+        host.deliver(ChangeRequested(proposal, request.change, request.force))
 
-    def answered(self, host: Host, effect: Answer) -> None:
-        if effect.proposal.startswith(DRY_RUN):
-            self._advised(effect)
-        wish = self.wishes.get(effect.proposal)
-        if wish is None:
+    def answered(self, host: Host, effect: ClientReply) -> None:
+        if effect.proposal.startswith(DRY_RUN_PREFIX):
+            self._check_dry_run(effect)
+        request = self.commands.get(effect.proposal)
+        if request is None:
             return
         refused = effect.state == "refused" and reason_of(effect.text).code != Code.NO_WRITER
-        refused = refused and not self.world.check.is_released(getattr(wish.change, "array", ""))
-        late = effect.proposal in self.world.check.refused_in  # an earlier refusal may arrive late
-        if effect.proposal in self.world.check.settled and refused and not late:
+        refused = refused and not self.world.check.is_released(getattr(request.change, "array", ""))
+        late = (
+            effect.proposal in self.world.check.refusal_terms
+        )  # an earlier refusal may arrive late
+        if effect.proposal in self.world.check.acknowledged_proposals and refused and not late:
             self.world.check.fail(f"(3) {effect.proposal} was done, now it is refused")
-        if effect.state == "done" and not wish.settled:
-            if isinstance(wish.change, ReleaseArray) and not self._is_overtaken(wish):
-                self._given_back(wish.change.array)
-            if isinstance(wish.change, SetReadonly) and self._still_holds(wish, _opens):
-                self.shut.add(wish.change.array)
-                self.world.load["made_readonly"] += 1
-            if isinstance(wish.change, SetPaused) and self._still_holds(wish, _resumes):
-                self.paused.add(wish.change.array)
-                self.world.load["paused"] += 1
-        if not wish.settled:
-            wish.answer, wish.text = effect.state, effect.text
+        if effect.state == "done" and not request.is_finished:
+            if isinstance(request.change, ReleaseArray) and not self._release_was_undone(request):
+                self._on_released(request.change.array)
+            if isinstance(request.change, SetReadonly) and self._is_in_force(
+                request, _ends_readonly
+            ):
+                self.readonly_arrays.add(request.change.array)
+                self.world.event_counts["made_readonly"] += 1
+            if isinstance(request.change, SetPaused) and self._is_in_force(request, _ends_pause):
+                self.paused.add(request.change.array)
+                self.world.event_counts["paused"] += 1
+        if not request.is_finished:
+            request.answer, request.text = effect.state, effect.text
         if effect.state == "done":
-            self.world.load["wishes_done"] += 1
-            self.world.check.answered_done(effect.proposal, wish.change)
+            self.world.event_counts["wishes_done"] += 1
+            self.world.check.answered_done(effect.proposal, request.change)
         elif effect.state == "refused":
-            self.world.load["wishes_refused"] += 1
+            self.world.event_counts["wishes_refused"] += 1
 
     def committed(self, entry: Entry, before: Entry | None) -> None:
         """Check and count a committed command, and note when an array stops being read-only."""
-        state, load = entry.state, self.world.load
-        if isinstance(state, ArrayState) and state.exclusive and not as_reported(state).active:
-            self._reopened(state.uuid, self.wishes)
-        wish = self.wishes.get(entry.recent[-1]) if entry.recent else None
-        if wish is None or (before is not None and before.recent == entry.recent):
+        state, load = entry.state, self.world.event_counts
+        if isinstance(state, ArrayState) and state.exclusive and not reported_state(state).active:
+            self._note_writable(state.uuid, self.commands)
+        request = self.commands.get(entry.recent_proposals[-1]) if entry.recent_proposals else None
+        if request is None or (
+            before is not None and before.recent_proposals == entry.recent_proposals
+        ):
             return
-        if wish.answer == "refused" and not wish.is_unknown and len(wish.daemons) == 1:
-            self.world.check.fail(f"(3) {wish.proposal} was refused, and is now committed")
-        if _opens(wish.change):  # the order of commits decides, not that of requests or answers
-            self._reopened(wish.change.array, self.were_committed)
-        self.were_committed.add(wish.proposal)
-        verb = type(wish.change).__name__
+        if (
+            request.answer == "refused"
+            and not request.has_unknown_outcome
+            and len(request.daemons) == 1
+        ):
+            self.world.check.fail(f"(3) {request.proposal} was refused, and is now committed")
+        if _ends_readonly(
+            request.change
+        ):  # the order of commits decides, not that of requests or answers
+            self._note_writable(request.change.array, self.were_committed)
+        self.were_committed.add(request.proposal)
+        verb = type(request.change).__name__
         load[f"did {verb}"] += 1
-        if isinstance(wish.change, StartArray):
-            load["did StartArray --run"] += wish.change.run
-            load["did StartArray --force"] += wish.force
+        if isinstance(request.change, StartArray):
+            load["did StartArray --run"] += request.change.run
+            load["did StartArray --force"] += request.force
         if isinstance(state, ArrayState):
             beside = {
                 "raid10": state.level == 10,
@@ -255,33 +271,33 @@ class Workload:
             for feature in filter(beside.get, beside):
                 load[f"did {verb}, {feature}"] += 1
 
-    def _reopened(self, uuid, overtaken):
-        self.shut.discard(uuid)
-        self.before_reopening.setdefault(uuid, set()).update(overtaken)
+    def _note_writable(self, uuid, overtaken):
+        self.readonly_arrays.discard(uuid)
+        self.superseded_proposals.setdefault(uuid, set()).update(overtaken)
 
-    def _still_holds(self, wish: Wish, ends: Callable[[Change], bool]) -> bool:
-        """Whether `wish` turned its mode on, and no later or pending command `ends` that mode."""
-        assert isinstance(wish.change, SetReadonly | SetPaused)
-        array, after = wish.change.array, False
-        if ends is _opens and wish.proposal in self.before_reopening.get(array, ()):
+    def _is_in_force(self, request: Command, ends: Callable[[Change], bool]) -> bool:
+        """Whether `request` turned its mode on, and no later or pending command `ends` that mode."""
+        assert isinstance(request.change, SetReadonly | SetPaused)
+        array, after = request.change.array, False
+        if ends is _ends_readonly and request.proposal in self.superseded_proposals.get(array, ()):
             return False
-        for other in self.wishes.values():
+        for other in self.commands.values():
             opposite = ends(other.change) and getattr(other.change, "array", "") == array
-            if opposite and (after or not other.settled):
+            if opposite and (after or not other.is_finished):
                 return False
-            after = after or other is wish
-        return wish.change.on
+            after = after or other is request
+        return request.change.on
 
-    def _advised(self, effect: Answer) -> None:
+    def _check_dry_run(self, effect: ClientReply) -> None:
         """Check that a dry run ends with a plan or a refusal, and is never committed."""
         if effect.state == "waiting":
             return
-        self.world.load["dry_runs"] += 1
+        self.world.event_counts["dry_runs"] += 1
         if (effect.state == "done") != (effect.plan is not None):
             self.world.check.fail(f"(3) the dry run {effect.proposal} has no plan")
         for host in self.world.hosts:
             entries = host.core.view().entries if host.up and host.core else ()
-            if any(effect.proposal in entry.recent for entry in entries):
+            if any(effect.proposal in entry.recent_proposals for entry in entries):
                 self.world.check.fail(f"(3) the dry run {effect.proposal} was committed")
 
     # --- the administrators' commands -----------------------------------------------------
@@ -315,7 +331,7 @@ class Workload:
             array=uuid,
             name=f"md{number}",
             level=10 if raid10 else 1,
-            layout=NEAR | copies if raid10 else 0,
+            layout=NEAR_LAYOUT_BASE | copies if raid10 else 0,
             chunk_sectors=chunk_blocks * BLOCK_SECTORS,
             raid_disks=disks,
             size_sectors=0,
@@ -327,13 +343,13 @@ class Workload:
         )
         self.arrays.append(uuid)
         size_sectors = layout_of(change).component_sectors(self.size_blocks)
-        self.wish(replace(change, size_sectors=size_sectors))
+        self.submit_command(replace(change, size_sectors=size_sectors))
         return uuid
 
     def create_another(self) -> None:
         """Create another array, so that faults also hit its initial resync."""
-        if len(self.arrays) < ARRAYS:
-            self.world.load["admin_create"] += 1
+        if len(self.arrays) < ARRAYS_MAX:
+            self.world.event_counts["admin_create"] += 1
             rng = self.world.rng
             self.create(
                 rng.choice((2, 3)), raid10=rng.choice((None, None, rng.choice(RAID10_SHAPES)))
@@ -349,15 +365,15 @@ class Workload:
         state = self.array()
         if state is not None and len(state.in_sync) > 1:
             member = self.world.rng.choice(state.in_sync)
-            self.world.load["admin_fail"] += 1
-            self.wish(FailMember(state.uuid, member.device, "told to"))
+            self.world.event_counts["admin_fail"] += 1
+            self.submit_command(FailMember(state.uuid, member.device, "told to"))
 
     def remove_member(self) -> None:
         state = self.array()
         faulty = [m for m in state.members if m.state is MemberState.FAULTY] if state else []
         if state is not None and faulty:
-            self.world.load["admin_remove"] += 1
-            self.wish(RemoveMember(state.uuid, self.world.rng.choice(faulty).device))
+            self.world.event_counts["admin_remove"] += 1
+            self.submit_command(RemoveMember(state.uuid, self.world.rng.choice(faulty).device))
 
     def re_add_member(self) -> None:
         state = self.array()
@@ -365,10 +381,12 @@ class Workload:
         faulty += state.removed if state else ()
         if state is not None and faulty:
             member = self.world.rng.choice(faulty)
-            self.world.load["admin_re_add"] += 1
-            self.wish(ReAddMember(state.uuid, member.device, self.paths.get(member.device, "")))
+            self.world.event_counts["admin_re_add"] += 1
+            self.submit_command(
+                ReAddMember(state.uuid, member.device, self.paths.get(member.device, ""))
+            )
 
-    def replace_soon(self) -> None:
+    def add_spare_and_replace(self) -> None:
         """Add a spare, and run --replace shortly afterwards."""
         self.add_member()
         self.world.after_us(self.world.rng.randrange(100_000, 300_000), self.replace_member)
@@ -379,8 +397,8 @@ class Workload:
         if state is not None and state.in_sync:
             rng = self.world.rng
             by = rng.choice([None, None, rng.choice(state.members).device])
-            self.world.load["admin_replace"] += 1
-            self.wish(ReplaceMember(state.uuid, rng.choice(state.in_sync).device, by))
+            self.world.event_counts["admin_replace"] += 1
+            self.submit_command(ReplaceMember(state.uuid, rng.choice(state.in_sync).device, by))
 
     def add_member(self) -> None:
         """Add a former member's disk or, if there is none, a new disk."""
@@ -389,16 +407,18 @@ class Workload:
             return
         prefix = f"/disk/{self.arrays.index(state.uuid)}-"
         free = [
-            d for p, d in self.world.disks.items() if p.startswith(prefix) and not self._member(d)
+            d
+            for p, d in self.world.disks.items()
+            if p.startswith(prefix) and not self._is_member(d)
         ]
         disk = self.world.rng.choice(free) if free else None
         if disk is None:
             count = sum(1 for p in self.world.disks if p.startswith(prefix))
             disk = self.world.add_disk(f"{prefix}{count}")
-        self.world.load["admin_add"] += 1
-        self.wish(AddMember(state.uuid, self.new_member(disk.path)), force=True)
+        self.world.event_counts["admin_add"] += 1
+        self.submit_command(AddMember(state.uuid, self.new_member(disk.path)), force=True)
 
-    def come_back(self) -> None:
+    def fail_and_re_add(self) -> None:
         """Fail a member, perhaps remove it, and then re-add it."""
         rng = self.world.rng
         self.fail_member()
@@ -406,7 +426,7 @@ class Workload:
             self.world.after_us(rng.randrange(50_000, 300_000), self.remove_member)
         self.world.after_us(rng.randrange(100_000, 700_000), self.re_add_member)
 
-    def erase(self) -> None:
+    def fail_remove_and_erase(self) -> None:
         """Fail, remove and erase a member. The random delays sometimes make the erase too early."""
         rng = self.world.rng
         self.fail_member()
@@ -417,15 +437,15 @@ class Workload:
         """Try to erase a random disk that has a superblock. For a member, this must be refused."""
         rng = self.world.rng
         shown = [d for d in self.world.disks.values() if d.device is not None and d.superblock]
-        gone = [d for d in shown if not self._member(d)]
+        gone = [d for d in shown if not self._is_member(d)]
         if shown:
             disk = rng.choice(gone if gone and rng.random() < 0.7 else shown)
             assert disk.device is not None and disk.superblock is not None
-            self.world.load["admin_erase"] += 1
+            self.world.event_counts["admin_erase"] += 1
             array = ArrayId(disk.superblock.key)
-            self.wish(EraseDevice(array, disk.device, disk.path))
+            self.submit_command(EraseDevice(array, disk.device, disk.path))
 
-    def _member(self, disk: Disk) -> bool:
+    def _is_member(self, disk: Disk) -> bool:
         device = disk.device
         states = self.world.check.newest_arrays()
         return device is not None and any(s.member(device) is not None for s in states)
@@ -435,11 +455,11 @@ class Workload:
         if state is None:
             return
         if state.active:
-            self.world.load["admin_stop"] += 1
-            self.wish(StopArray(state.uuid))
+            self.world.event_counts["admin_stop"] += 1
+            self.submit_command(StopArray(state.uuid))
         else:
-            self.world.load["admin_start"] += 1
-            self.wish(StartArray(state.uuid))
+            self.world.event_counts["admin_start"] += 1
+            self.submit_command(StartArray(state.uuid))
 
     def stop_or_start_on_node(self) -> None:
         """Stop or start an array on one node, which is often the writer and may be syncing."""
@@ -447,22 +467,24 @@ class Workload:
         hosts = [host for host in self.world.hosts if host.up and not host.spectator]
         if state is None or not hosts:
             return
-        writers = [host for host in hosts if host.gate_open()]
+        writers = [host for host in hosts if host.is_write_gate_open()]
         host = rng.choice(writers if writers and rng.random() < 0.5 else hosts)
-        self.world.load["admin_on_node"] += 1
+        self.world.event_counts["admin_on_node"] += 1
         start = StartArray(state.uuid, node=host.node)
         if not state.is_started_on(host.node):
-            self.wish(start, at=host)
+            self.submit_command(start, at=host)
             return
-        self.wish(StopArray(state.uuid, host.node), at=host)
+        self.submit_command(StopArray(state.uuid, host.node), at=host)
         if rng.random() < 0.3:
-            self.world.after_us(rng.randrange(1, 100_000), self.wish, start)
+            self.world.after_us(rng.randrange(1, 100_000), self.submit_command, start)
 
     def toggle_bitmap(self) -> None:
         state = self.array()
         if state is not None:
             blocks = 0 if state.writes_bitmap else (0, 1, 4, 8)[self.world.now_us % 4]
-            self.wish(SetBitmap(state.uuid, not state.writes_bitmap, blocks * BLOCK_SECTORS))
+            self.submit_command(
+                SetBitmap(state.uuid, not state.writes_bitmap, blocks * BLOCK_SECTORS)
+            )
 
     # --- --release and --adopt ------------------------------------------------------------
 
@@ -474,8 +496,8 @@ class Workload:
             self.world.rng.choice((self.release, self.release_and_adopt))(uuid)
 
     def release(self, uuid: ArrayId) -> None:
-        self.world.load["admin_release"] += 1
-        self.wish(ReleaseArray(uuid), force=self.world.rng.random() < 0.3)
+        self.world.event_counts["admin_release"] += 1
+        self.submit_command(ReleaseArray(uuid), force=self.world.rng.random() < 0.3)
 
     def release_and_adopt(self, uuid: ArrayId) -> None:
         self.release(uuid)
@@ -494,167 +516,175 @@ class Workload:
         good = {m.device for m in roles.writable}
         return [d for d in found if d.events == newest.events and d.device in good]
 
-    def _is_overtaken(self, wish: Wish) -> bool:
+    def _release_was_undone(self, request: Command) -> bool:
         """Whether this answer belongs to a --release that a later --adopt has already undone.
 
         Several commands can wait for one release, and the first answer may lead to an adoption.
         """
-        uuid = wish.change.array
-        ended, newest = self.taken_back.get(uuid), self.world.check.newest_seen[uuid]
-        if ended is None or wish.since > ended:
+        uuid = request.change.array
+        ended, newest = self.undone_releases.get(uuid), self.world.check.newest_seen[uuid]
+        if ended is None or request.issued_at_version > ended:
             return False
-        return not (newest.state.released_at > ended and wish.proposal in newest.recent)
+        return not (
+            newest.state.released_at > ended and request.proposal in newest.recent_proposals
+        )
 
-    def _given_back(self, uuid: ArrayId) -> None:
-        self.world.check.given_back(uuid)
+    def _on_released(self, uuid: ArrayId) -> None:
+        self.world.check.check_released(uuid)
         for disk in self.plain_disks(uuid):
-            disk.given_back = True
-        self.world.load["given_back"] += 1
-        self._use_natively(uuid)
+            disk.released_to_user = True
+        self.world.event_counts["given_back"] += 1
+        self._write_with_plain_md(uuid)
 
-    def _use_natively(self, uuid: ArrayId) -> None:
+    def _write_with_plain_md(self, uuid: ArrayId) -> None:
         """Keep writing to a released array as plain md would, until it is adopted again."""
         disks = self.plain_disks(uuid)
-        if not disks or not all(disk.given_back for disk in disks):
+        if not disks or not all(disk.released_to_user for disk in disks):
             return
         block = self.world.rng.randrange(size_blocks(_array_of(disks[0])))
         self.last_value += 1
         for disk in disks:
             disk.data[block] = self.last_value
-            disk.native_events += 2
-        self.world.check.acked[uuid, block] = self.last_value
-        self.world.load["native_writes"] += 1
-        self.world.after_us(self.world.rng.randrange(1, 500_000), self._use_natively, uuid)
+            disk.plain_md_events += 2
+        self.world.check.acked_writes[uuid, block] = self.last_value
+        self.world.event_counts["native_writes"] += 1
+        self.world.after_us(self.world.rng.randrange(1, 500_000), self._write_with_plain_md, uuid)
 
     def adopt(self, uuid: ArrayId) -> None:
         """Stop using the array with plain md, and run --adopt with all its active members."""
         disks = self.plain_disks(uuid)
-        if not disks or not all(disk.given_back for disk in disks):
+        if not disks or not all(disk.released_to_user for disk in disks):
             return  # --release has not reported success yet, or --adopt is already running
         for disk in disks:
-            disk.given_back = False
+            disk.released_to_user = False
         old, here = _array_of(disks[0]), {disk.device: disk for disk in disks}
-        self.taken_back[uuid] = max(old.released_at, self.taken_back.get(uuid, ZERO))
+        self.undone_releases[uuid] = max(
+            old.released_at, self.undone_releases.get(uuid, ZERO_VERSION)
+        )
         members = tuple(m for m in old.members if m.device in here)
-        state = replace(old, members=members, active=True, last_serial=0, updated_s=0)
-        state = replace(state, released=False, released_at=ZERO)
+        state = replace(old, members=members, active=True, last_sync_serial=0, updated_s=0)
+        state = replace(state, released=False, released_at=ZERO_VERSION)
         paths = tuple(here[m.device].path for m in members)
-        self.world.load["admin_adopt"] += 1
+        self.world.event_counts["admin_adopt"] += 1
         events = max(disk.events for disk in disks)
-        self.wish(AdoptArray(uuid, state, paths, events))
+        self.submit_command(AdoptArray(uuid, state, paths, events))
 
-    def look(self) -> None:
+    def start_or_cancel_scrub(self) -> None:
         """Start a check or a repair, or cancel the current one."""
         state = self.array()
         if state is None:
             return
-        self.world.load["admin_look"] += 1
+        self.world.event_counts["admin_look"] += 1
         draw = self.world.rng.random()
         if draw < 0.2:
-            self.wish(StopLooking(state.uuid))
+            self.submit_command(CancelScrub(state.uuid))
         else:
             kind = SyncKind.CHECK if draw < 0.7 else SyncKind.REPAIR
-            self.wish(BeginSync(state.uuid, kind))
+            self.submit_command(BeginSync(state.uuid, kind))
 
-    def be_still(self) -> None:
+    def toggle_readonly_or_pause(self) -> None:
         """Toggle the array's read-only mode or its paused mode."""
         state = self.array()
         if state is None:
             return
-        self.world.load["admin_be_still"] += 1
+        self.world.event_counts["admin_be_still"] += 1
         if self.world.rng.random() < 0.6:
-            self.wish(SetReadonly(state.uuid, not state.readonly or self.world.rng.random() < 0.2))
+            self.submit_command(
+                SetReadonly(state.uuid, not state.readonly or self.world.rng.random() < 0.2)
+            )
         else:
-            self.wish(SetPaused(state.uuid, not state.paused_s, 1_700_000_000))
+            self.submit_command(SetPaused(state.uuid, not state.paused_since_s, 1_700_000_000))
 
-    def go_on(self) -> None:
+    def end_maintenance(self) -> None:
         """Undo --readonly and --pause, and restart arrays that no voter is allowed to run."""
-        asked = [w.change for w in self.wishes.values() if not w.settled]
+        asked = [w.change for w in self.commands.values() if not w.is_finished]
         for uuid in self.arrays:
             state = self.world.array(uuid)
             nodes = [host.node for host in self.world.hosts if not host.spectator]
             orphan = state is not None and state.active and not any(map(state.is_started_on, nodes))
             if orphan and StartArray(uuid) not in asked:  # the array's nodes are no longer voters
-                self.wish(StartArray(uuid))
+                self.submit_command(StartArray(uuid))
             for change in (SetReadonly(uuid, on=False), SetPaused(uuid, on=False)):
                 wanted = state is not None and (
-                    state.readonly if isinstance(change, SetReadonly) else state.paused_s
+                    state.readonly if isinstance(change, SetReadonly) else state.paused_since_s
                 )
                 if wanted and change not in asked:
-                    self.wish(change)
+                    self.submit_command(change)
 
-    def raid_disks(self) -> None:
+    def change_raid_disks(self) -> None:
         """Change the array's number of RAID devices."""
         state = self.array()
         if state is not None:
-            self.world.load["admin_raid_disks"] += 1
+            self.world.event_counts["admin_raid_disks"] += 1
             count = self.world.rng.randint(max(len(state.in_sync) - 1, 1), 4)
             count += count == state.raid_disks < 4  # avoid a command that changes nothing
-            self.wish(SetRaidDisks(state.uuid, count), force=True)
+            self.submit_command(SetRaidDisks(state.uuid, count), force=True)
 
-    def size(self) -> None:
+    def resize(self) -> None:
         """Grow or shrink the array, within the capacity of its members."""
         state = self.array()
         if state is not None:
-            self.world.load["admin_size"] += 1
+            self.world.event_counts["admin_size"] += 1
             blocks = self.world.rng.randint(BLOCKS_MIN, BLOCKS)
             sectors = layout_of(state).component_sectors
             if sectors(blocks) <= state.size_sectors < sectors(BLOCKS):
                 blocks = BLOCKS  # most arrays start at full size, so prefer growth when possible
-            self.wish(SetSize(state.uuid, sectors(blocks)))
+            self.submit_command(SetSize(state.uuid, sectors(blocks)))
 
-    def transfer(self, at: Host | None = None) -> None:
+    def transfer_writer(self, at: Host | None = None) -> None:
         """Transfer the writer role to a random voter other than `at`, which gets the command."""
-        self.world.load["admin_transfer"] += 1
+        self.world.event_counts["admin_transfer"] += 1
         able = [h for h in self.world.hosts if h.up and not h.spectator and h is not at]
         if able:
-            self.wish(HandOver(self.world.rng.choice(able).node), at=at)
+            self.submit_command(TransferWriter(self.world.rng.choice(able).node), at=at)
 
-    def admit_again(self) -> None:
+    def readmit_voters(self) -> None:
         """Readmit the hosts that have a new node ID because they lost their state directory."""
         cluster = self.world.check.newest_cluster()
         for host in self.world.hosts:
-            voter = cluster.named(host.name) if cluster is not None else None
+            voter = cluster.voter_named(host.name) if cluster is not None else None
             if not host.up or voter is None or voter.node in (None, host.node):
                 continue
-            wished = (w.change for w in self.wishes.values() if not w.settled)
+            wished = (w.change for w in self.commands.values() if not w.is_finished)
             if not any(isinstance(c, BindVoter) and c.node == host.node for c in wished):
-                self.world.load["admin_bind"] += 1
-                self.wish(BindVoter(host.name, host.node, replace=True))
+                self.world.event_counts["admin_bind"] += 1
+                self.submit_command(BindVoter(host.name, host.node, replace=True))
 
-    def vouch_for_the_dead(self) -> None:
+    def confirm_dead_hosts(self) -> None:
         """Run --fence-ack for every host that is really dead now.
 
         The command may be delayed, so the host may have rebooted by the time it arrives.
         """
         for host in self.world.hosts:
-            if host.md_up or not host.boots or host.life in self.world.acked_by_hand:
+            if host.md_up or not host.boots or host.incarnation in self.world.manually_fenced:
                 continue
-            for life, owner in self.world.lives.items():
+            for incarnation, owner in self.world.incarnations.items():
                 if owner is host:
-                    self.world.acked_by_hand.add(life)
-            self.world.load["fence_acks"] += 1
+                    self.world.manually_fenced.add(incarnation)
+            self.world.event_counts["fence_acks"] += 1
             late_us = self.world.rng.choice((1, 1, 300_000, 2_000_000))
-            self.world.after_us(late_us, self._vouched, host.life)
+            self.world.after_us(late_us, self._deliver_fence_ack, host.incarnation)
 
-    def _vouched(self, life: Life) -> None:
-        owner = self.world.lives[life]
-        apart = any(not host.knows(owner.name) for host in (*self.world.hosts, owner) if host.up)
+    def _deliver_fence_ack(self, incarnation: Incarnation) -> None:
+        owner = self.world.incarnations[incarnation]
+        apart = any(
+            not host.has_in_clusterips(owner.name) for host in (*self.world.hosts, owner) if host.up
+        )
         if owner.md_up and (owner.frozen or apart or self.world.network.cut):
             return  # the host has rebooted but is unreachable, so --fence-ack would be false
         for other in self.world.hosts:
             if other.up and not other.frozen:
-                other.deliver(FenceAcked(life.node))
+                other.deliver(FenceAcked(incarnation.node))
 
 
-def _opens(change: Change) -> bool:
+def _ends_readonly(change: Change) -> bool:
     """Whether the change can end an array's read-only mode."""
     return isinstance(change, StopArray | ReleaseArray | AdoptArray) or (
         isinstance(change, SetReadonly) and not change.on
     )
 
 
-def _resumes(change: Change) -> bool:
+def _ends_pause(change: Change) -> bool:
     """Whether the change can end an array's paused mode."""
     return isinstance(change, ReleaseArray | AdoptArray) or (
         isinstance(change, SetPaused) and not change.on

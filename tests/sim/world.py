@@ -12,37 +12,38 @@ from typing import TYPE_CHECKING, Any
 from mdcluster.core.effects import (
     Apply,
     Effect,
-    HoldRange,
     LimitSync,
     MergeBits,
     Notify,
     PrepareDevices,
     ProbeMember,
     SetBits,
+    SetSuspendedRange,
     StartSync,
     StopSync,
-    Unblock,
+    UnblockMembers,
     WriteNonces,
     WriteSuperblocks,
     ZeroSlot,
 )
-from mdcluster.core.events import Event, Line, PeerUp
-from mdcluster.core.model import ArrayState, DeviceId, Life
+from mdcluster.core.events import Event, NodeSpec, PeerUp
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.core.timing import Timing
 from tests.sim.assembling import Assembler
 from tests.sim.checkers import Checkers
 from tests.sim.disks import Disk
 from tests.sim.hosts import Core, Host
-from tests.sim.network import Network, Weather
+from tests.sim.network import Network, NetworkQuality
 from tests.sim.shell import ArrayShell
 from tests.sim.witness import Witnesses
 from tests.sim.workload import Workload
-from tests.timings import short
+from tests.timings import short_timing
 
 if TYPE_CHECKING:
-    from tests.sim.words import Words
+    from tests.sim.replay_log import ReplayLog
 
-SIM_TIMING = short(
+SIM_TIMING = short_timing(
     apply_deadline_ms=1600,
     prepare_deadline_ms=1600,
     probe_deadline_ms=1200,
@@ -57,14 +58,14 @@ WATCHDOG_TIMING = replace(
 """Timings for hosts with watchdogs: a silent host counts as fenced once its reset is certain."""
 
 
-STAGES: tuple[type, ...] = (
+STAGE_EFFECTS: tuple[type, ...] = (
     WriteSuperblocks,
     WriteNonces,
     PrepareDevices,
     ProbeMember,
     Apply,
-    Unblock,
-    HoldRange,
+    UnblockMembers,
+    SetSuspendedRange,
     SetBits,
     MergeBits,
     ZeroSlot,
@@ -81,29 +82,48 @@ class Quirks:
 
     local_fault: str = "fail"
     re_add_delay_ms: int | None = None  # None disables automatic re-adds
-    copies_short: float = 0.0  # the probability that a sync step copies less than it should
-    sweep_us: int = 300_000  # the interval at which md clears bitmap bits of finished writes
-    keeps_needed: bool = False  # md keeps a NEEDED bit until this host has copied the chunk
+    short_step_probability: float = (
+        0.0  # the probability that a sync step copies less than it should
+    )
+    bit_clear_interval_us: int = (
+        300_000  # the interval at which md clears bitmap bits of finished writes
+    )
+    keeps_needed_bits: bool = False  # md keeps a NEEDED bit until this host has copied the chunk
     kernel_md: bool = False  # md behaves like the kernel's, as described in `mdmodel.py`
     chunk_blocks: int = 1  # the size of a bitmap chunk
     block_bytes: int = 512  # the logical block size that md gives every array
     window_max_blocks: int = 32
-    serial_holds: bool = False  # hosts must move suspended ranges in turn (Linux before 6.7)
-    jams: bool = False  # a failed write blocks md while a suspended range moves (raid10 before 6.7)
-    stalls: bool = False  # a failed write blocks md while it stops a sync (raid10, any kernel)
-    outlives: bool = False  # arrays keep running, in the same incarnation, after their daemon exits
+    serial_suspend: bool = False  # hosts must move suspended ranges in turn (Linux before 6.7)
+    range_move_blocks_md: bool = (
+        False  # a failed write blocks md while a suspended range moves (raid10 before 6.7)
+    )
+    sync_stop_blocks_md: bool = (
+        False  # a failed write blocks md while it stops a sync (raid10, any kernel)
+    )
+    arrays_outlive_daemon: bool = (
+        False  # arrays keep running, in the same incarnation, after their daemon exits
+    )
     fence_agent: bool = False  # a fence agent powers off silent hosts
-    stable_after_us: int = 0  # reads must be stable this long after a host dies; 0 means unchecked
-    seems_idle: bool = False  # hosts report no writes, so sync windows grow and slide under load
+    reads_stable_after_us: int = (
+        0  # reads must be stable this long after a host dies; 0 means unchecked
+    )
+    reports_no_writes: bool = (
+        False  # hosts report no writes, so sync windows grow and slide under load
+    )
 
     @property
     def write_count(self) -> int | None:
-        return 0 if self.seems_idle else None
+        return 0 if self.reports_no_writes else None
 
     @property
     def embedded(self) -> bool:
         """Whether md behaves like the embedded driver, because no kernel quirk is enabled."""
-        return not (self.kernel_md or self.outlives or self.jams or self.stalls)
+        return not (
+            self.kernel_md
+            or self.arrays_outlive_daemon
+            or self.range_move_blocks_md
+            or self.sync_stop_blocks_md
+        )
 
 
 class World:
@@ -113,44 +133,44 @@ class World:
         self,
         seed: int,
         core_factory: Callable[[Host], Core],
-        weather: Weather,
+        network_quality: NetworkQuality,
         *,
         timing: Timing = SIM_TIMING,
-        words: Words | None = None,
+        replay_log: ReplayLog | None = None,
         quirks: Quirks | None = None,
     ) -> None:
         self.seed = seed
         self.quirks = quirks or Quirks()
-        self.at_stage: tuple[tuple[type, ...], Callable[[Host], None]] | None = None
+        self.stage_trigger: tuple[tuple[type, ...], Callable[[Host], None]] | None = None
         self.rng = random.Random(seed)
         self.timing = timing
-        self.words = words
+        self.replay_log = replay_log
         self.now_us = 0
         self.events = 0
-        self.load: Counter[str] = Counter()
+        self.event_counts: Counter[str] = Counter()
         self.hosts: list[Host] = []
         self.disks: dict[str, Disk] = {}
-        self.lives: dict[Life, Host] = {}
-        self.dead_at_us: dict[Life, int] = {}
-        self.fence_by_hand = False
+        self.incarnations: dict[Incarnation, Host] = {}
+        self.dead_at_us: dict[Incarnation, int] = {}
+        self.manual_fencing = False
         self.reservations = None  # a `site_worlds.Reservations` if SCSI reservations fence hosts
         self.must_stay_up = False  # if set, fencing a running host is a violation
         self.fence_slow_us = 0  # extra delay before a fence provider answers
-        self.acked_by_hand: set[Life] = set()
+        self.manually_fenced: set[Incarnation] = set()
         self.make_core = core_factory
         self.make_shell: Callable[[Host], ArrayShell] = ArrayShell
-        self.network = Network(self, weather)
+        self.network = Network(self, network_quality)
         self.check = Checkers(self)
         self.workload = Workload(self)
         self.witnesses = Witnesses(self)
         self.assembler = Assembler(self)
-        self.trouble = False  # True during the phase that injects faults and commands
+        self.in_fault_phase = False  # True during the phase that injects faults and commands
         self._heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._seq = 0
 
     def add_host(self, name: str, *, spectator: bool = False) -> Host:
         host = Host(self, len(self.hosts), name, spectator=spectator)
-        host.outlives = self.quirks.outlives
+        host.arrays_outlive_daemon = self.quirks.arrays_outlive_daemon
         self.hosts.append(host)
         return host
 
@@ -159,9 +179,9 @@ class World:
         disk.data = [-self.rng.randrange(1, 1000) for _ in disk.data]
         return disk
 
-    def set_lines(self, host: Host, lines: tuple[Line, ...]) -> None:
-        host.lines = lines
-        host.lines_digest = ",".join(f"{x.name}/{x.priority}/{x.spectator}" for x in lines)
+    def set_node_specs(self, host: Host, lines: tuple[NodeSpec, ...]) -> None:
+        host.node_specs = lines
+        host.clusterips_digest = ",".join(f"{x.name}/{x.priority}/{x.spectator}" for x in lines)
 
     # --- the event queue ------------------------------------------------------------------
 
@@ -202,51 +222,53 @@ class World:
         """Whether the disk is a member, even a faulty one, in the newest state of any array."""
         return any(state.member(disk.device) for state in self.check.newest_arrays())
 
-    def dead(self, life: Life) -> bool:
+    def is_dead(self, incarnation: Incarnation) -> bool:
         """Whether the incarnation has really ended, so that none of its writes can still land."""
-        return life in self.dead_at_us
+        return incarnation in self.dead_at_us
 
-    def fenced(self, life: Life) -> bool:
+    def is_provably_fenced(self, incarnation: Incarnation) -> bool:
         """Whether a fence provider could confirm that the incarnation is dead."""
-        if not self.dead(life):
+        if not self.is_dead(incarnation):
             return False
-        owner = self.lives[life]
-        restarted = owner.up and owner.life != life  # a restart proves that the old process ended
-        return restarted or not self.fence_by_hand or life in self.acked_by_hand
+        owner = self.incarnations[incarnation]
+        restarted = (
+            owner.up and owner.incarnation != incarnation
+        )  # a restart proves that the old process ended
+        return restarted or not self.manual_fencing or incarnation in self.manually_fenced
 
-    def locked_out(self, life: Life, disks: list[Disk | None]) -> bool:
-        return all(disk is not None and life in disk.preempted for disk in disks)
+    def is_preempted(self, incarnation: Incarnation, disks: list[Disk | None]) -> bool:
+        return all(disk is not None and incarnation in disk.preempted for disk in disks)
 
     def array(self, uuid: str) -> ArrayState | None:
         return self.check.newest_array(uuid)
 
     # --- hooks that hosts call, for statistics and the replay log -------------------------
 
-    def stepping(self, host: Host, event: Event) -> None:
+    def on_event(self, host: Host, event: Event) -> None:
         """Observe an event just before the host's core handles it."""
         if type(event) is PeerUp:
-            self.witnesses.connected(host, event.life.node)
-        if self.words is not None:
-            self.words.event(self, host, event)
+            self.witnesses.connected(host, event.incarnation.node)
+        if self.replay_log is not None:
+            self.replay_log.event(self, host, event)
 
-    def saw(self, host: Host, effect: Effect) -> None:
+    def on_effect(self, host: Host, effect: Effect) -> None:
         """Count and log an effect that a host runs, and trigger a fault that waits for it."""
-        self.load[type(effect).__name__] += 1
-        if self.at_stage is not None and type(effect) in self.at_stage[0]:
-            call, self.at_stage = self.at_stage[1], None
+        self.event_counts[type(effect).__name__] += 1
+        if self.stage_trigger is not None and type(effect) in self.stage_trigger[0]:
+            call, self.stage_trigger = self.stage_trigger[1], None
             self.after_us(self.rng.randrange(1, 4_000), call, host)
-        if self.words is not None:
-            self.words.effect(self, host, effect)
+        if self.replay_log is not None:
+            self.replay_log.effect(self, host, effect)
 
-    def noticed(self, host: Host, effect: Notify) -> None:
-        self.load["seen_" + effect.kind] += 1
-        host.gave_up = host.gave_up or effect.kind == "array_left"
+    def on_notification(self, host: Host, effect: Notify) -> None:
+        self.event_counts["seen_" + effect.kind] += 1
+        host.has_left_array = host.has_left_array or effect.kind == "array_left"
         if effect.kind == "md_hangs":
             self.after_us(1_000_000, host.reset)
-        if self.words is not None:
-            self.words.effect(self, host, effect)
+        if self.replay_log is not None:
+            self.replay_log.effect(self, host, effect)
 
-    def say(self, host: Host | None, *what: object) -> None:
+    def log(self, host: Host | None, *what: object) -> None:
         """Add a line about a fault or a command to the replay log."""
-        if self.words is not None:
-            self.words.line(self, host, " ".join(str(one) for one in what))
+        if self.replay_log is not None:
+            self.replay_log.line(self, host, " ".join(str(one) for one in what))

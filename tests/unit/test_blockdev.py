@@ -36,10 +36,10 @@ def sysfs(tmp_path, monkeypatch):
         ("vda", "vdb", "wipe neither until you know"),
     ],
 )
-def test_only_a_proven_clone_is_to_be_wiped(one, other, advice):
+def test_wiping_is_advised_only_for_a_proven_clone(one, other, advice):
     assert advice in blockdev.duplicate_advice(one, other)
 
 
-def test_the_slowest_path_counts():
+def test_command_timeout_is_that_of_the_slowest_path():
     found = [blockdev.command_timeout_ms(path) for path in ("sda/sda1", "dm-0", "vda")]
     assert found == [30_000, 180_000, 0]

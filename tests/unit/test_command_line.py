@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.daemon import host
 from mdcluster.daemon import main as command
-from mdcluster.daemon.errors import EXIT_FAULT
+from mdcluster.daemon.checks import host
+from mdcluster.daemon.exit_codes import EXIT_INTERNAL_ERROR
 from mdcluster.daemon.main import main
 from mdcluster.daemon.service import Service
 
@@ -54,7 +54,7 @@ def test_two_voters_are_warned_of(tmp_path: Path, capsys: pytest.CaptureFixture[
 
 
 @pytest.mark.parametrize("there", [True, False])
-def test_a_daemon_that_would_not_start_is_no_warning(
+def test_check_fails_if_the_daemon_would_not_start(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], *, there: bool
 ) -> None:
     """`--check` uses the daemon's exit codes: 7 for a bad watchdog, 4 for a bad address."""
@@ -66,7 +66,7 @@ def test_a_daemon_that_would_not_start_is_no_warning(
     assert "other nodes cannot reach the loopback address 127.0.1.1" in capsys.readouterr().err
 
 
-def test_an_address_that_this_host_lacks_is_told(
+def test_an_address_that_this_host_lacks_is_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A missing address is a warning if the node has another address, and an error otherwise."""
@@ -76,7 +76,7 @@ def test_an_address_that_this_host_lacks_is_told(
     assert "mdclusterd: address 192.0.2.1 of node 'a'" in capsys.readouterr().err
 
 
-def test_a_clock_that_may_run_too_fast_is_told(
+def test_a_clock_that_may_run_too_fast_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """With fast clock slewing, a writer's lease could last until after the next election."""
@@ -92,7 +92,7 @@ def test_a_clock_that_may_run_too_fast_is_told(
     assert not capsys.readouterr().err
 
 
-def test_a_start_that_fails_as_nobody_foresaw_is_tried_again(
+def test_an_unexpected_start_failure_lets_systemd_retry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Python's default exit code 1 means a bad configuration, and systemd would not restart."""
@@ -101,15 +101,15 @@ def test_a_start_that_fails_as_nobody_foresaw_is_tried_again(
         raise RuntimeError("can't start new thread")
 
     monkeypatch.setattr(Service, "run", run)
-    for what_lasts in ("log_to_stderr", "take_resources"):
+    for what_lasts in ("log_to_stderr", "tune_process"):
         monkeypatch.setattr(command, what_lasts, lambda *_: None)
     (tmp_path / "clusterips").write_text(LOCAL)
-    assert main(["--name=a", f"--clusterips={tmp_path}/clusterips"]) == EXIT_FAULT
+    assert main(["--name=a", f"--clusterips={tmp_path}/clusterips"]) == EXIT_INTERNAL_ERROR
     assert "cannot start: can't start new thread" in caplog.text
     assert "Traceback" in caplog.text
 
 
-def test_the_daemon_goes_before_others_and_is_not_swapped_out() -> None:
+def test_the_daemon_is_real_time_and_locked_in_memory() -> None:
     """Memory locking needs CAP_IPC_LOCK (bit 14), and SCHED_RR needs CAP_SYS_NICE (bit 23)."""
     program = (
         "from mdcluster.daemon.resources import take_resources; import os; take_resources();"

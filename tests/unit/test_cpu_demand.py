@@ -15,4 +15,4 @@ def test_scarcity(idle, others, is_scarce):
 
 def test_this_hosts_ticks_add_up():
     ticks = read_ticks()
-    assert 0 < ticks.idle + ticks.others <= ticks.total
+    assert 0 < ticks.idle + ticks.other_programs <= ticks.total

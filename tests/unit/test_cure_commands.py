@@ -4,10 +4,10 @@ import ast
 import re
 from pathlib import Path
 
-from mdcluster.control.protocol import Reply, State, decode_answer, encode
-from mdcluster.core import cures
-from mdcluster.core.cures import Hint, mdcadm, run_first
-from mdcluster.core.reasons import Code, Reason, prefixed
+from mdcluster.control.protocol import Reply, ReplyState, decode_daemon_line, encode
+from mdcluster.core.model import cures
+from mdcluster.core.model.cures import Hint, mdcadm, run_first
+from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.tools.cli import grammar
 
 ROOT = Path(__file__).parents[2]
@@ -21,11 +21,11 @@ def test_the_text_is_made_from_the_commands():
         "first"
     )
     reason = prefixed("r", Reason(Code.BUSY, "busy", hint))
-    received = decode_answer(encode(Reply(1, State.REFUSED, reason))).text
+    received = decode_daemon_line(encode(Reply(1, ReplyState.REFUSED, reason))).text
     assert (received, received.cures) == (reason, (cure, mdcadm("--wait", "r")))
 
 
-def _word(node):
+def _sample_argument(node):
     if isinstance(node, ast.Constant):
         return node.value
     if isinstance(node, ast.JoinedStr):
@@ -41,7 +41,7 @@ def _commands():
             function = getattr(call, "func", None)
             name = getattr(function, "id", getattr(function, "attr", ""))
             if name in ("mdcadm", "run_first", "then"):
-                words = [_word(x) for x in call.args if not isinstance(x, ast.Starred)]
+                words = [_sample_argument(x) for x in call.args if not isinstance(x, ast.Starred)]
                 words += ["r"] * isinstance(call.args[-1], ast.Starred)
                 if any(str(word).startswith("--") for word in words[:2]):
                     yield words
@@ -51,14 +51,14 @@ def test_every_cure_is_a_valid_command():
     commands = list(_commands())
     assert len(commands) > 40
     for words in commands:
-        grammar.read(words)
+        grammar.parse_unchecked(words)
 
 
-_CHANGES = re.compile(
+_CHANGE_OPTION_PATTERN = re.compile(
     r"(?<!mdadm )--(activate|add|admit|adopt|assemble|deactivate|exclusive|fail|fence-ack|forget"
     r"|grow|pause|re-add|rejoin|release|remove|replace|resume|stop|transfer|zero-superblock)\b"
 )
-NO_CURES = (
+NON_CURE_PHRASES = (
     # These messages only describe an option.
     *(
         "manual: ",
@@ -71,13 +71,13 @@ NO_CURES = (
     # These messages name a command for another node, another cluster, or a later time.
     *("on another node", "leaves its cluster", "admit the node again", "before 6.18", "afterwards"),
 )
-"""Phrases of messages that name an option in `_CHANGES` but recommend no command to run now."""
+"""Phrases of messages that name an option in `_CHANGE_OPTION_PATTERN` but recommend no command to run now."""
 
 
 def _messages():
     for path in ROOT.glob("mdcluster/**/*.py"):
         text = path.read_text()
-        nodes = list(ast.walk(ast.parse(text))) if _CHANGES.search(text) else []
+        nodes = list(ast.walk(ast.parse(text))) if _CHANGE_OPTION_PATTERN.search(text) else []
         documentation = {node.value for node in nodes if isinstance(node, ast.Expr)}
         for node in nodes:
             is_text = isinstance(node, ast.Constant) and isinstance(node.value, str)
@@ -86,6 +86,6 @@ def _messages():
 
 
 def test_no_message_recommends_a_change_in_plain_text():
-    named = [text for text in _messages() if _CHANGES.search(text)]
-    assert [text for text in named if not any(words in text for words in NO_CURES)] == []
-    assert [words for words in NO_CURES if not any(words in text for text in named)] == []
+    named = [text for text in _messages() if _CHANGE_OPTION_PATTERN.search(text)]
+    assert [text for text in named if not any(words in text for words in NON_CURE_PHRASES)] == []
+    assert [words for words in NON_CURE_PHRASES if not any(words in text for text in named)] == []

@@ -8,10 +8,10 @@ import pytest
 from tests.blocks import BLOCK_BYTES
 from tests.cluster.images import fill_with_noise
 from tests.demo import workload
-from tests.demo.cluster import Happening
+from tests.demo.cluster import NodeEvent
 from tests.demo.errors import CheckError, check
 from tests.demo.story import windows_copied
-from tests.demo.view import Lines, Screen, make_view, words
+from tests.demo.view import Lines, Screen, describe_event, make_view
 from tests.demo.workload import Clients, DemoTally, copied_up_to
 
 WINDOW = 2048
@@ -49,7 +49,7 @@ def test_the_end_of_the_copy_is_found_on_the_target(disks: tuple[Path, Path]) ->
     assert copied_up_to(*disks, 1024) == 1024
 
 
-def test_a_copy_reaches_over_blocks_that_clients_wrote(disks: tuple[Path, Path]) -> None:
+def test_the_copied_range_includes_blocks_that_clients_wrote(disks: tuple[Path, Path]) -> None:
     copy(disks, 1024)
     with disks[1].open("r+b") as file:
         file.seek((64 + 800) * 512)
@@ -77,35 +77,38 @@ def test_windows_add_up(ends: list[int], sectors: int) -> None:
 def test_the_longest_write_is_not_a_read() -> None:
     tally = DemoTally()
     now_s = time.monotonic()
-    tally.took(now_s - 5, "read of block 1 on a")
-    tally.took(now_s - 2, "write of block 2 on a")
-    tally.took(now_s - 1, "write of block 3 on a")
+    tally.record_latency(now_s - 5, "read of block 1 on a")
+    tally.record_latency(now_s - 2, "write of block 2 on a")
+    tally.record_latency(now_s - 1, "write of block 3 on a")
     assert 2000 <= tally.longest_write_ms < 5000 <= tally.longest_ms
-    assert tally.longest.startswith("read")
+    assert tally.longest_request.startswith("read")
 
 
 def test_clients_write_ahead_or_behind() -> None:
     clients = Clients({"a": Path("a"), "b": Path("b")}, 20_000 * BLOCK_SECTORS)
-    assert len(clients.ahead) + len(clients.behind) == len(clients.blocks)
-    assert min(block.number for block in clients.ahead) >= 10_000
-    assert max(block.number for block in clients.behind) < 10_000
-    assert {block.owner for block in clients.ahead} == {0, 1}
+    assert len(clients.upper_blocks) + len(clients.lower_blocks) == len(clients.blocks)
+    assert min(block.number for block in clients.upper_blocks) >= 10_000
+    assert max(block.number for block in clients.lower_blocks) < 10_000
+    assert {block.owner for block in clients.upper_blocks} == {0, 1}
     assert (clients.writes, clients.reads, clients.longest_write_ms) == (0, 0, 0)
 
 
-def test_events_in_words() -> None:
+def test_event_texts() -> None:
     names = {"5d8e": "a", "77aa": "data"}
-    event = Happening(0.0, "b", "writer_changed", {"node": "5d8e", "term": 3})
-    assert words(event, names) == "a is the writer of term 3"
-    new = Happening(0.0, "b", "node_up", {"node": "1f00", "name": "c"})
-    assert words(new, names) == "c is connected"
-    committed = Happening(0.0, "b", "committed", {"key": "77aa", "term": 3, "seq": 4})
-    assert words(committed, names) == "commit 3.4 of data"
+    event = NodeEvent(0.0, "b", "writer_changed", {"node": "5d8e", "term": 3})
+    assert describe_event(event, names) == "a is the writer of term 3"
+    new = NodeEvent(0.0, "b", "node_up", {"node": "1f00", "name": "c"})
+    assert describe_event(new, names) == "c is connected"
+    committed = NodeEvent(0.0, "b", "committed", {"key": "77aa", "term": 3, "seq": 4})
+    assert describe_event(committed, names) == "commit 3.4 of data"
 
 
-def test_an_event_that_has_no_words_is_told_with_its_facts() -> None:
-    assert words(Happening(0.0, "a", "new_thing", {"x": 1, "y": "z"}), {}) == "new thing: x 1, y z"
-    assert words(Happening(0.0, "a", "node_up", {"who": "x"}), {}) == "node up: who x"
+def test_an_unknown_event_is_shown_with_its_fields() -> None:
+    assert (
+        describe_event(NodeEvent(0.0, "a", "new_thing", {"x": 1, "y": "z"}), {})
+        == "new thing: x 1, y z"
+    )
+    assert describe_event(NodeEvent(0.0, "a", "node_up", {"who": "x"}), {}) == "node up: who x"
 
 
 def test_lines_where_there_is_no_terminal(capsys: pytest.CaptureFixture[str]) -> None:
@@ -118,7 +121,7 @@ def test_lines_where_there_is_no_terminal(capsys: pytest.CaptureFixture[str]) ->
     assert printed[-1].split() == ["election", "0.7", "s"]
 
 
-def test_a_check_that_fails_says_what() -> None:
+def test_a_failed_check_raises_with_its_message() -> None:
     check(True, "never said")
     with pytest.raises(CheckError, match="copied twice"):
         check(False, "3 MiB copied twice")

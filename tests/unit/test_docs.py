@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.waits import Cause
+from mdcluster.core.model.waits import WaitCause
 from tests.sim.planted import PLANTED
 
 ROOT = Path(__file__).parents[2]
@@ -13,7 +13,7 @@ PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("test
 INVARIANTS = (ROOT / "docs/internals/INVARIANTS.md").read_text(encoding="utf-8")
 
 
-def _named(kind: str) -> list[str]:
+def _names_listed_under(kind: str) -> list[str]:
     """Return the names in backticks on the "- KIND:" lines of `INVARIANTS.md`."""
     lines = re.findall(rf"^- {kind}: (.*)$", INVARIANTS, re.MULTILINE)
     return [name for line in lines for name in re.findall(r"`([^`]+)`", line)]
@@ -33,17 +33,24 @@ def test_every_invariant_names_tests() -> None:
 
 
 def test_named_tests_exist() -> None:
-    missing = [n for kind in ("cluster", "unit") for n in _named(kind) if not _has_test(kind, n)]
+    missing = [
+        n
+        for kind in ("cluster", "unit")
+        for n in _names_listed_under(kind)
+        if not _has_test(kind, n)
+    ]
     assert missing == []
 
 
 def test_named_scenarios_exist() -> None:
     folder = ROOT / "tests/scenarios"
-    assert [n for n in _named("scenarios") if not (folder / f"{n}.txt").is_file()] == []
+    assert [
+        n for n in _names_listed_under("scenarios") if not (folder / f"{n}.txt").is_file()
+    ] == []
 
 
 def test_every_planted_bug_stands_for_an_invariant() -> None:
-    assert set(_named("planted")) == set(PLANTED)
+    assert set(_names_listed_under("planted")) == set(PLANTED)
 
 
 def _anchors(page):
@@ -68,7 +75,7 @@ def test_readme_links_every_page():
 
 def test_troubleshooting_names_every_cause_of_waiting() -> None:
     text = (ROOT / "docs/guide/TROUBLESHOOTING.md").read_text(encoding="utf-8")
-    assert [cause for cause in Cause if f"`{cause}`" not in text] == []
+    assert [cause for cause in WaitCause if f"`{cause}`" not in text] == []
 
 
 def test_architecture_names_every_file_of_the_core() -> None:

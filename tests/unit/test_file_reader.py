@@ -4,7 +4,7 @@ import os
 import signal
 from pathlib import Path
 
-from mdcluster.daemon.mdstat import _KernelFile
+from mdcluster.daemon.mdstat.publisher import _KernelFile
 
 
 def children():
@@ -12,7 +12,7 @@ def children():
     return {int(pid) for task in tasks for pid in task.read_text().split()}
 
 
-def test_it_reads_anew_each_time_and_is_replaced_if_killed(tmp_path):
+def test_the_child_rereads_the_file_and_is_replaced_if_killed(tmp_path):
     path, before = tmp_path / "mdstat", children()
     path.write_text("one\n" * 50_000)
     file = _KernelFile(path, None, in_child=True)

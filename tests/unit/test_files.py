@@ -13,7 +13,7 @@ from mdcluster.config.identity import StateLock, load_or_create
 from mdcluster.config.settings import load_settings
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.store import Store
-from mdcluster.tools import mdadmconf
+from mdcluster.tools.mdadm import mdadmconf
 
 
 def test_no_more_is_read_than_was_asked_for(tmp_path: Path) -> None:
@@ -35,10 +35,10 @@ def test_a_pipe_is_read_to_its_end(tmp_path: Path) -> None:
     writer.join()
 
 
-def test_a_pipe_without_a_writer_keeps_nobody_waiting(
+def test_reading_a_pipe_without_a_writer_times_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(files, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(files, "READ_TIMEOUT_S", 0.01)
     with StateLock.acquire(tmp_path) as lock:
         for name in ("node", "journal"):
             os.mkfifo(tmp_path / name)

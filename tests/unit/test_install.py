@@ -17,7 +17,7 @@ def files(folder: Path) -> set[str]:
     return {str(path.relative_to(folder)) for path in folder.rglob("*") if not path.is_dir()}
 
 
-def test_uninstall_leaves_what_is_the_hosts_own(tmp_path: Path) -> None:
+def test_uninstall_keeps_configuration_and_state(tmp_path: Path) -> None:
     own = {"etc/clusterips", "etc/mdcluster.toml", "var/lib/mdcluster/journal"}
     for name in (*own, "usr/local/bin/mdcadm", "opt/mdcluster/bin/mdcadm"):
         path = tmp_path / name

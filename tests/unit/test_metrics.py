@@ -12,8 +12,8 @@ from prometheus_client import Metric
 from mdcluster.config.address import Address
 from mdcluster.config.errors import SettingsError
 from mdcluster.config.settings import parse_settings
-from mdcluster.core.effects import HoldRange
-from mdcluster.core.messages import HoldReport
+from mdcluster.core.effects import SetSuspendedRange
+from mdcluster.core.messages import SuspendedRangeReport
 from mdcluster.hostfiles import SHARE
 from mdcluster.metrics import server
 from mdcluster.metrics.recorder import Recorder
@@ -39,14 +39,14 @@ def test_listen():
 def test_a_suspended_range_ages_until_it_moves():
     now_s = 0
     recorder = Recorder("a", lambda: now_s)
-    recorder.on_effects([HoldRange("r", 0, 8)])
+    recorder.on_effects([SetSuspendedRange("r", 0, 8)])
     now_s = 5
-    recorder.on_effects([HoldRange("r", 0, 8)])
-    assert recorder.suspended_ages_s([HoldReport("r", 1, 0, 8, 0)]) == {"r": 5}
-    recorder.on_effects([HoldRange("r", 8, 16)])
+    recorder.on_effects([SetSuspendedRange("r", 0, 8)])
+    assert recorder.suspended_ages_s([SuspendedRangeReport("r", 1, 0, 8, 0)]) == {"r": 5}
+    recorder.on_effects([SetSuspendedRange("r", 8, 16)])
     now_s = 7
-    assert recorder.suspended_ages_s([HoldReport("r", 1, 8, 16, 8)]) == {"r": 2}
-    assert recorder.suspended_ages_s([HoldReport("r", 1, 0, 0, 16)]) == {}
+    assert recorder.suspended_ages_s([SuspendedRangeReport("r", 1, 8, 16, 8)]) == {"r": 2}
+    assert recorder.suspended_ages_s([SuspendedRangeReport("r", 1, 0, 0, 16)]) == {}
 
 
 async def test_a_busy_port_and_slow_scrapers_block_nothing(monkeypatch, caplog):

@@ -10,19 +10,21 @@ import pytest
 from mdcluster.config.errors import IdentityError
 from mdcluster.config.identity import StateLock, load_or_create
 from mdcluster.config.settings import parse_settings
-from mdcluster.core.messages import Beat
-from mdcluster.core.model import CLUSTER_KEY, Entry, LeaveRecord, Life, Promise
+from mdcluster.core.messages import Heartbeat
+from mdcluster.core.model.array import LeaveRecord
+from mdcluster.core.model.cluster import Entry, HardState
+from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
 from mdcluster.core.timing import digest
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.notes import Notes, read_notes
+from mdcluster.md.kernel.device.takeover_file import TakeoverNotes, read_notes
 from mdcluster.md.salvage import has_poison
-from mdcluster.members.area import ENTRY_CODEC
 from mdcluster.members.leave_records import encode_record
-from mdcluster.members.nonceblock import Nonce, decode_nonce
+from mdcluster.members.nonce_format import Nonce, decode_nonce
+from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.metadata import cluster_area, rings
 from mdcluster.metadata.scan import read_member
 from mdcluster.runtime.loop import CODEC
-from mdcluster.runtime.store import EntryRecord, PromiseRecord, Store
+from mdcluster.runtime.store import EntryRecord, HardStateRecord, Store
 from tests.cluster.images import data_area
 from tests.unit.members import kit
 
@@ -51,7 +53,7 @@ def test_everything_that_a_release_stored_opens(release, tmp_path):
     store = Store.open(tmp_path / "state", fresh=False)
     store.close()
     assert store.path.read_bytes().startswith(b"mdcjrnl%d " % LEVELS[release])
-    cluster, array = (record.entry for record in store.memory.entries.values())
+    cluster, array = (record.entry for record in store.contents.entries.values())
     assert (cluster.state.level, cluster.state.voters[0].node) == (LEVELS[release], str(node))
     assert [member.state for member in array.state.members] == ["in_sync", "in_sync", "faulty"]
     for image in (tmp_path / "images/d0", tmp_path / "images/d1"):
@@ -61,30 +63,30 @@ def test_everything_that_a_release_stored_opens(release, tmp_path):
         assert ENTRY_CODEC.decode_as(Entry, member.rings[0].newest("array").payload) == array
         assert data_area(image).rstrip(b"\0") == b"\x5a" * 65536
     vote = (tmp_path / "vote").read_bytes()
-    assert CODEC.decode(vote).vector == (cluster, array)
+    assert CODEC.decode(vote).entries == (cluster, array)
     assert CODEC.encode(CODEC.decode(vote)) == vote
-    assert CODEC.decode((tmp_path / "beat").read_bytes()) == Beat(2, 7, 5, ())
+    assert CODEC.decode((tmp_path / "beat").read_bytes()) == Heartbeat(2, 7, 5, ())
     nonce = decode_nonce((tmp_path / "nonce").read_bytes())
     assert nonce == Nonce(UUID(int=1), UUID(int=2), b"n" * 16)
     members = {"sdb": ((8, 16), "d", "/dev/sdb")}
-    assert read_notes(tmp_path / "notes") == Notes("array", 24, False, members)
+    assert read_notes(tmp_path / "notes") == TakeoverNotes("array", 24, False, members)
 
 
 @pytest.mark.parametrize("level", [3, 4, 5, 6])
 def test_a_journal_keeps_its_format_until_the_level_rises(tmp_path, level):
     unpack("bb6213a", tmp_path)
     store = Store.open(tmp_path / "state", fresh=False)
-    store.append([PromiseRecord(Promise(9, None))])
+    store.append([HardStateRecord(HardState(9, None))])
     assert store.path.read_bytes().startswith(b"mdcjrnl2 ")
-    old = store.memory.entries[CLUSTER_KEY].entry
-    new = replace(old, stamp=old.stamp.next(9), state=replace(old.state, level=level))
-    store.append([EntryRecord(new, old.stamp)])
+    old = store.contents.entries[CLUSTER_KEY].entry
+    new = replace(old, version=old.version.next(9), state=replace(old.state, level=level))
+    store.append([EntryRecord(new, old.version)])
     store.close()
     assert store.path.read_bytes().startswith(b"mdcjrnl%d " % level)
     again = Store.open(tmp_path / "state", fresh=False)
     again.close()
-    assert again.memory == store.memory
-    assert len(again.memory.entries) == 2
+    assert again.contents == store.contents
+    assert len(again.contents.entries) == 2
 
 
 def test_an_empty_file_has_the_timing_digest_of_the_first_release():
@@ -99,7 +101,7 @@ def test_timings_that_fit_only_the_old_defaults_stay_valid():
 
 def test_the_notes_of_an_array_with_error_gates_open():
     members = {"dm-3": ((8, 16), "d", "/dev/sdb"), "sdc": ((8, 32), "e", "/dev/sdc")}
-    expected = Notes("array", 24, False, members, False, ("dm-3",), ("e",), ("d",))
+    expected = TakeoverNotes("array", 24, False, members, False, ("dm-3",), ("e",), ("d",))
     assert read_notes(Path(__file__).parents[1] / "fixtures/notes-2/md_data.json") == expected
 
 
@@ -119,7 +121,7 @@ async def test_newer_metadata_on_a_member_is_not_overwritten(module, tmp_path, m
     host = kit.Host(tmp_path)
     with monkeypatch.context() as later_release:
         later_release.setattr(module, "VERSION", 2)
-        state = await host.create(kit.creation(*paths))
+        state = await host.create(kit.create_request(*paths))
     before = [Path(path).read_bytes() for path in paths]
     host.gate.open(2, 1000)
     written, failed = await host.members.write_superblocks(kit.entry(state, term=2))
@@ -128,11 +130,11 @@ async def test_newer_metadata_on_a_member_is_not_overwritten(module, tmp_path, m
     assert [Path(path).read_bytes() for path in paths] == before
 
 
-def test_leave_record_1():
+def test_leave_record_format_1_is_unchanged():
     """The daemon recognises a leave record by comparing bytes, so the encoding must not change."""
-    record = LeaveRecord(str(UUID(int=1)), Life(str(UUID(int=2)), "boot"), 3, clean=True)
+    record = LeaveRecord(str(UUID(int=1)), Incarnation(str(UUID(int=2)), "boot"), 3, clean=True)
     assert encode_record(record) == (FIXTURES / "leave-record-1").read_bytes().ljust(4096, b"\0")
 
 
-def test_poison_1():
+def test_poison_format_1_is_recognised():
     assert has_poison(4096, (FIXTURES / "poison-1").read_bytes())

@@ -4,16 +4,16 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model import Life
+from mdcluster.core.model.ids import Incarnation
 from mdcluster.daemon.revocation import Revocations
 
 FIXTURE = Path(__file__).parents[1] / "fixtures/revoked-1.json"
-REVOKED = Life("5b0c7e52-3f1a-4c8d-9a6e-2d4f8b1c7e90", "boot")
-OTHER = Life("0e9d3c41-7b62-4f05-8c1a-6a5b4d3e2f10", "boot")
+REVOKED = Incarnation("5b0c7e52-3f1a-4c8d-9a6e-2d4f8b1c7e90", "boot")
+OTHER = Incarnation("0e9d3c41-7b62-4f05-8c1a-6a5b4d3e2f10", "boot")
 
 
 def names(state_dir, *runners):
-    return Revocations(state_dir, view=None, feed=None).listed_names(runners)
+    return Revocations(state_dir, view=None, feed=None).unfenced_names(runners)
 
 
 def test_the_stored_file_names_a_revoked_node_that_still_runs_an_array(tmp_path):

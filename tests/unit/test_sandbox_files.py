@@ -11,7 +11,7 @@ import pytest
 from mdcluster.config.clusterips import load_cluster_file
 from mdcluster.config.settings import Settings, load_settings
 from mdcluster.daemon.main import main
-from mdcluster.daemon.sandbox_files import NODES, open_sandbox
+from mdcluster.daemon.sandbox.files import NODES, open_sandbox
 
 
 @pytest.fixture

@@ -12,16 +12,16 @@ from mdcluster.core.timing import (
     CLOCK_TICK_MS,
     LEVEL_2_DEFAULTS,
     RULES,
-    Rule,
     Timing,
+    TimingRule,
     digest,
     limits,
-    mends,
     proof,
+    suggest_fixes,
     violations,
     withhold_after,
 )
-from tests.timings import short
+from tests.timings import short_timing
 
 PPM = 1_000_000
 drifts = st.integers(1, 100_000)
@@ -31,15 +31,15 @@ spans = st.integers(1, 120_000)
 @st.composite
 def timings(draw: st.DrawFn) -> Timing:
     """Draw timings whose fields are each within their limits. The timings may violate rules."""
-    return short(**{f.name: draw(st.integers(*limits(f.name))) for f in fields(Timing)})
+    return short_timing(**{f.name: draw(st.integers(*limits(f.name))) for f in fields(Timing)})
 
 
 def test_defaults_are_safe() -> None:
-    assert violations(Timing()) == violations(short()) == []
+    assert violations(Timing()) == violations(short_timing()) == []
 
 
 def test_derived_spans() -> None:
-    timing = short()
+    timing = short_timing()
     assert timing.lease_usable_ms == 499
     assert timing.sticky_ms == timing.withhold_ms == 502
     assert timing.io_lease_usable_ms == 698
@@ -47,7 +47,7 @@ def test_derived_spans() -> None:
 
 
 def test_the_watchdog_counts_three_times() -> None:
-    timing = short(watchdog_ms=10_000)
+    timing = short_timing(watchdog_ms=10_000)
     assert violations(timing) == []
     sum_ms = 700 + 300 + 3 * 10_000 + 30_000
     fence_ms = timing.watchdog_fence_ms
@@ -56,20 +56,20 @@ def test_the_watchdog_counts_three_times() -> None:
 
 
 @given(drifts, spans)
-def test_who_stops_is_early_and_who_waits_is_late(drift_ppm: int, span_ms: int) -> None:
+def test_shrink_ends_early_and_stretch_ends_late(drift_ppm: int, span_ms: int) -> None:
     """Exact fractions check the slowest and the fastest clock, with one tick lost to rounding."""
-    timing = short(drift_ppm=drift_ppm)
+    timing = short_timing(drift_ppm=drift_ppm)
     slow, fast = Fraction(PPM - drift_ppm, PPM), Fraction(PPM + drift_ppm, PPM)
-    assert timing.shrink(span_ms) / slow <= span_ms
-    assert (timing.stretch(span_ms) - CLOCK_TICK_MS) / fast >= span_ms
-    waited = (timing.outlast(span_ms) - CLOCK_TICK_MS) / fast
+    assert timing.shorten_for_drift(span_ms) / slow <= span_ms
+    assert (timing.lengthen_for_drift(span_ms) - CLOCK_TICK_MS) / fast >= span_ms
+    waited = (timing.on_any_clock(span_ms) - CLOCK_TICK_MS) / fast
     assert waited * slow >= span_ms
 
 
 @given(drifts, st.integers(1, 60_000))
 def test_two_gates_are_never_open_together(drift_ppm: int, lease_ms: int) -> None:
     """The worst case is a slow writer clock, a fast voter clock, no delay and one lost tick."""
-    timing = short(drift_ppm=drift_ppm, lease_ms=lease_ms)
+    timing = short_timing(drift_ppm=drift_ppm, lease_ms=lease_ms)
     gate_shut = Fraction(timing.lease_usable_ms * PPM, PPM - drift_ppm)
     for wait_ms in (timing.sticky_ms, timing.withhold_ms):
         voter_free = Fraction((wait_ms - CLOCK_TICK_MS) * PPM, PPM + drift_ppm)
@@ -77,41 +77,43 @@ def test_two_gates_are_never_open_together(drift_ppm: int, lease_ms: int) -> Non
 
 
 @given(st.integers(1, 60_000), st.integers(1, 60_000))
-def test_a_longer_lease_of_the_last_life_is_waited_for(before_ms: int, lease_ms: int) -> None:
-    timing = short(lease_ms=lease_ms)
+def test_a_longer_lease_of_the_previous_incarnation_is_waited_for(
+    before_ms: int, lease_ms: int
+) -> None:
+    timing = short_timing(lease_ms=lease_ms)
     assert withhold_after(timing, before_ms) >= timing.withhold_ms
     assert withhold_after(timing, before_ms) >= replace(timing, lease_ms=before_ms).withhold_ms
 
 
 BROKEN = [
-    (short(heartbeat_ms=170), "lease survives two lost heartbeats"),
-    (short(election_min_ms=505), "election after lease expiry"),
-    (short(election_min_ms=505), "vote after restart"),
-    (short(election_max_ms=640), "split votes resolve"),
-    (short(suspect_ms=239), "suspicion tolerates a lost heartbeat"),
-    (short(suspect_ms=698), "suspicion before I/O lease expiry"),
-    (short(heartbeat_ms=240), "I/O lease survives two lost heartbeats"),
-    (short(evict_ms=700), "eviction after I/O lease expiry"),
-    (short(grace_ms=99), "grace covers draining writes"),
-    (short(watchdog_ms=1000, election_max_ms=1100), "watchdog outlasts an election"),
+    (short_timing(heartbeat_ms=170), "lease survives two lost heartbeats"),
+    (short_timing(election_min_ms=505), "election after lease expiry"),
+    (short_timing(election_min_ms=505), "vote after restart"),
+    (short_timing(election_max_ms=640), "split votes resolve"),
+    (short_timing(suspect_ms=239), "suspicion tolerates a lost heartbeat"),
+    (short_timing(suspect_ms=698), "suspicion before I/O lease expiry"),
+    (short_timing(heartbeat_ms=240), "I/O lease survives two lost heartbeats"),
+    (short_timing(evict_ms=700), "eviction after I/O lease expiry"),
+    (short_timing(grace_ms=99), "grace covers draining writes"),
+    (short_timing(watchdog_ms=1000, election_max_ms=1100), "watchdog outlasts an election"),
     (
-        short(watchdog_ms=10_000, lease_ms=701, election_min_ms=800),
+        short_timing(watchdog_ms=10_000, lease_ms=701, election_min_ms=800),
         "I/O lease covers the writer lease",
     ),
-    (short(watchdog_ms=10_500), "watchdog in whole seconds"),
-    (short(apply_deadline_ms=1000), "apply_deadline outlasts eviction"),
-    (short(prepare_deadline_ms=1000), "prepare_deadline outlasts eviction"),
-    (short(probe_deadline_ms=1000), "probe_deadline outlasts eviction"),
-    (short(hold_deadline_ms=1000), "hold_deadline outlasts eviction"),
-    (short(probe_deadline_ms=5001), "probe within apply deadline"),
-    (short(device_timeout_ms=10_000), "write deadline before device timeout"),
-    (short(hold_target_ms=2501), "hold target below its deadline"),
-    (short(retry_min_ms=2001), "backoff grows"),
+    (short_timing(watchdog_ms=10_500), "watchdog in whole seconds"),
+    (short_timing(apply_deadline_ms=1000), "apply_deadline outlasts eviction"),
+    (short_timing(prepare_deadline_ms=1000), "prepare_deadline outlasts eviction"),
+    (short_timing(probe_deadline_ms=1000), "probe_deadline outlasts eviction"),
+    (short_timing(hold_deadline_ms=1000), "hold_deadline outlasts eviction"),
+    (short_timing(probe_deadline_ms=5001), "probe within apply deadline"),
+    (short_timing(device_timeout_ms=10_000), "write deadline before device timeout"),
+    (short_timing(hold_target_ms=2501), "hold target below its deadline"),
+    (short_timing(retry_min_ms=2001), "backoff grows"),
 ]
 
 
 @pytest.mark.parametrize(("timing", "name"), BROKEN)
-def test_each_inequality_refuses(timing: Timing, name: str) -> None:
+def test_each_broken_rule_is_reported(timing: Timing, name: str) -> None:
     told = [text for text in violations(timing) if text.startswith(f"{name}: ")]
     assert len(told) == 1
     assert "does not hold; " in told[0]
@@ -124,7 +126,7 @@ def test_every_inequality_has_a_case() -> None:
 
 
 def test_a_violation_says_what_to_change() -> None:
-    (text,) = violations(short(suspect_ms=200))
+    (text,) = violations(short_timing(suspect_ms=200))
     assert text.startswith(
         "suspicion tolerates a lost heartbeat: 2 x heartbeat_ms = 240 <= suspect_ms = 200 does "
         "not hold; raise suspect_ms from 200 to at least 240, or lower heartbeat_ms from 120 to "
@@ -133,19 +135,19 @@ def test_a_violation_says_what_to_change() -> None:
 
 
 @given(timings(), st.sampled_from(RULES))
-def test_each_named_change_mends_and_is_the_nearest(timing: Timing, rule: Rule) -> None:
-    assume(not rule.holds(timing))
-    for name, value in mends(rule, timing):
+def test_each_suggested_fix_works_and_is_minimal(timing: Timing, rule: TimingRule) -> None:
+    assume(not rule.is_satisfied(timing))
+    for name, value in suggest_fixes(rule, timing):
         low, high = limits(name)
         now = getattr(timing, name)
         assert low <= value <= high
-        assert rule.holds(replace(timing, **{name: value}))
+        assert rule.is_satisfied(replace(timing, **{name: value}))
         step = 1 if value > now else -1
-        assert not rule.holds(replace(timing, **{name: value - step}))
+        assert not rule.is_satisfied(replace(timing, **{name: value - step}))
 
 
 @given(timings())
-def test_every_set_gets_a_proof_that_agrees(timing: Timing) -> None:
+def test_the_proof_agrees_with_the_violations(timing: Timing) -> None:
     violated = [line for line in proof(timing) if "VIOLATED" in line]
     assert len(violated) == len(violations(timing))
     assert digest(timing) == digest(replace(timing))
@@ -155,19 +157,19 @@ def test_every_set_gets_a_proof_that_agrees(timing: Timing) -> None:
 def test_values_out_of_limits_are_refused_by_name(name: str) -> None:
     low, high = limits(name)
     for value in (low - 1, high + 1, -(10**9), 10**12):
-        timing = short(**{name: value})
+        timing = short_timing(**{name: value})
         assert violations(timing) == [f"{name} = {value}: expected {low} to {high}"]
         assert any("VIOLATED" in line or "expected" in line for line in proof(timing))
 
 
 @pytest.mark.parametrize("name", LEVEL_2_DEFAULTS)
 def test_the_digest_covers_every_field_of_level_2(name: str) -> None:
-    changed = short(**{name: getattr(short(), name) + 1})
-    assert digest(changed) != digest(short())
+    changed = short_timing(**{name: getattr(short_timing(), name) + 1})
+    assert digest(changed) != digest(short_timing())
 
 
 def test_the_proof_states_the_main_numbers() -> None:
-    text = "\n".join(proof(short(watchdog_ms=10_000)))
+    text = "\n".join(proof(short_timing(watchdog_ms=10_000)))
     for part in ("lease_usable_ms = 499", "sticky_ms = withhold_ms = 502", "watchdog_fence_ms = "):
         assert part in text
     assert "VIOLATED" not in text
@@ -186,7 +188,7 @@ def test_the_manual_names_every_field_default_and_inequality() -> None:
         assert told[field.name] == str(getattr(Timing(), field.name))
     cells = {row[0]: row[2] for row in rows if len(row) == 3}
     for rule in RULES:
-        if not rule.of_watchdog:
+        if not rule.needs_watchdog:
             numbers = f"{rule.left_ms(Timing())} <= {rule.right_ms(Timing())}"
             assert cells[rule.name] == numbers
         assert rule.name in cells

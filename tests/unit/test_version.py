@@ -12,9 +12,9 @@ from packaging.version import Version
 
 from mdcluster.config import keystore
 from mdcluster.config.identity import render_identity
-from mdcluster.core.features import LEVEL
-from mdcluster.md.kernel.notes import Notes, write_notes
-from mdcluster.members import leave_records, nonceblock
+from mdcluster.core.model.features import LEVEL
+from mdcluster.md.kernel.device.takeover_file import TakeoverNotes, write_notes
+from mdcluster.members import leave_records, nonce_format
 from mdcluster.metadata import cluster_area
 from mdcluster.witness import disk
 from tests.fixtures.record_fields import ROOTS
@@ -48,14 +48,14 @@ def formats_of_this_build(folder):
     for path in (ROOT / "tests/fixtures").iterdir():
         if named := re.fullmatch(r"(?!level)([a-z-]+)-(\d+)(\..*)?", path.name):
             found[named[1]] = max(found.get(named[1], 0), int(named[2]))
-    write_notes(folder / "notes", Notes("array", 24, False, {}, gated=("dm-3",)))
+    write_notes(folder / "notes", TakeoverNotes("array", 24, False, {}, gated=("dm-3",)))
     return found | {
         "feature level": LEVEL,
         "records": fingerprint([root for roots in ROOTS.values() for root in roots], LEVEL),
         "cluster area": cluster_area.VERSION,
         "identity": int(render_identity(UUID(int=1)).split()[1]),
         "leave-record": leave_records._VERSION,
-        "nonce": nonceblock._VERSION,
+        "nonce": nonce_format._VERSION,
         "notes": json.loads((folder / "notes").read_text())["format"],
         "quorum-disk": disk.VERSION,
         "secret-key": int(keystore._HEADER.split()[1]),

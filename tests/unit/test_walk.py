@@ -9,14 +9,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.control.arrays import ArrayDetail, MemberInfo, MemberWord, SnapshotInfo
+from mdcluster.control.arrays import ArrayDetail, MemberInfo, MemberStateName, SnapshotInfo
 from mdcluster.control.verbs import ARGS, ChangeArgs, Verb
 from tests.cluster.harness import Cluster
 from tests.walk import disasters, model, quota
 from tests.walk.arrays import MIB, Array
 from tests.walk.checks import unequal_chunks
-from tests.walk.copies.results import RESULTS, UNCHECKED
-from tests.walk.moves import EXCLUDED, View, comeback, moves
+from tests.walk.copies.results import POSTCONDITIONS, UNCHECKED
+from tests.walk.moves import EXCLUDED, ArrayView, moves, restore_move
 from tests.walk.nodes import TOPOLOGIES
 
 
@@ -32,7 +32,9 @@ def stopped_mirror(array):
         with image.path.open("r+b") as file:
             file.seek(4096 + 168)
             file.write(uuid.uuid4().bytes)
-    members = tuple(MemberInfo(n, n, MemberWord.IN_SYNC, array.images[n].device) for n in (0, 1))
+    members = tuple(
+        MemberInfo(n, n, MemberStateName.IN_SYNC, array.images[n].device) for n in (0, 1)
+    )
     return ArrayDetail("r", "", 1, 0, 0, 2, 16384, 16384, "inactive", members, 0, 0, 0)
 
 
@@ -51,13 +53,13 @@ def test_every_change_is_a_move_or_excluded_with_a_reason(array):
         awake="a",
         listening="a",
         awake_voters="a",
-        replaced="b",
+        reinstalled="b",
     )
     snapshot = SnapshotInfo("snap", "", "r", "", 0, True, 0, True, ())
     detail = stopped_mirror(array)._replace(snapshot=snapshot)
-    offered = moves(View(nodes, array, detail, random.Random(0)))
-    array.handover, array.released_images = SimpleNamespace(verb=Verb.RELEASE), list
-    offered.append(comeback(array, "a"))
+    offered = moves(ArrayView(nodes, array, detail, random.Random(0)))
+    array.last_handover, array.released_images = SimpleNamespace(verb=Verb.RELEASE), list
+    offered.append(restore_move(array, "a"))
     for move in offered:
         ARGS[move.verb](proposal="id", **move.args)
     changes = {verb for verb, args in ARGS.items() if issubclass(args, ChangeArgs)}
@@ -67,7 +69,7 @@ def test_every_change_is_a_move_or_excluded_with_a_reason(array):
 
 def test_every_change_has_a_check_of_its_result_or_a_reason():
     changes = {verb for verb, args in ARGS.items() if issubclass(args, ChangeArgs)}
-    assert changes - RESULTS.keys() == UNCHECKED.keys()
+    assert changes - POSTCONDITIONS.keys() == UNCHECKED.keys()
 
 
 def test_a_read_must_find_the_last_acknowledged_write_or_a_later_one():
@@ -99,7 +101,7 @@ def test_a_growth_without_a_resync_leaves_unequal_copies(array):
     assert unequal_chunks(array, detail._replace(array_sectors=9 * MIB // 512)) == [136]
 
 
-def test_a_walk_that_did_too_little_is_void():
+def test_a_walk_with_too_little_activity_fails_its_quota():
     plenty = Counter(dict.fromkeys([*quota.PER_MINUTE, "fail done"], 10**6))
     assert quota.shortfall(plenty, 60) == []
     assert quota.shortfall(Counter({**plenty, "kill": 0}), 60) == ["kill: 0 of 2"]

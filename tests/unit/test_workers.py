@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster import workers as module
-from mdcluster.workers import SPARE_MAX, AccessLateError, Workers, told_of_threads
+from mdcluster.workers import IDLE_THREADS_MAX, IoTimeoutError, Workers, reporting_thread_crashes
 
 
 async def test_results_and_errors_come_back() -> None:
@@ -20,7 +20,7 @@ async def test_results_and_errors_come_back() -> None:
     assert workers.outstanding == 0
 
 
-async def test_one_at_a_time_on_a_device_and_others_at_once() -> None:
+async def test_accesses_are_serial_per_device_and_parallel_across_devices() -> None:
     workers, inside, go = Workers(), threading.Semaphore(0), threading.Event()
     seen: list[str] = []
 
@@ -43,10 +43,10 @@ async def test_one_at_a_time_on_a_device_and_others_at_once() -> None:
 
 async def test_a_late_access_keeps_its_device_until_it_returns() -> None:
     workers, go = Workers(), threading.Event()
-    with pytest.raises(AccessLateError, match="no answer within 20 ms"):
+    with pytest.raises(IoTimeoutError, match="no answer within 20 ms"):
         await workers.run("a", 20, lambda: go.wait(10))
-    assert workers.is_late("a")
-    with pytest.raises(AccessLateError, match="I/O request timed out"):
+    assert workers.is_overdue("a")
+    with pytest.raises(IoTimeoutError, match="I/O request timed out"):
         await workers.run("a", 10_000, lambda: None)
     assert await workers.run("b", 1000, lambda: 1) == 1
     go.set()
@@ -58,7 +58,7 @@ async def test_waiting_for_a_turn_has_the_same_deadline() -> None:
     workers, go = Workers(), threading.Event()
     first = asyncio.create_task(workers.run("a", 10_000, lambda: go.wait(10)))
     await asyncio.sleep(0)
-    with pytest.raises(AccessLateError):
+    with pytest.raises(IoTimeoutError):
         await workers.run("a", 20, lambda: None)
     go.set()
     assert await first
@@ -72,19 +72,19 @@ async def test_more_healthy_devices_than_threads_take_turns() -> None:
     assert max(await asyncio.gather(*runs)) <= 2
 
 
-async def test_lost_threads_are_bounded() -> None:
+async def test_hung_threads_are_bounded() -> None:
     workers, go = Workers(threads_max=2), threading.Event()
     for key in "ab":
-        with pytest.raises(AccessLateError):
+        with pytest.raises(IoTimeoutError):
             await workers.run(key, 10, lambda: go.wait(10))
-    with pytest.raises(AccessLateError, match="2 device I/O requests are hung"):
+    with pytest.raises(IoTimeoutError, match="2 device I/O requests are hung"):
         await workers.run("c", 1000, lambda: None)
     go.set()
     await workers.idle()
     assert await workers.run("c", 1000, lambda: 4) == 4
 
 
-async def test_threads_that_came_back_are_used_again_and_end_with_their_owner() -> None:
+async def test_idle_threads_are_reused_and_end_with_their_owner() -> None:
     workers = Workers()
     first = await workers.run("a", 1000, threading.current_thread)
     assert await workers.run("b", 1000, threading.current_thread) is first
@@ -94,10 +94,10 @@ async def test_threads_that_came_back_are_used_again_and_end_with_their_owner() 
     assert not first.is_alive()
 
 
-async def test_a_thread_that_a_bug_ends_is_told_of() -> None:
+async def test_an_uncaught_exception_in_a_thread_is_reported() -> None:
     broken: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
     before = threading.excepthook
-    with told_of_threads(broken.set_result):
+    with reporting_thread_crashes(broken.set_result):
         threading.Thread(target=lambda: 1 // 0, daemon=True).start()
         assert isinstance(await asyncio.wait_for(broken, 60), ZeroDivisionError)
     assert threading.excepthook is before
@@ -106,7 +106,7 @@ async def test_a_thread_that_a_bug_ends_is_told_of() -> None:
 async def test_slow_accesses_take_more_threads_only_while_there_is_cpu_time(monkeypatch) -> None:
     clocks = SimpleNamespace(monotonic=time.monotonic, process_time=lambda: 1e6 * time.monotonic())
     monkeypatch.setattr(module, "time", clocks)
-    monkeypatch.setattr(module, "BUSY_MAX_S", 60)
+    monkeypatch.setattr(module, "BUSY_START_INTERVAL_S", 60)
     workers, go, entered = Workers(), threading.Event(), threading.Semaphore(0)
 
     def access() -> None:
@@ -115,8 +115,8 @@ async def test_slow_accesses_take_more_threads_only_while_there_is_cpu_time(monk
 
     runs = asyncio.gather(*(workers.run(str(key), 60_000, access) for key in range(40)))
     try:
-        await asyncio.sleep(10 * module.QUICK_S)
-        assert workers.outstanding <= SPARE_MAX
+        await asyncio.sleep(10 * module.START_INTERVAL_S)
+        assert workers.outstanding <= IDLE_THREADS_MAX
         clocks.process_time = lambda: 0
         for _ in range(40):
             assert await asyncio.to_thread(entered.acquire, timeout=30)
@@ -128,7 +128,7 @@ async def test_slow_accesses_take_more_threads_only_while_there_is_cpu_time(monk
 async def test_hung_devices_do_not_shut_out_a_healthy_one_in_a_busy_process(monkeypatch) -> None:
     clocks = SimpleNamespace(monotonic=time.monotonic, process_time=lambda: 1e6 * time.monotonic())
     monkeypatch.setattr(module, "time", clocks)
-    monkeypatch.setattr(module, "BUSY_MAX_S", 0.05)
+    monkeypatch.setattr(module, "BUSY_START_INTERVAL_S", 0.05)
     workers, go = Workers(), threading.Event()
-    hung = [workers.run(str(key), 60_000, go.wait) for key in range(2 * SPARE_MAX)]
+    hung = [workers.run(str(key), 60_000, go.wait) for key in range(2 * IDLE_THREADS_MAX)]
     assert await asyncio.gather(*hung, workers.run("healthy", 60_000, go.set))

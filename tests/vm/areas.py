@@ -16,7 +16,7 @@ AREAS = {
     ),
     "driver": Area(
         "kernel_port block_size selftest traces",
-        "test_kernel_port.py::test_a_few_promises_of_the_port[6.12]",
+        "test_kernel_port.py::test_a_sample_of_the_driver_suite[6.12]",
     ),
     "gates": Area(
         "error_gate multipath nvme_paths sites",
@@ -48,11 +48,11 @@ AREAS = {
     ),
     "adoption": Area(
         "adoption cures_adoption md_cluster",
-        "test_adoption.py::test_there_and_back[6.1]",
+        "test_adoption.py::test_adopt_and_release[6.1]",
     ),
     "reports": Area(
         "other_eyes mdstat spectator health",
-        "test_other_eyes.py::test_all_words_agree[6.1-0]",
+        "test_external_views.py::test_all_reports_agree[6.1-0]",
     ),
     "host": Area(
         "boot setup package systemd hosts hosts_reservations hosts_watchdog unit_templates udev "

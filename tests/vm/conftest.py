@@ -15,7 +15,7 @@ import pytest
 from tests.vm import smoke
 from tests.vm.areas import AREA_OF, AREAS, is_core
 from tests.vm.cluster.harness import VmCluster
-from tests.vm.cluster.installed import Hosts
+from tests.vm.cluster.installed import InstalledCluster
 from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Guest, Lab, LabError
 from tests.vm.lab.accelerator import uses_uml
@@ -24,8 +24,8 @@ from tests.vm.lab.qemu import PROGRAM
 from tests.vm.results import Results
 
 HERE = Path(__file__).parent
-CHOSEN = os.environ.get("MDCLUSTER_VM_KERNEL", "").replace(",", " ").split()
-KERNELS = CHOSEN or list(SERIES)
+CHOSEN_KERNELS = os.environ.get("MDCLUSTER_VM_KERNEL", "").replace(",", " ").split()
+KERNELS = CHOSEN_KERNELS or list(SERIES)
 WANTED_AREAS = os.environ.get("MDCLUSTER_VM_AREA", "").replace(",", " ").split()
 CONSOLE_LINES = 40
 MD_STATE = """
@@ -74,19 +74,19 @@ def pytest_collection_modifyitems(
 ) -> Iterator[None]:
     """Select and mark the VM tests, and skip them if QEMU is missing."""
     items.sort(key=_round)  # An interrupted soak has then completed whole rounds.
-    if not ROUNDS and not CHOSEN:
-        items[:] = [item for item in items if not _left_out(item)]
+    if not ROUNDS and not CHOSEN_KERNELS:
+        items[:] = [item for item in items if not _is_omitted_by_default(item)]
     proofs = [item for item in items if "proof" in getattr(item, "fixturenames", ())]
     for item in proofs:
         item.add_marker(pytest.mark.proof)
-    for item in smoke.draw([item for item in items if HERE in item.path.parents], SEED):
+    for item in smoke.sample_tests([item for item in items if HERE in item.path.parents], SEED):
         item.add_marker(pytest.mark.smoke)
     missing = not uses_uml() and shutil.which(PROGRAM, path=TOOLS_PATH) is None
     for item in items:
         if HERE in item.path.parents:
             item.add_marker(pytest.mark.vm)
             _mark_if_small(item)
-            if is_core(item, any_kernel=bool(CHOSEN)):
+            if is_core(item, any_kernel=bool(CHOSEN_KERNELS)):
                 item.add_marker(pytest.mark.core)
             if missing:
                 item.add_marker(pytest.mark.skip(reason=f"{PROGRAM} is missing: make vm-tools"))
@@ -111,7 +111,7 @@ def _round(item: pytest.Item) -> int:
     return number
 
 
-def _left_out(item: pytest.Item) -> bool:
+def _is_omitted_by_default(item: pytest.Item) -> bool:
     if item.get_closest_marker("long"):
         return True
     mark = item.get_closest_marker("kernel")
@@ -130,10 +130,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     if report.failed and isinstance(lab, Lab):
         text = "\n\n".join(guest.tail(CONSOLE_LINES) for guest in lab.guests)
         report.sections.append(("consoles", text))
-        asked = (f"{one.by}: {one.action} {one.target}" for one in lab.fence.asked)
+        asked = (f"{one.by}: {one.action} {one.target}" for one in lab.fence.requests)
         report.sections.append(("fence device", "\n".join(asked) or "no requests"))
     hosts = getattr(item, "funcargs", {}).get("hosts")
-    if report.failed and isinstance(hosts, Hosts):
+    if report.failed and isinstance(hosts, InstalledCluster):
         report.sections.append(("journals", hosts.logs(LOG_LINES)))
     proof = getattr(item, "funcargs", {}).get("proof")
     if report.failed and isinstance(proof, Proof):
@@ -166,7 +166,7 @@ def booted_lab(request: pytest.FixtureRequest, kernel: str) -> Iterator[Lab]:
 def lab(booted_lab: Lab) -> Lab:
     """The module's lab, with all guests running and all faults of earlier tests removed."""
     try:
-        booted_lab.mend()
+        booted_lab.clear_faults()
     except LabError:  # A leftover fence request has powered a guest off.
         booted_lab.reset()
     return booted_lab
@@ -190,16 +190,16 @@ def proofs(request: pytest.FixtureRequest, booted_lab: Lab) -> Proof:
 def proof(lab: Lab, proofs: Proof, request: pytest.FixtureRequest, round_: int) -> Proof:
     """A healthy cluster, seeded from `SEED` and the test's name. A new array may still resync."""
     proofs.rng = random.Random(f"{SEED} {request.node.name}")
-    proofs.ready()
+    proofs.ensure_ready()
     return proofs
 
 
 @pytest.fixture
-def hosts(lab: Lab) -> Iterator[Hosts]:
-    """Newly installed hosts with a running cluster. Build `LAB` with `installed.lab_with`."""
+def hosts(lab: Lab) -> Iterator[InstalledCluster]:
+    """Newly installed hosts with a running cluster. Build `LAB` with `script_path.installed_lab_args`."""
     if lab["node1"].run("test -e /etc/mdcluster.toml", check=False).ok:
         lab.reset()
-    made = Hosts(lab)
+    made = InstalledCluster(lab)
     made.install()
     yield made
     print(made.logs())

@@ -6,7 +6,7 @@ TWO_GUESTS = "test_two_guests.py"
 LAB_ITSELF = ("test_lab.py", "test_teardown.py")
 
 
-def draw(items, seed):
+def sample_tests(items, seed):
     """Pick one two-guest proof, and one more test. The second is another proof or, to save time in
     half of the runs, a test of the lab itself."""
     two_guests, proofs, lab = [], [], []

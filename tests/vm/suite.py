@@ -7,10 +7,10 @@ import pytest
 
 from tests.vm.lab import Guest
 
-LOOK_S = 2.0
+POLL_S = 2.0
 
 
-def run_inside(
+def run_pytest_in_guest(
     guest: Guest, capsys: pytest.CaptureFixture[str], *arguments: str, limit_s: float, env=None
 ) -> str:
     """Run pytest in the guest, and echo and return its output. Fail if it fails or times out."""
@@ -19,7 +19,7 @@ def run_inside(
     shown, end_s = 0, time.monotonic() + limit_s
     rc = None
     while rc is None and time.monotonic() < end_s:
-        rc = process.poll(LOOK_S)
+        rc = process.poll(POLL_S)
         text = process.output()
         whole = text.rfind("\n") + 1
         if whole > shown:

@@ -4,17 +4,17 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import Disk, Guest, Lab
 from tests.vm.lab.boot import CHECKOUT
 
 LAB = {"nodes": 1, "disks": (Disk("d1", 64), Disk("d2", 64)), "udev": True}
 TRIGGER = "udevadm trigger --action=add --subsystem-match=block; udevadm settle --timeout=60"
-NAMED = "/dev/mapper/d1 /dev/mapper/d2"
+MEMBER_PATHS = "/dev/mapper/d1 /dev/mapper/d2"
 
 
 def mdcadm(node: Guest, words: str, *, check: bool = True) -> str:
-    ran = node.run(f"mdcadm {words}", check=check, timeout_s=LIMIT_S)
+    ran = node.run(f"mdcadm {words}", check=check, timeout_s=TIMEOUT_S)
     return f"{ran.out}{ran.err}"
 
 
@@ -47,7 +47,7 @@ def native_array(node: Guest) -> str:
     """Create a plain mdadm mirror with random data, stop it, and return the data's checksum."""
     node.run(
         "mdadm --create /dev/md/data --run --level=1 --raid-devices=2 --bitmap=internal "
-        f"--homehost=stock --name=data {NAMED}"
+        f"--homehost=stock --name=data {MEMBER_PATHS}"
     )
     node.run("mdadm --wait /dev/md/data", check=False)
     node.run("dd if=/dev/urandom of=/dev/md/data bs=1M oflag=direct conv=fsync", check=False)
@@ -60,56 +60,56 @@ def checksum(node: Guest) -> str:
     return node.run("md5sum /dev/md/data").out.split()[0]
 
 
-def attempts(node: Guest) -> int:
+def refused_imports(node: Guest) -> int:
     """Return how often the kernel has refused to import a member."""
     return node.run("dmesg").out.count("not importing")
 
 
-def test_there_and_back(lab: Lab) -> None:
+def test_adopt_and_release(lab: Lab) -> None:
     node = lab["node1"]
     contents = native_array(node)
     with cluster_of_one(lab):
-        assert "has been started with 2 drives" in mdcadm(node, f"--adopt {NAMED}")
+        assert "has been started with 2 drives" in mdcadm(node, f"--adopt {MEMBER_PATHS}")
         node.run("udevadm settle --timeout=60")
         assert mdstat_arrays(node) == ["md_data"]  # udev probed the disks, but assembled nothing.
         assert checksum(node) == contents
         assert "State : clean" in mdcadm(node, "--detail /dev/md/data")
         mdcadm(node, "--stop /dev/md/data")  # Members in use would be refused as busy anyway.
-        refused_by_stock_tools(node)
+        assert_stock_tools_refuse(node)
         mdcadm(node, "--release /dev/md/data")
         stop_native(node)  # The array is plain again, so udev may have started it.
-        equal_and_clean(node, contents)
+        assert_plain_array_intact(node, contents)
 
         # A running array cannot be adopted. A stopped array can, even with a higher event count.
-        assert "busy" in mdcadm(node, f"--adopt {NAMED}", check=False)
+        assert "busy" in mdcadm(node, f"--adopt {MEMBER_PATHS}", check=False)
         node.run("dd if=/dev/zero of=/dev/md/data bs=1M count=1 oflag=direct conv=fsync")
         contents = checksum(node)
         stop_native(node)
-        mdcadm(node, f"--adopt --name=again {NAMED}")
+        mdcadm(node, f"--adopt --name=again {MEMBER_PATHS}")
         mdcadm(node, "--release again")
         stop_native(node)
-        equal_and_clean(node, contents)
+        assert_plain_array_intact(node, contents)
         stop_native(node)
 
 
-def refused_by_stock_tools(node: Guest) -> None:
+def assert_stock_tools_refuse(node: Guest) -> None:
     """Assert that mdadm can examine the members, but neither mdadm nor udev can start the array."""
     assert "State : clean" in node.run("mdadm --examine /dev/mapper/d1").out
-    before = attempts(node)
+    before = refused_imports(node)
     for command in (
-        f"mdadm --assemble --run /dev/md/data {NAMED}",
+        f"mdadm --assemble --run /dev/md/data {MEMBER_PATHS}",
         "mdadm --incremental --run /dev/mapper/d1",
     ):
         node.run(command, check=False)  # mdadm may exit with 0 and say "started with 0 drives".
         assert not active(node)
     node.run(TRIGGER)
-    assert attempts(node) > before
+    assert refused_imports(node) > before
     stop_native(node)
 
 
-def equal_and_clean(node: Guest, contents: str) -> None:
+def assert_plain_array_intact(node: Guest, contents: str) -> None:
     """Assemble with stock mdadm, and assert the checksum `contents` and equal mirrors."""
-    node.run(f"mdadm --assemble /dev/md/data {NAMED}")
+    node.run(f"mdadm --assemble /dev/md/data {MEMBER_PATHS}")
     assert checksum(node) == contents
     assert "State : clean" in node.run("mdadm --detail /dev/md/data").out
     md = node.run("readlink -f /dev/md/data").out.strip().replace("/dev/", "/sys/block/") + "/md"
@@ -123,17 +123,17 @@ def test_the_udev_rule_keeps_members_away(lab: Lab) -> None:
     node.run(f"cp {CHECKOUT}/daemon/udev/*.rules /etc/udev/rules.d/; udevadm control -R")
     contents = native_array(node)
     with cluster_of_one(lab):
-        mdcadm(node, f"--adopt {NAMED}")
+        mdcadm(node, f"--adopt {MEMBER_PATHS}")
         mdcadm(node, "--stop data")
         node.run("udevadm settle --timeout=60")
-        before = attempts(node)
+        before = refused_imports(node)
         node.run(TRIGGER)
         assert "MDCLUSTER_MEMBER=1" in node.run("udevadm info /dev/mapper/d1").out
-        assert attempts(node) == before  # udev has not even tried to assemble the array.
+        assert refused_imports(node) == before  # udev has not even tried to assemble the array.
         mdcadm(node, "--release data")
     node.run(TRIGGER)
     assert "MDCLUSTER_MEMBER" not in node.run("udevadm info /dev/mapper/d1").out
     assert active(node)  # mdadm treats the array as foreign, and names it data_0.
     stop_native(node)
-    equal_and_clean(node, contents)
+    assert_plain_array_intact(node, contents)
     stop_native(node)

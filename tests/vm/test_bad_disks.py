@@ -3,7 +3,7 @@
 import pytest
 
 from tests.cluster.images import superblock
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.conftest import MD_STATE
 from tests.vm.lab import Disk
 
@@ -31,13 +31,13 @@ def cluster(started, lab):
 
 
 def mdcadm(guest, words, **options):
-    return guest.run(f"mdcadm {words}", timeout_s=LIMIT_S, **options)
+    return guest.run(f"mdcadm {words}", timeout_s=TIMEOUT_S, **options)
 
 
 def read(guest, sector, array="data"):
     """Return the 4 KiB at `sector`, or None if the read fails."""
     dd = f"dd if=/dev/md/{array} bs=4k skip={sector // 8} count=1 iflag=direct status=none"
-    done = guest.run(dd, check=False, timeout_s=LIMIT_S)
+    done = guest.run(dd, check=False, timeout_s=TIMEOUT_S)
     return done.out.encode() if done.ok else None
 
 
@@ -47,7 +47,7 @@ def assert_only_that_sector_fails(cluster):
     assert len(cluster.detail().running) == 2
 
 
-def test_a_recovery_passes_a_bad_sector_of_the_last_copy(lab, cluster):
+def test_a_recovery_continues_past_a_bad_sector_of_the_last_copy(lab, cluster):
     node1, node2 = lab.guests
     cluster.create("data", "d1", "d2", options="--assume-clean")
     node1.write_direct("/dev/md/data", (BAD_SECTOR - 8) * 512, 3 * OLD)

@@ -4,22 +4,22 @@ import json
 
 import pytest
 
-from tests.vm.cluster.installed import Files, lab_with
-from tests.vm.cluster.recipes import follow, shell
+from tests.vm.cluster.installed import FileLoad, installed_lab_args
+from tests.vm.cluster.recipes import run_recipe, shell
 
-LAB = lab_with(48)
+LAB = installed_lab_args(48)
 MOUNTED = "mountpoint /srv/data"
 pytestmark = pytest.mark.kernel("6.12")
 
 
 def test_recipe(lab, hosts):
     node1, node2 = lab.guests
-    follow(lab, "INSTALL.md", "3. Create and mount an array")
+    run_recipe(lab, "INSTALL.md", "3. Create and mount an array")
     hosts.until_in_sync()
-    before = Files(hosts, node1)
+    before = FileLoad(hosts, node1)
     before.stop()
     hosts.shut_down()
-    hosts.switch_on()
+    hosts.power_on()
     hosts.wait_for(node1, MOUNTED)
     before.verify(node1)
 
@@ -33,11 +33,11 @@ def test_recipe(lab, hosts):
     watch = shell(node2, "mdcadm --watch | sed '/d2: node1/q'")
     assert "data d2: node1 " in watch and " ms" in watch
 
-    during = Files(hosts, node1)
+    during = FileLoad(hosts, node1)
     hosts.restart_daemons(during)
     hosts.each("sync -f /")
     assert "node1 was fenced after" in shell(node2, "mdcadm --fence-drill node1")
     assert hosts.fenced() == {"node1"} and not node1.alive
-    hosts.switch_on()
+    hosts.power_on()
     hosts.wait_for(node1, MOUNTED)
     during.verify(node1)

@@ -2,7 +2,7 @@
 
 from tests.blocks import BLOCK_BYTES
 from tests.cluster.images import SECTOR_BYTES, differences, superblock
-from tests.vm.cluster.harness import LIMIT_S
+from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.cluster.proof import ARRAY, Proof
 from tests.vm.lab import Disk
 
@@ -16,8 +16,8 @@ HALF_BYTES = 8 << 20
 
 def mdcadm(proof: Proof, words: str) -> None:
     """Run `mdcadm` on a random guest, and wait until the array is in sync."""
-    proof.rng.choice(proof.lab.guests).run(f"mdcadm {words}", timeout_s=LIMIT_S)
-    proof.in_sync()
+    proof.rng.choice(proof.lab.guests).run(f"mdcadm {words}", timeout_s=TIMEOUT_S)
+    proof.until_in_sync()
 
 
 def until_all_show(proof: Proof, text: str) -> None:
@@ -30,7 +30,7 @@ def use_first_half(proof: Proof) -> None:
     proof.blocks = [one for one in proof.blocks if one.number * BLOCK_BYTES < HALF_BYTES]
 
 
-def spoil_second_half(proof: Proof) -> None:
+def corrupt_second_half(proof: Proof) -> None:
     """Corrupt one block of d2 directly in its image file."""
     image = proof.cluster.image("d2")
     with image.open("r+b") as file:
@@ -39,19 +39,19 @@ def spoil_second_half(proof: Proof) -> None:
 
 
 def different_blocks(proof: Proof) -> int:
-    return len(differences(map(proof.cluster.image, proof.members())))
+    return len(differences(map(proof.cluster.image, proof.in_sync_members())))
 
 
 def test_check_and_repair(proof: Proof) -> None:
     """Concurrent writes must not count as mismatches, but a corrupted block must."""
-    proof.fresh()
-    proof.in_sync()
+    proof.recreate_array()
+    proof.until_in_sync()
     use_first_half(proof)
     with proof.load() as load:
         load.progress()
         mdcadm(proof, f"--action=check {PATH}")
         assert not proof.cluster.detail().mismatched_sectors
-        spoil_second_half(proof)
+        corrupt_second_half(proof)
         for action in ("check", "repair"):
             mdcadm(proof, f"--action={action} {PATH}")
             assert proof.cluster.detail().mismatched_sectors, action
@@ -60,7 +60,7 @@ def test_check_and_repair(proof: Proof) -> None:
 
 
 def test_re_add_copies_what_any_host_has_written_and_no_more(proof: Proof) -> None:
-    proof.fresh(options="--assume-clean --bitmap-chunk=64K")
+    proof.recreate_array(options="--assume-clean --bitmap-chunk=64K")
     use_first_half(proof)
     mdcadm(proof, f"{PATH} --fail {D2} --remove {D2}")
     until_all_show(proof, "[2/1] [U_]")
@@ -74,42 +74,42 @@ def test_re_add_copies_what_any_host_has_written_and_no_more(proof: Proof) -> No
     assert different_blocks(proof) >= HALF_BYTES // BLOCK_BYTES, "the second half was copied"
 
 
-def test_less_of_each_member_and_more_again(proof: Proof) -> None:
-    proof.fresh()
-    proof.in_sync()
+def test_shrink_and_grow_the_size(proof: Proof) -> None:
+    proof.recreate_array()
+    proof.until_in_sync()
     whole_kib = proof.cluster.detail().array_sectors // 2
     use_first_half(proof)
     with proof.load() as load:
         load.progress()
         mdcadm(proof, f"--grow {PATH} --force --size={HALF_BYTES // 1024}")
         until_all_show(proof, f" {HALF_BYTES // 1024} blocks")
-        spoil_second_half(proof)
+        corrupt_second_half(proof)
         load.progress()
         mdcadm(proof, f"--grow {PATH} --size={whole_kib}")
         until_all_show(proof, f" {whole_kib} blocks")
-        proof.in_sync()
+        proof.until_in_sync()
         load.progress()
     assert proof.verify(load)
 
 
 def test_replace(proof: Proof) -> None:
-    proof.fresh()
-    proof.in_sync()
-    proof.noise("d3")
+    proof.recreate_array()
+    proof.until_in_sync()
+    proof.write_noise("d3")
     with proof.load() as load:
         load.progress()
         mdcadm(proof, f"{PATH} --add {D3} --replace {D1}")
         mdcadm(proof, f"{PATH} --remove {D1}")
         until_all_show(proof, "[2/2] [UU]")
         load.progress()
-    assert proof.members() == ["d2", "d3"]
+    assert proof.in_sync_members() == ["d2", "d3"]
     assert proof.verify(load)
 
 
-def test_one_member_more_and_one_less(proof: Proof) -> None:
-    proof.fresh(level=1)
-    proof.in_sync()
-    proof.noise("d3")
+def test_grow_and_shrink_the_member_count(proof: Proof) -> None:
+    proof.recreate_array(level=1)
+    proof.until_in_sync()
+    proof.write_noise("d3")
     with proof.load() as load:
         load.progress()
         mdcadm(proof, f"--grow {PATH} -n3 --add {D3}")
@@ -118,5 +118,5 @@ def test_one_member_more_and_one_less(proof: Proof) -> None:
         mdcadm(proof, f"--grow {PATH} -n2")
         until_all_show(proof, "[2/2] [UU]")
         load.progress()
-    assert proof.members() == ["d2", "d3"]
+    assert proof.in_sync_members() == ["d2", "d3"]
     assert proof.verify(load)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import Disk
 
 pytestmark = pytest.mark.kernel("6.12")
@@ -16,7 +16,7 @@ def test_a_full_disk_a_missing_watchdog_and_a_second_path(lab):
     guest, cluster = lab.guests[0], VmCluster(lab, "", watchdog_ms=12_000)
 
     def run(command, **options):
-        return guest.run(command, timeout_s=LIMIT_S, **options)
+        return guest.run(command, timeout_s=TIMEOUT_S, **options)
 
     cluster.configure(guest)
     run(f"mount -t tmpfs -o size=16m,mode=700 none {STATE}")

@@ -3,15 +3,8 @@
 import pytest
 
 from tests.cluster.images import superblock
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
-from tests.vm.test_adoption import (
-    LAB,  # noqa: F401 - for conftest
-    NAMED,
-    checksum,
-    mdcadm,
-    native_array,
-    stop_native,
-)
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
+from tests.vm.test_adoption import LAB, MEMBER_PATHS, checksum, mdcadm, native_array, stop_native  # noqa: F401 - for conftest
 
 pytestmark = pytest.mark.kernel("6.12")
 STALLING_DAEMON = """
@@ -36,9 +29,11 @@ def test_udev_has_assembled_the_plain_members(lab, plain):
     contents = native_array(node)
     cluster.command = ("python", "-c", STALLING_DAEMON, *plain)
     cluster.start_all()
-    node.spawn("adopt", f"mdcadm --adopt {NAMED}")
+    node.spawn("adopt", f"mdcadm --adopt {MEMBER_PATHS}")
     cluster.until(lambda: node.run("test -e /run/stalled", check=False).ok, "it writes")
-    cluster.until(lambda: "d1" in plain or superblock(lab.image("d1")).guarded, "d1 is adopted")
+    cluster.until(
+        lambda: "d1" in plain or superblock(lab.image("d1")).has_guard_bit, "d1 is adopted"
+    )
     cluster.power_cut("node1")
     node.boot()
     for disk in ("d1", "d2"):
@@ -46,7 +41,7 @@ def test_udev_has_assembled_the_plain_members(lab, plain):
         node.disks[disk].heal()
     stop_native(node)
     node.run(["mdadm", "--assemble", "--run", "/dev/md/data", *(f"/dev/mapper/{x}" for x in plain)])
-    node.run("dd if=/dev/urandom of=/dev/md/data bs=1M count=1 oflag=direct", timeout_s=LIMIT_S)
+    node.run("dd if=/dev/urandom of=/dev/md/data bs=1M count=1 oflag=direct", timeout_s=TIMEOUT_S)
     if "d1" in plain:
         contents = checksum(node)
     native = node.run("readlink -f /dev/md/data").out.strip()
@@ -59,7 +54,7 @@ def test_udev_has_assembled_the_plain_members(lab, plain):
             cluster.until(lambda: "md_data : active" in cluster.mdstat("node1"), "it starts")
         node.run(f"mdadm --stop {native}")
         if "d1" in plain:
-            for words in ("--stop data", "--forget data", f"--adopt {NAMED}"):
+            for words in ("--stop data", "--forget data", f"--adopt {MEMBER_PATHS}"):
                 mdcadm(node, words)
         else:
             cluster.until(lambda: "faulty" in cluster.members().values(), "it is out", 40)

@@ -7,11 +7,11 @@ from tests.cluster.images import superblock
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.lab import Disk, Guest, Lab
 
-OTHERWISE = ("d2:d1", "d1:d2", "d3")
+SWAPPED_NAMES = ("d2:d1", "d1:d2", "d3")
 LAB = {
     "nodes": 3,
     "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 4)),
-    "attach": {"node2": OTHERWISE, "node3": OTHERWISE},
+    "attach": {"node2": SWAPPED_NAMES, "node3": SWAPPED_NAMES},
 }
 
 
@@ -19,7 +19,7 @@ def digest(image: Path) -> str:
     return hashlib.sha256(image.read_bytes()).hexdigest()
 
 
-def tell_wide_names(guest: Guest) -> None:
+def create_wwn_links(guest: Guest) -> None:
     """Create WWN links in `/dev/disk/by-id`, as udev does for real disks."""
     links = (f"ln -s {d.path} /dev/disk/by-id/wwn-0x{name}" for name, d in guest.disks.items())
     guest.run(f"mkdir -p /dev/disk/by-id; {'; '.join(links)}")
@@ -35,7 +35,7 @@ def test_the_disk_that_was_named_is_taken(lab: Lab) -> None:
     assert refused.rc == 1 and "/dev/mapper/d1 is a different disk" in refused.err, refused
     assert {name: digest(image) for name, image in images.items()} == before
 
-    lab.each(tell_wide_names)
+    lab.each(create_wwn_links)
     guest.run(create)
     cluster.until_running("data", "node1", "node2", "node3")
     named = next(name for name, disk in guest.disks.items() if disk.path == "/dev/mapper/d1")

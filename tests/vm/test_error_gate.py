@@ -11,7 +11,7 @@ import time
 import pytest
 
 from tests.vm.cluster import gates
-from tests.vm.cluster.gate_rig import CHUNK_BLOCKS, GateRig
+from tests.vm.cluster.gate_rig import CHUNK_BLOCKS, ErrorGateRig
 from tests.vm.conftest import MD_STATE
 from tests.vm.lab import Disk
 
@@ -82,7 +82,7 @@ CASES = [pytest.param(lvl, name, id=f"raid{lvl}-{name}") for lvl in (1, 10) for 
 
 @pytest.fixture(scope="module")
 def shared_rig(booted_lab):
-    return GateRig(booted_lab)
+    return ErrorGateRig(booted_lab)
 
 
 @pytest.fixture
@@ -102,15 +102,17 @@ def continue_the_daemon(rig):
     rig.cluster.daemons[rig.guest.name].signal(signal.SIGCONT)
 
 
-def assert_held(rig):
+def assert_io_blocked(rig):
     time.sleep(WATCH_S)
-    assert rig.early() == 0
+    assert rig.early_acknowledgements() == 0
     assert not rig.md_saw_an_error()
     assert not all(batch.is_done() for batch in rig.batches)
 
 
 def until_closed(rig):
-    rig.cluster.until(lambda: rig.early() or gates.is_closed(rig.guest, rig.member), "it closes")
+    rig.cluster.until(
+        lambda: rig.early_acknowledgements() or gates.is_closed(rig.guest, rig.member), "it closes"
+    )
 
 
 @pytest.mark.parametrize(("level", "fault"), CASES)
@@ -118,7 +120,7 @@ def test_nothing_is_acknowledged_early(rig, level, fault):
     stop_the_daemon(rig, gated=True, level=level)
     FAULTS[fault](rig)
     until_closed(rig)
-    assert_held(rig)
+    assert_io_blocked(rig)
     continue_the_daemon(rig)
     rig.finish()
 
@@ -131,7 +133,7 @@ def test_the_daemon_is_killed_while_it_retries_the_member(rig):
     # The daemon runs for less than `path_retry_ms`, so it dies before it can fail the member.
     rig.guest.run(f"kill -CONT {daemon.pid}; sleep 2; kill -KILL {daemon.pid}")
     daemon.wait()
-    assert_held(rig)
+    assert_io_blocked(rig)
     rig.cluster.start()
     rig.finish()
 
@@ -141,7 +143,7 @@ def test_the_daemon_is_killed_before_it_sees_the_error(rig):
     bitmap_write_fails(rig, CLEAN[1])
     until_closed(rig)
     rig.cluster.kill(rig.guest.name)
-    assert_held(rig)
+    assert_io_blocked(rig)
     rig.cluster.start()
     rig.finish()
 
@@ -154,9 +156,9 @@ def test_control_without_gates(rig, kernel, level, fault):
         # Newer raid1 waits for all writes before it fails the member, and then blocks new writes.
         rig.cluster.until(rig.md_failed_a_member, "md fails the member")
         time.sleep(WATCH_S)
-        assert rig.early() == 0
+        assert rig.early_acknowledgements() == 0
     else:
-        rig.cluster.until(rig.early, "an early acknowledgement", limit_s=30)
-        print(f"acknowledged early: {rig.early()}")
+        rig.cluster.until(rig.early_acknowledgements, "an early acknowledgement", limit_s=30)
+        print(f"acknowledged early: {rig.early_acknowledgements()}")
     continue_the_daemon(rig)
     rig.finish()

@@ -4,7 +4,7 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from tests.cluster.images import assert_identical
-from tests.vm.cluster.harness import LIMIT_S
+from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.lab import Disk
 from tests.vm.test_changes import PATH
 from tests.vm.test_per_node import run
@@ -20,7 +20,7 @@ for n in $(seq 2000); do seq $n $((n + 999)) >$n; sync $n .; echo $n; done
 """
 
 
-def with_array(proof):
+def nodes_with_array(proof):
     return [
         g.name for g in proof.lab.guests if g.run("grep -qs md_data /proc/mdstat", check=False).ok
     ]
@@ -28,13 +28,13 @@ def with_array(proof):
 
 def test_ext4_moves_to_a_survivor(proof):
     cluster, lab = proof.cluster, proof.lab
-    proof.in_sync()
+    proof.until_in_sync()
     writer = cluster.writer()
     owner, survivor = proof.others(writer)
     run(proof, owner, f"mdcadm --exclusive {PATH} && mkfs.ext4 -qF {PATH} && {MOUNT}")
     run(proof, survivor, f"mdcadm --activate {PATH}", 1)
     run(proof, owner, f"mdcadm --deactivate {PATH}", 1)
-    assert with_array(proof) == [owner]
+    assert nodes_with_array(proof) == [owner]
 
     files = lab[owner].spawn("files", WRITE_FILES)
     cluster.until(lambda: files.output().count("\n") >= 40, "files are written")
@@ -42,24 +42,24 @@ def test_ext4_moves_to_a_survivor(proof):
     count = files.output().count("\n")
     cluster.power_cut(owner)
     run(proof, survivor, f"mdcadm --activate {PATH} && {MOUNT}")
-    found = lab[survivor].run(f"cd /tmp/fs && cat $(seq {count})", timeout_s=LIMIT_S).out
+    found = lab[survivor].run(f"cd /tmp/fs && cat $(seq {count})", timeout_s=TIMEOUT_S).out
     assert found.split() == [str(n + i) for n in range(1, count + 1) for i in range(1000)]
     print(f"{count} fsynced files survived")
 
-    cluster.come_back(owner)
+    cluster.boot_and_start(owner)
     cluster.until_in_sync()
     assert cluster.writer() == survivor, "only the owner can have resynced it"
-    refusal = lab[owner].run(f"mdcadm --assemble --local {PATH}", timeout_s=LIMIT_S, check=False)
+    refusal = lab[owner].run(f"mdcadm --assemble --local {PATH}", timeout_s=TIMEOUT_S, check=False)
     assert f"active on {survivor}" in refusal.err
-    assert with_array(proof) == [survivor]
+    assert nodes_with_array(proof) == [survivor]
 
     run(proof, survivor, f"mdcadm --transfer {writer}")
     for verb in (Verb.FAIL, Verb.REMOVE):
         cluster.change(verb, "d2")
-    proof.noise("d2")
+    proof.write_noise("d2")
     run(proof, writer, f"mdcadm {PATH} --add-spare /dev/mapper/d2 --force")
     cluster.until_in_sync()
-    assert proof.members() == ["d1", "d2"]
+    assert proof.in_sync_members() == ["d1", "d2"]
     run(proof, survivor, f"umount /tmp/fs && e2fsck -fn {PATH}")
 
     # The target of a migration caches a block, which the source then overwrites.
@@ -68,5 +68,5 @@ def test_ext4_moves_to_a_survivor(proof):
     run(proof, owner, f"head -c5 {PATH} | grep -q moved", 1)
     run(proof, survivor, f"mdcadm --deactivate {PATH}")
     run(proof, owner, f"head -c5 {PATH} | grep -q moved && mdcadm --deactivate {PATH}")
-    assert with_array(proof) == []
+    assert nodes_with_array(proof) == []
     assert_identical([cluster.image("d1"), cluster.image("d2")])

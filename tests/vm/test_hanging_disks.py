@@ -15,11 +15,11 @@ HANG_S = 15.0
 only = pytest.mark.kernel
 
 
-def give_up(proof: Proof, disk: str, names: list[str]) -> None:
+def time_out_in_turn(proof: Proof, disk: str, names: list[str]) -> None:
     """Fail the hung writes on one guest at a time, because each kernel has its own timeouts."""
     for name in names:
-        proof.a_while(HANG_S, HANG_S)
-        proof.lab[name].disks[disk].give_up()
+        proof.sleep_random(HANG_S, HANG_S)
+        proof.lab[name].disks[disk].fail_hung_writes()
 
 
 def is_faulty(guest: Guest) -> bool:
@@ -28,7 +28,7 @@ def is_faulty(guest: Guest) -> bool:
 
 
 def assert_all_live(proof: Proof) -> None:
-    asked = [one for one in proof.lab.fence.asked if one.action != "status"]
+    asked = [one for one in proof.lab.fence.requests if one.action != "status"]
     assert not asked, "a node was fenced for a disk"
     assert len(proof.cluster.detail().running) == len(proof.names)
 
@@ -41,7 +41,7 @@ def assert_all_live(proof: Proof) -> None:
         pytest.param("in a resync of a raid10", marks=only("6.1")),
     ],
 )
-def test_its_writes_fail_at_last(proof: Proof, when: str) -> None:
+def test_a_hung_disk_finally_fails_without_fencing(proof: Proof, when: str) -> None:
     """The hung writes fail on one node first. Each other node waits for its own writes.
 
     The load does not read, because reads could briefly be stale (`KERNEL.md`, limit 1). That time
@@ -49,24 +49,24 @@ def test_its_writes_fail_at_last(proof: Proof, when: str) -> None:
     """
     cluster = proof.cluster
     if when == "in sync":
-        proof.in_sync()
+        proof.until_in_sync()
     else:
-        proof.fresh(paused=True, level=10 if "raid10" in when else 1)
+        proof.recreate_array(paused=True, level=10 if "raid10" in when else 1)
     names = proof.rng.sample(proof.names, len(proof.names))
     with proof.load(write_only=True) as load:
         load.progress()
         if when != "in sync":
-            proof.in_mid_resync()
+            proof.resume_to_mid_sync()
         for guest in proof.lab.guests:
             guest.disks["d2"].hang_writes()
         if when == "in sync" and "6.1" not in [kernel.series for kernel in proof.lab.kernels]:
             with pytest.raises(RefusedError, match=r"d2 does not answer"):
                 cluster.change(Verb.ADD, "d3")
-        give_up(proof, "d2", names[:1])
+        time_out_in_turn(proof, "d2", names[:1])
         if when == "in sync":
             guests = [proof.lab[name] for name in names]
             cluster.until(lambda: all(map(is_faulty, guests)), "all have ended its use")
-        give_up(proof, "d2", names[1:])
+        time_out_in_turn(proof, "d2", names[1:])
         cluster.until(lambda: cluster.members().get("d2") == "faulty", "d2 is failed")
         load.progress()
         assert_all_live(proof)

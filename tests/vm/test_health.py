@@ -4,9 +4,9 @@ import time
 
 import pytest
 
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import Disk
-from tests.vm.test_pulled_disks import WRITE, bare, pull
+from tests.vm.test_pulled_disks import WRITE, pull, unmap_disk
 
 pytestmark = pytest.mark.kernel("6.12")
 
@@ -15,16 +15,16 @@ LAB = {"nodes": 2, "disks": tuple(Disk(f"d{number}", 24) for number in (1, 2))}
 
 def test_a_slow_member_and_a_lost_last_copy(lab):
     cluster = VmCluster(lab, "")
-    (path,) = {bare(guest, "d2") for guest in lab.guests}
+    (path,) = {unmap_disk(guest, "d2") for guest in lab.guests}
     cluster.start_all()
     one, other = lab.guests
 
     def codes(guest):
         tests = ("mdcadm --detail --test data", "mdcadm --cluster --test")
-        return [guest.run(test, check=False, timeout_s=LIMIT_S).rc for test in tests]
+        return [guest.run(test, check=False, timeout_s=TIMEOUT_S).rc for test in tests]
 
     def until_why_says(words):
-        cluster.until(lambda: words in other.run("mdcadm --why", timeout_s=LIMIT_S).out, words)
+        cluster.until(lambda: words in other.run("mdcadm --why", timeout_s=TIMEOUT_S).out, words)
 
     one.run(f"mdcadm --create /dev/md/data --run -l1 -n2 --assume-clean /dev/mapper/d1 {path}")
     cluster.until_running("data", "node1", "node2")
@@ -37,11 +37,11 @@ def test_a_slow_member_and_a_lost_last_copy(lab):
     lab.each(lambda guest: guest.disks["d1"].heal())
     until_why_says("nothing is blocked")
 
-    one.run("mdcadm data --fail /dev/mapper/d1", timeout_s=LIMIT_S)
-    lab.each(lambda guest: guest.run(WRITE, timeout_s=LIMIT_S))
+    one.run("mdcadm data --fail /dev/mapper/d1", timeout_s=TIMEOUT_S)
+    lab.each(lambda guest: guest.run(WRITE, timeout_s=TIMEOUT_S))
     lab.each(lambda guest: pull(guest, path))
     cluster.until(lambda: codes(one) == codes(other) == [2, 2], "both tests give 2")
     assert "State : clean" not in one.run("mdcadm --detail data").out
     until_why_says(f"cannot read {path}")
-    refused = one.run("mdcadm data --re-add /dev/mapper/d1", check=False, timeout_s=LIMIT_S)
+    refused = one.run("mdcadm data --re-add /dev/mapper/d1", check=False, timeout_s=TIMEOUT_S)
     assert not refused.ok and "is gone" in refused.err

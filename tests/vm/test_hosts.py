@@ -7,7 +7,7 @@ import pytest
 from tests.vm.cluster import gates, tenant
 from tests.vm.cluster.recipes import shell
 from tests.vm.cluster.tenant import GAVE_UP
-from tests.vm.lab.fencing import Mood
+from tests.vm.lab.fencing import FenceMode
 
 LAB = tenant.LAB
 pytestmark = pytest.mark.kernel("6.12")
@@ -22,7 +22,7 @@ def test_a_daemon_is_replaced_while_sync_waits_at_a_gate(cluster):
     """`sync` holds the lock that every open and close of the array needs."""
     host = cluster.host
     cluster.make_writer(cluster.peer)
-    cluster.lab.fence.mood = Mood.FAILS  # an emulated daemon may start too slowly
+    cluster.lab.fence.mode = FenceMode.FAILS  # an emulated daemon may start too slowly
     cluster.create("raw", "d3", "d4", options="--assume-clean")
     cluster.lose_storage(("d3", "d4"))
     syncing = host.spawn("sync", "head -c4096 /bin/sh >/dev/md/raw; exec sync")
@@ -51,7 +51,7 @@ def test_a_host_that_dies_in_its_restart_is_fenced(cluster):
     cluster.host.freeze()
     assert cluster.until(lambda: not cluster.host.alive, "the agent switches it off") > 30
     cluster.until_fenced()
-    cluster.switch_on()
+    cluster.power_on()
     cluster.verify()
 
 
@@ -76,7 +76,7 @@ def test_a_shutdown_in_a_short_outage_is_clean(cluster):
     cluster.until_writes_wait()
     assert GAVE_UP not in cluster.power_off(restore)
     assert not cluster.fenced()
-    cluster.switch_on()
+    cluster.power_on()
     cluster.verify()
     assert cluster.host.read_text("/srv/data/last") == "unsynced\n"
 
@@ -86,13 +86,13 @@ def test_a_shutdown_without_a_quorum_ends(cluster):
     cluster.host.disks["quorum"].fail()
     cluster.until_writes_wait()
     assert GAVE_UP in cluster.power_off()
-    cluster.switch_on()
+    cluster.power_on()
     cluster.verify()
 
 
 def test_a_shutdown_without_storage_or_daemon_ends(cluster):
     host = cluster.host
-    cluster.lab.fence.mood = Mood.FAILS
+    cluster.lab.fence.mode = FenceMode.FAILS
     shell(host, "systemctl stop mdclusterd")
     cluster.lose_storage()
     cluster.until_writes_wait()
@@ -101,7 +101,7 @@ def test_a_shutdown_without_storage_or_daemon_ends(cluster):
     before, after = map(int, host.run(f"{idle}; sleep 3; {idle}").lines)
     assert after > before, "a closed gate keeps the CPU busy"
     assert GAVE_UP in cluster.power_off()
-    cluster.lab.fence.mend()
+    cluster.lab.fence.reset()
     cluster.until_fenced()
-    cluster.switch_on()
+    cluster.power_on()
     cluster.verify()

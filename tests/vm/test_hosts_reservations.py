@@ -27,7 +27,7 @@ def test_a_host_that_dies_in_its_restart_is_preempted_and_can_shut_down(cluster)
     cluster.wait_for(cluster.host, "journalctl -b -u mdclusterd | grep 'node2 is fenced'")
     cluster.until_writes_wait()
     assert tenant.GAVE_UP in cluster.power_off()
-    cluster.switch_on()
+    cluster.power_on()
     cluster.verify()
 
 

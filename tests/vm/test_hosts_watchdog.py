@@ -25,7 +25,7 @@ def test_a_host_that_dies_in_its_restart_is_reset_before_it_counts_as_fenced(clu
     cluster.announce_and_stay_away()
     cluster.until_fenced()
     assert not cluster.host.alive
-    cluster.switch_on()
+    cluster.power_on()
     cluster.verify()
 
 
@@ -53,5 +53,5 @@ def test_a_shutdown_without_storage_powers_the_host_off(cluster):
     cluster.lose_storage()
     cluster.until_writes_wait()
     assert tenant.GAVE_UP in cluster.power_off()
-    cluster.switch_on()
+    cluster.power_on()
     cluster.verify()

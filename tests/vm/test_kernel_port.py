@@ -3,7 +3,7 @@
 import pytest
 
 from tests.vm.lab import Lab
-from tests.vm.suite import run_inside
+from tests.vm.suite import run_pytest_in_guest
 
 LAB = {"nodes": 1, "memory_mib": 768}
 QUICK = (
@@ -13,39 +13,43 @@ QUICK = (
 
 
 @pytest.mark.smoke
-def test_a_few_promises_of_the_port(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_sample_of_the_driver_suite(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
     suite = "tests/vm/guest/test_kernel.py"
-    output = run_inside(lab["node1"], capsys, suite, "-k", QUICK, limit_s=240)
+    output = run_pytest_in_guest(lab["node1"], capsys, suite, "-k", QUICK, limit_s=240)
 
     assert "6 passed" in output
 
 
 @pytest.mark.smoke
-def test_members_are_claimed(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
-    output = run_inside(lab["node1"], capsys, "tests/vm/guest/test_claims.py", limit_s=120)
+def test_members_are_locked_exclusively(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
+    output = run_pytest_in_guest(lab["node1"], capsys, "tests/vm/guest/test_claims.py", limit_s=120)
 
     assert "3 passed" in output
 
 
 def test_batched_writes(lab, capsys):
-    assert "2 passed" in run_inside(lab["node1"], capsys, "tests/vm/guest/test_aio.py", limit_s=240)
+    assert "2 passed" in run_pytest_in_guest(
+        lab["node1"], capsys, "tests/vm/guest/test_aio.py", limit_s=240
+    )
 
 
 def test_error_gates(lab, capsys):
-    run_inside(lab["node1"], capsys, "-rP", "tests/vm/guest/test_gates.py", limit_s=600)
+    run_pytest_in_guest(lab["node1"], capsys, "-rP", "tests/vm/guest/test_gates.py", limit_s=600)
 
 
-def test_the_whole_port(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
-    run_inside(lab["node1"], capsys, "tests/vm/guest/test_kernel.py", limit_s=1800)
+def test_the_whole_driver_suite(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
+    run_pytest_in_guest(lab["node1"], capsys, "tests/vm/guest/test_kernel.py", limit_s=1800)
 
 
 @pytest.mark.long
-def test_the_whole_port_without_gates(lab, capsys):
+def test_the_whole_driver_suite_without_gates(lab, capsys):
     suite = "tests/vm/guest/test_kernel.py"
-    run_inside(lab["node1"], capsys, suite, limit_s=1800, env={"ERROR_GATE": "off"})
+    run_pytest_in_guest(lab["node1"], capsys, suite, limit_s=1800, env={"ERROR_GATE": "off"})
 
 
 @pytest.mark.long
 def test_what_this_kernel_does(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
     """Print the figures of `docs/reference/KERNEL.md`, and check the behaviour that it states."""
-    run_inside(lab["node1"], capsys, "-s", "tests/vm/guest/test_open_questions.py", limit_s=1800)
+    run_pytest_in_guest(
+        lab["node1"], capsys, "-s", "tests/vm/guest/test_open_questions.py", limit_s=1800
+    )

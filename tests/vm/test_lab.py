@@ -8,11 +8,11 @@ import pytest
 from tests.vm.lab import (
     CommandError,
     Disk,
+    FenceMode,
     GuestDeadError,
     Lab,
     LabError,
-    LateError,
-    Mood,
+    LabTimeoutError,
     Result,
 )
 
@@ -32,7 +32,7 @@ def fence(lab: Lab, by: str, **options: str) -> Result:
     return lab[by].run(FENCE, stdin=lines.encode(), check=False)
 
 
-def reached(lab: Lab, source: str, target: str) -> bool:
+def can_ping(lab: Lab, source: str, target: str) -> bool:
     """Whether `source` can ping `target`."""
     return lab[source].run(f"ping -c 1 -W 1 {target}", check=False).ok
 
@@ -65,7 +65,7 @@ def test_a_command_ends_although_a_child_of_it_holds_the_pipe(lab: Lab) -> None:
     assert time.monotonic() - began_s < 4
 
 
-def test_a_command_that_hangs_in_the_kernel_is_told_with_its_place(lab: Lab) -> None:
+def test_a_command_that_hangs_in_the_kernel_reports_its_stack(lab: Lab) -> None:
     node, disk = lab["node1"], lab["node1"].disks["d1"]
     node.run(f"dmsetup suspend --nolockfs {disk.name}")
     command = f"exec dd if=/dev/zero of={disk.path} bs=4k count=1 oflag=direct"
@@ -73,7 +73,11 @@ def test_a_command_that_hangs_in_the_kernel_is_told_with_its_place(lab: Lab) -> 
     node.run(f"dmsetup resume {disk.name}")
 
     assert done.rc is None
-    assert "blk" in done.stuck or "dio" in done.stuck or "io_schedule" in done.stuck, done.stuck
+    assert (
+        "blk" in done.kernel_stack
+        or "dio" in done.kernel_stack
+        or "io_schedule" in done.kernel_stack
+    ), done.kernel_stack
 
 
 def test_many_commands_at_once_and_one_after_the_other(lab: Lab) -> None:
@@ -128,9 +132,9 @@ def test_a_power_cut_takes_what_was_not_synced_and_leaves_what_was(lab: Lab) -> 
 def test_a_frozen_guest_answers_only_after_it_was_thawed(lab: Lab) -> None:
     node = lab["node1"]
     node.freeze()
-    assert not reached(lab, "node2", "node1")
-    with pytest.raises(LateError):
-        node.ask({"do": "run", "argv": ["true"], "timeout_s": 1}, -18)
+    assert not can_ping(lab, "node2", "node1")
+    with pytest.raises(LabTimeoutError):
+        node.call_agent({"do": "run", "argv": ["true"], "timeout_s": 1}, -18)
 
     node.thaw()
 
@@ -151,7 +155,7 @@ def test_a_watchdog_that_is_not_fed_ends_the_guest(lab: Lab) -> None:
 
 def test_guests_reach_each_other_and_frames_are_counted(lab: Lab) -> None:
     before = lab.network.counts()
-    assert reached(lab, "node1", "node2")
+    assert can_ping(lab, "node1", "node2")
     after = lab.network.counts()
 
     for pair in (("node1", "node2"), ("node2", "node1")):
@@ -159,10 +163,10 @@ def test_guests_reach_each_other_and_frames_are_counted(lab: Lab) -> None:
 
 
 def test_a_cut_one_way_and_a_delay(lab: Lab) -> None:
-    assert reached(lab, "node1", "node2")
+    assert can_ping(lab, "node1", "node2")
     lab.network.cut("node2", "node1")
     before = lab.network.counts()
-    assert not reached(lab, "node1", "node2")
+    assert not can_ping(lab, "node1", "node2")
     after = lab.network.counts()
     assert after["node1", "node2"].frames > before["node1", "node2"].frames
     assert after["node2", "node1"].frames == before["node2", "node1"].frames
@@ -171,18 +175,18 @@ def test_a_cut_one_way_and_a_delay(lab: Lab) -> None:
     lab.network.heal()
     lab.network.delay("node1", "node2", 0.3)
     began_s = time.monotonic()
-    assert reached(lab, "node1", "node2")
+    assert can_ping(lab, "node1", "node2")
     assert time.monotonic() - began_s > 0.3
 
 
 def test_cuts_stay_when_a_guest_is_started_again(lab: Lab) -> None:
     lab.network.isolate("node2")
     lab["node2"].restart()
-    assert not reached(lab, "node1", "node2")
+    assert not can_ping(lab, "node1", "node2")
 
     lab.network.heal()
 
-    assert reached(lab, "node1", "node2")
+    assert can_ping(lab, "node1", "node2")
 
 
 # --- disks -----------------------------------------------------------------------------------
@@ -212,7 +216,7 @@ def test_a_disk_fails_on_one_guest_alone(lab: Lab) -> None:
     assert one.read(0, BLOCK) == b"a" * BLOCK
 
 
-def test_reads_or_writes_fail_alone_and_in_a_stretch(lab: Lab) -> None:
+def test_only_reads_only_writes_or_only_a_range_fails(lab: Lab) -> None:
     disk = lab["node1"].disks["d1"]
     disk.fail_writes()
     disk.read(0, BLOCK)
@@ -280,14 +284,14 @@ def test_the_fence_agent_answers_when_the_guest_is_off(lab: Lab) -> None:
     lab["node2"].wait_ready()
 
 
-def test_a_fence_device_out_of_order(lab: Lab) -> None:
-    lab.fence.mood = Mood.FAILS
+def test_a_fence_device_that_fails_or_lies(lab: Lab) -> None:
+    lab.fence.mode = FenceMode.FAILS
     assert fence(lab, "node1", action="off", plug="node2").rc == 1
-    lab.fence.mood = Mood.LIES
+    lab.fence.mode = FenceMode.LIES
     assert fence(lab, "node1", action="off", plug="node2").rc == 0
 
     assert lab["node2"].alive
-    assert [asked.action for asked in lab.fence.asked] == ["off", "off"]
+    assert [asked.action for asked in lab.fence.requests] == ["off", "off"]
     assert fence(lab, "node1", action="off", plug="node9").rc == 1
     assert "fence_lab" in fence(lab, "node1", action="metadata").out
 

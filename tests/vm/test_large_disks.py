@@ -14,7 +14,7 @@ from tests.vm.lab import Disk, Lab
 TIB = 1 << 40
 LAB = {"nodes": 3, "disks": tuple(Disk(name, 5 * TIB >> 20) for name in ("d1", "d2"))}
 CHUNK_BYTES = 64 << 20
-ELSEWHERE = 3 * TIB
+UNWRITTEN_OFFSET_BYTES = 3 * TIB
 PATH = "/dev/md/data"
 only = pytest.mark.kernel
 
@@ -39,7 +39,7 @@ def test_what_the_bitmaps_mark_is_copied_and_no_more(lab: Lab, level: int) -> No
     cluster.create("data", "d1", "d2", level=level, options="--assume-clean")
     last_bytes = cluster.detail().array_sectors * SECTOR_BYTES - BLOCK_BYTES
     places = (TIB, last_bytes - CHUNK_BYTES)  # md skips from the second offset to the array's end.
-    spoiled = on_disk(lab, "d2", ELSEWHERE, b"s" * BLOCK_BYTES)
+    spoiled = on_disk(lab, "d2", UNWRITTEN_OFFSET_BYTES, b"s" * BLOCK_BYTES)
 
     cluster.change(Verb.FAIL, "d2")
     cluster.change(Verb.REMOVE, "d2")
@@ -58,4 +58,4 @@ def test_what_the_bitmaps_mark_is_copied_and_no_more(lab: Lab, level: int) -> No
     cluster.until_running("data", writer, other.name)
     cluster.until_in_sync()
     assert {on_disk(lab, d, at) for d in ("d1", "d2") for at in places} == {b"2" * BLOCK_BYTES}
-    assert on_disk(lab, "d2", ELSEWHERE) == spoiled
+    assert on_disk(lab, "d2", UNWRITTEN_OFFSET_BYTES) == spoiled

@@ -17,12 +17,12 @@ SUM = f"dd if={PATH} bs=1M iflag=direct status=none | md5sum"
 
 def test_an_overwritten_member_is_failed_and_never_copied(proof):
     cluster, lab = proof.cluster, proof.lab
-    proof.in_sync()
+    proof.until_in_sync()
     writer = cluster.writer()
     culprit = proof.others(writer)[0]
     before = lab[writer].run(SUM).out
     run(proof, culprit, f"dd if=/dev/zero of={D1} bs=1M count=12 oflag=direct")
-    took_s = cluster.until(lambda: proof.members() == ["d2"], "d1 is failed")
+    took_s = cluster.until(lambda: proof.in_sync_members() == ["d2"], "d1 is failed")
     print(f"failed after {took_s:.1f} s")
     until_all_show(proof, "[2/1] [_U]")
     assert [guest.run(SUM).out for guest in lab.guests] == [before] * 3
@@ -38,9 +38,9 @@ def test_an_overwritten_member_is_failed_and_never_copied(proof):
     assert lab[culprit].run(SUM).out == before
 
 
-def test_a_writer_without_the_array_is_a_host_with_io(proof):
+def test_a_writer_without_the_array_still_needs_paths_and_fencing(proof):
     cluster, lab = proof.cluster, proof.lab
-    proof.in_sync()
+    proof.until_in_sync()
     writer = cluster.writer()
     owner, idle = proof.others(writer)
     run(proof, owner, f"mdcadm --exclusive {PATH}")
@@ -57,11 +57,11 @@ def test_a_writer_without_the_array_is_a_host_with_io(proof):
         run(proof, owner, f"mdcadm --transfer {idle}")
     assert cluster.writer() == idle
     cluster.freeze(idle)
-    cluster.writer(among=[owner, writer], not_=idle)
+    cluster.writer(among=[owner, writer], other_than=idle)
     assert lab[idle].alive
     run(proof, owner, f"mdcadm {PATH} --add {D3}")
     assert not lab[idle].alive
-    cluster.gone(idle)
+    cluster.forget_node(idle)
     cluster.until_in_sync()
-    assert proof.members() == ["d2", "d3"]
+    assert proof.in_sync_members() == ["d2", "d3"]
     assert_identical([cluster.image("d2"), cluster.image("d3")])

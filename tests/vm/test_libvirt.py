@@ -4,10 +4,10 @@ import struct
 
 import pytest
 
-from tests.vm.cluster.installed import lab_with
-from tests.vm.cluster.recipes import follow, shell
+from tests.vm.cluster.installed import installed_lab_args
+from tests.vm.cluster.recipes import run_recipe, shell
 
-LAB = lab_with(48)
+LAB = installed_lab_args(48)
 DOMAIN = """<domain type='qemu'>
 <name>vm1</name><memory unit='MiB'>16</memory><os><type machine='pc'>hvm</type></os>
 <devices><controller type='usb' model='none'/><memballoon model='none'/></devices>
@@ -60,16 +60,16 @@ def check_the_udev_rule(hosts, host):
 def test_recipe(lab, hosts):
     node1, node2 = lab.guests
     hosts.each(NO_SSH)
-    follow(lab, "LIBVIRT.md", "Set up")
+    run_recipe(lab, "LIBVIRT.md", "Set up")
     node1.write_text("/root/vm1.xml", DOMAIN)
     shell(node1, "virsh define /root/vm1.xml")
-    follow(lab, "LIBVIRT.md", "Add a disk")
+    run_recipe(lab, "LIBVIRT.md", "Add a disk")
     hosts.until_in_sync("vm1")
     shell(node1, "virsh destroy vm1")
     check_the_udev_rule(hosts, node1)
     guest_io(node1, "write", 1)
 
-    follow(lab, "LIBVIRT.md", "Migrate")
+    run_recipe(lab, "LIBVIRT.md", "Migrate")
     until_only_on(hosts, node2)
     guest_io(node2, "write", 2)
     assert "active on node2" in shell(node1, "virsh start vm1", 1)
@@ -88,13 +88,13 @@ def test_recipe(lab, hosts):
     hosts.lab.each(lambda guest: guest.disks["d2"].fail())
     guest_io(node2, "write", 4)
     hosts.lab.each(lambda guest: guest.disks["d2"].heal())
-    hosts.cut_writer()
+    hosts.power_cut_writer()
     shell(node1, "virsh start vm1; virsh autostart vm1; sync -f /")
     assert hosts.fenced() == {"node2"}
     guest_io(node1, "write", 5)
 
     node1.power_cut()
-    hosts.switch_on()
+    hosts.power_on()
     hosts.wait_for(node1, "virsh domstate vm1 | grep running")
     assert_written(node1, 5)
     hosts.repair("vm1")

@@ -4,11 +4,11 @@ import re
 
 import pytest
 
-from tests import plain
+from tests import plain_images
 from tests.cluster.images import superblock
-from tests.plain import MIB
+from tests.plain_images import MIB
 from tests.vm.cluster import md_cluster
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import Disk
 
 LAB = {"nodes": 2, "disks": tuple(Disk(f"d{n}", 32) for n in range(1, 6)), "udev": True}
@@ -64,7 +64,7 @@ def run_md_cluster_and_crash(lab, cluster):
     lab.each(lambda guest: guest.power_cut())
     assert {on_disk(lab, "d2", mib) for mib in WRITES_MIB.values()} == {bytes(5)}
     assert node_bits(lab, "d1") == [1 << 3, 1 << 20, 0, 0]
-    plain.patch(lab.image("d2"), start_sectors * 512 + CLEAN_MIB * MIB, b"stays")
+    plain_images.patch(lab.image("d2"), start_sectors * 512 + CLEAN_MIB * MIB, b"stays")
 
 
 def test_migration(lab):
@@ -75,7 +75,7 @@ def test_migration(lab):
     cluster.start_all()
     node1, node2 = lab.guests
     for array, members in (("data", CRASHED), ("0", STOPPED)):
-        node1.run(f"mdcadm --adopt {members}", timeout_s=LIMIT_S)
+        node1.run(f"mdcadm --adopt {members}", timeout_s=TIMEOUT_S)
         cluster.until_running(array, "node1", "node2")
         cluster.until_in_sync(array)
         for guest in lab.guests:
@@ -88,9 +88,9 @@ def test_migration(lab):
         "md0",
         "md_data",
     ]
-    assert "ARRAY /dev/md0 " in node2.run("mdcadm --detail --scan", timeout_s=LIMIT_S).out
+    assert "ARRAY /dev/md0 " in node2.run("mdcadm --detail --scan", timeout_s=TIMEOUT_S).out
     node1.disks["d5"].write(MIB, bytes.fromhex("0dd001c0").ljust(4096, b"\0"))
     assert "VMFS" in node1.run("mdcadm /dev/md0 -a /dev/mapper/d5", check=False).err
     for action in ("--force --add", "--remove") * 2:
-        node1.run(f"mdcadm --manage /dev/md0 {action} /dev/mapper/d5", timeout_s=LIMIT_S)
+        node1.run(f"mdcadm --manage /dev/md0 {action} /dev/mapper/d5", timeout_s=TIMEOUT_S)
         assert ("(S)" in node2.read_text("/proc/mdstat")) == (action != "--remove")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.conftest import MD_STATE
 from tests.vm.lab import Disk
 
@@ -29,7 +29,7 @@ SUM = "dd if=/dev/md/data bs=1M iflag=direct status=none | md5sum"
 
 @pytest.fixture(scope="module")
 def started(booted_lab):
-    booted_lab.guests[0].run(SET_UP, timeout_s=LIMIT_S)
+    booted_lab.guests[0].run(SET_UP, timeout_s=TIMEOUT_S)
     made = VmCluster(booted_lab, "")
     made.start_all()
     return made
@@ -40,7 +40,7 @@ def cluster(started):
     guest = started.lab.guests[0]
     yield started
     print(started.logs(50), guest.run(MD_STATE).out)
-    guest.run(f"echo 0 > {SCSI}/opts; mdcadm --release --force data", timeout_s=LIMIT_S)
+    guest.run(f"echo 0 > {SCSI}/opts; mdcadm --release --force data", timeout_s=TIMEOUT_S)
     guest.run(
         "for n in 1 2 3; do dd if=/dev/zero of=/dev/mapper/d$n bs=1M count=1 conv=fsync; done"
     )
@@ -49,8 +49,8 @@ def cluster(started):
 def filled(cluster, level):
     guest = cluster.lab.guests[0]
     cluster.create("data", "d1", "d2", level=level, options="--assume-clean")
-    guest.run("dd if=/dev/urandom of=/dev/md/data bs=1M count=16 oflag=direct", timeout_s=LIMIT_S)
-    before = guest.run(SUM, timeout_s=LIMIT_S).out
+    guest.run("dd if=/dev/urandom of=/dev/md/data bs=1M count=16 oflag=direct", timeout_s=TIMEOUT_S)
+    before = guest.run(SUM, timeout_s=TIMEOUT_S).out
     guest.run(f"echo 2 > {SCSI}/opts")
     return guest, before
 
@@ -58,31 +58,31 @@ def filled(cluster, level):
 @pytest.mark.parametrize("level", [1, 10])
 def test_a_repair_and_a_replacement_lose_neither_sector(cluster, level):
     guest, before = filled(cluster, level)
-    guest.run("mdcadm --action=repair data", timeout_s=LIMIT_S)
+    guest.run("mdcadm --action=repair data", timeout_s=TIMEOUT_S)
     cluster.until_in_sync()
     assert cluster.members() == {"d1": "in_sync", "d2": "in_sync"}
 
-    guest.run("mdcadm data --add /dev/mapper/d3 --replace /dev/mapper/d1", timeout_s=LIMIT_S)
+    guest.run("mdcadm data --add /dev/mapper/d3 --replace /dev/mapper/d1", timeout_s=TIMEOUT_S)
     cluster.until_in_sync()
     assert cluster.members() == {"d1": "faulty", "d2": "in_sync", "d3": "in_sync"}
     assert not cluster.events("node1", "member_failed") and not cluster.detail().unreadable
-    guest.run("mdcadm data --fail /dev/mapper/d2", timeout_s=LIMIT_S)
-    assert guest.run(SUM, timeout_s=LIMIT_S).out == before, guest.run(
+    guest.run("mdcadm data --fail /dev/mapper/d2", timeout_s=TIMEOUT_S)
+    assert guest.run(SUM, timeout_s=TIMEOUT_S).out == before, guest.run(
         f"dmesg | tail -n 30; {MD_STATE}"
     ).out
-    guest.run("dd if=/dev/zero of=/dev/md/data bs=4k count=1 oflag=direct", timeout_s=LIMIT_S)
+    guest.run("dd if=/dev/zero of=/dev/md/data bs=4k count=1 oflag=direct", timeout_s=TIMEOUT_S)
 
 
 @pytest.mark.parametrize("level", [1, 10])
 def test_a_member_that_md_fails_for_a_read_returns_and_is_repaired(cluster, level):
     """A spare could not replace the member, because the mirror has a bad sector too."""
     guest, before = filled(cluster, level)
-    guest.run("mdcadm data --add /dev/mapper/d3", timeout_s=LIMIT_S)
+    guest.run("mdcadm data --add /dev/mapper/d3", timeout_s=TIMEOUT_S)
     # A clean stop clears the bitmap, whose one chunk covers both bad sectors.
-    guest.run("mdcadm --stop data && mdcadm --assemble data", timeout_s=LIMIT_S)
+    guest.run("mdcadm --stop data && mdcadm --assemble data", timeout_s=TIMEOUT_S)
     seen = len(cluster.events("node1", "sync_finished"))
     read = "dd if=/dev/md/data of=/dev/null bs=1M iflag=direct conv=noerror"
-    guest.run(read, timeout_s=LIMIT_S)
+    guest.run(read, timeout_s=TIMEOUT_S)
 
     def repairs():
         finished = cluster.events("node1", "sync_finished")[seen:]
@@ -92,15 +92,15 @@ def test_a_member_that_md_fails_for_a_read_returns_and_is_repaired(cluster, leve
     assert cluster.members() == {"d1": "in_sync", "d2": "in_sync", "d3": "spare"}
     guest.run(f"echo 0 > {SCSI}/opts")
     assert not cluster.detail().unreadable
-    assert guest.run(SUM, timeout_s=LIMIT_S).out == before
+    assert guest.run(SUM, timeout_s=TIMEOUT_S).out == before
 
 
 def test_a_check_costs_no_member(cluster):
     """Before Linux 6.8, md fails a member during the check, and the member then returns."""
     guest, before = filled(cluster, 1)
-    guest.run("mdcadm --stop data && mdcadm --assemble data", timeout_s=LIMIT_S)
+    guest.run("mdcadm --stop data && mdcadm --assemble data", timeout_s=TIMEOUT_S)
     seen = len(cluster.events("node1", "sync_finished"))
-    guest.run("mdcadm --action=check data", timeout_s=LIMIT_S)
+    guest.run("mdcadm --action=check data", timeout_s=TIMEOUT_S)
 
     def ended():
         finished = cluster.events("node1", "sync_finished")[seen:]
@@ -109,7 +109,7 @@ def test_a_check_costs_no_member(cluster):
     cluster.until(ended, "the check, or the repair of its window, has ended")
     assert cluster.members() == {"d1": "in_sync", "d2": "in_sync"}
     guest.run(f"echo 0 > {SCSI}/opts")
-    assert guest.run(SUM, timeout_s=LIMIT_S).out == before
+    assert guest.run(SUM, timeout_s=TIMEOUT_S).out == before
 
 
 @pytest.mark.parametrize("failed_by", ["md", "command"])
@@ -122,11 +122,11 @@ def test_a_returning_member_s_copy_of_an_unreadable_sector_is_saved(cluster, fai
     writing = guest.spawn("writing", f"while {rewrite}; do sleep 0.5; done")
     read = "dd if=/dev/md/data of=/dev/null bs=1M iflag=direct conv=noerror"
     if failed_by == "md":
-        guest.run(f"{rewrite}; echo 2 > {SCSI}/opts; {read}", timeout_s=LIMIT_S)
+        guest.run(f"{rewrite}; echo 2 > {SCSI}/opts; {read}", timeout_s=TIMEOUT_S)
     else:
-        guest.run("mdcadm data --fail /dev/mapper/d1 --remove /dev/mapper/d1", timeout_s=LIMIT_S)
-        guest.run(f"{rewrite}; echo 2 > {SCSI}/opts", timeout_s=LIMIT_S)
-        guest.run("mdcadm data --re-add /dev/mapper/d1", timeout_s=LIMIT_S)
+        guest.run("mdcadm data --fail /dev/mapper/d1 --remove /dev/mapper/d1", timeout_s=TIMEOUT_S)
+        guest.run(f"{rewrite}; echo 2 > {SCSI}/opts", timeout_s=TIMEOUT_S)
+        guest.run("mdcadm data --re-add /dev/mapper/d1", timeout_s=TIMEOUT_S)
     cluster.until(lambda: bool(cluster.detail().unreadable), "the mirror's sector is listed")
     cluster.until_in_sync()
     writing.kill()
@@ -136,4 +136,4 @@ def test_a_returning_member_s_copy_of_an_unreadable_sector_is_saved(cluster, fai
     guest.run(f"echo 0 > {SCSI}/opts")
     guest.run(f"dd if=$(ls {saved}) of=/dev/md/data oflag=direct bs=512 seek={first} count={count}")
     cluster.until(lambda: not cluster.detail().unreadable, "the range is off the list")
-    guest.run("dd if=/dev/md/data bs=1M iflag=direct | cmp - /tmp/all", timeout_s=LIMIT_S)
+    guest.run("dd if=/dev/md/data bs=1M iflag=direct | cmp - /tmp/all", timeout_s=TIMEOUT_S)

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 import pytest
 
 from mdcluster.control.verbs import Verb
-from tests.blocks import spread
+from tests.blocks import scattered_blocks
 from tests.vm.cluster import gates
-from tests.vm.cluster.harness import LIMIT_S
+from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.cluster.multipath import PORTALS, MultipathCluster
 from tests.vm.cluster.proof import BLOCKS, Proof
 from tests.vm.conftest import SEED
@@ -35,7 +35,7 @@ def assert_multipathd_leaves_gates_alone(node):
     """multipathd also applies `disablequeueing` to its own maps when it stops."""
     tables = f"dmsetup table | grep {gates.GATE_PREFIX}"
     before = node.run(tables).out
-    node.run("multipathd reconfigure; multipathd disablequeueing maps", timeout_s=LIMIT_S)
+    node.run("multipathd reconfigure; multipathd disablequeueing maps", timeout_s=TIMEOUT_S)
     assert sorted(node.run("multipathd show maps raw format %n").lines) == ["d1", "d2"]
     node.run("multipathd restorequeueing maps")
     assert node.run(tables).out == before and before.count("queue_if_no_path") == 2
@@ -50,14 +50,14 @@ def test_one_path_then_a_whole_box(cluster: MultipathCluster) -> None:
         "mdcadm -C /dev/md/x --run -l1 -n2 /dev/sda missing", check=False
     )
     cluster.create("data", "d1", "d2", options="--assume-clean")
-    proof.blocks = spread(BLOCKS, cluster.detail().array_sectors // 8, 2, seed=1)
+    proof.blocks = scattered_blocks(BLOCKS, cluster.detail().array_sectors // 8, 2, seed=1)
 
     assert_multipathd_leaves_gates_alone(cluster.lab["node1"])
 
     with proof.load(pause_ms=100) as load:
         load.progress()
         cluster.unplug(PORTALS["d1"][0], PORTALS["d2"][0])
-        cluster.still(Verb.RESUME)  # This commit's superblock writes must survive the failover.
+        cluster.set_pause(Verb.RESUME)  # This commit's superblock writes must survive the failover.
         cluster.until_paths(d1=1, d2=1)
         load.progress()
         cluster.plug(PORTALS["d1"][0], PORTALS["d2"][0])
@@ -66,7 +66,7 @@ def test_one_path_then_a_whole_box(cluster: MultipathCluster) -> None:
         assert [cluster.members(via=name) for name in proof.names] == [HEALTHY] * 2
 
         cluster.unplug(*PORTALS["d2"])
-        took_s = cluster.until(lambda: proof.members() == ["d1"], "d2 fails")
+        took_s = cluster.until(lambda: proof.in_sync_members() == ["d1"], "d2 fails")
         print(f"the member failed after {took_s:.1f} s")
         load.progress()
         cluster.plug(*PORTALS["d2"])

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from tests.blocks import spread
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.blocks import scattered_blocks
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.proof import BLOCKS, Proof
 from tests.vm.lab import Disk
 from tests.vm.test_reservations_nvme import CONNECT, EXPORT
@@ -32,9 +32,9 @@ def test_losing_either_path_under_writes_fails_no_member(lab):
     host, target = lab.guests
     words = target.address, *MEMBERS
     for port in (1, 2):
-        target.run(["sh", "-ec", export_on(port, EXPORT), *words], timeout_s=LIMIT_S)
+        target.run(["sh", "-ec", export_on(port, EXPORT), *words], timeout_s=TIMEOUT_S)
         connect = CONNECT.replace("4420", f"442{port}").replace("ln -s", "ln -sf")
-        host.run(["sh", "-ec", connect, *words], timeout_s=LIMIT_S)
+        host.run(["sh", "-ec", connect, *words], timeout_s=TIMEOUT_S)
 
     def live_paths():
         return host.run("cat /sys/class/nvme/*/state").lines.count("live")
@@ -43,7 +43,7 @@ def test_losing_either_path_under_writes_fails_no_member(lab):
     cluster.start_all()
     cluster.create("data", *MEMBERS, options="--assume-clean")
     proof = Proof(cluster.lab, cluster, random.Random())
-    proof.blocks = spread(BLOCKS, cluster.detail().array_sectors // 8, 1, seed=1)
+    proof.blocks = scattered_blocks(BLOCKS, cluster.detail().array_sectors // 8, 1, seed=1)
     with proof.load() as load:
         for port in (1, 2):
             cluster.until(lambda: live_paths() == 4, "all paths are up")

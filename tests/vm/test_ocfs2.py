@@ -12,7 +12,7 @@ import pytest
 
 from mdcluster.config.settings import parse_settings
 from mdcluster.control.verbs import Verb
-from mdcluster.fence.metadata import Metadata
+from mdcluster.fence.agent_metadata import AgentMetadata
 from mdcluster.fence.stall import longest_stall_ms, o2cb_threshold_for
 from tests.cluster.images import assert_identical, superblock
 from tests.vm.cluster.harness import VmCluster
@@ -44,12 +44,12 @@ def suspended(guest: Guest, sectors: range) -> bool:
 def test_survivors_stay_up(lab: Lab, cluster: VmCluster) -> None:
     ocfs2 = Ocfs2(lab)
     settings = parse_settings(lab["node1"].read_text("/etc/mdcluster.toml"))
-    stall_ms = longest_stall_ms(settings, Metadata())
+    stall_ms = longest_stall_ms(settings, AgentMetadata())
     cluster.start()
     lab.each(ocfs2.register)
     lab.each(lambda guest: guest.run(f"echo {o2cb_threshold_for(stall_ms)} >{THRESHOLD}"))
     cluster.create("data", "d1", "d2", options="--assume-clean --bitmap-chunk=4M")
-    heartbeat = ocfs2.make(lab["node1"])
+    heartbeat = ocfs2.mkfs(lab["node1"])
     for guest in lab.guests:
         ocfs2.mount(guest)
     lab.each(lambda guest: ocfs2.write(guest, "healthy"))

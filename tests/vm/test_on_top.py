@@ -8,10 +8,10 @@ import re
 
 import pytest
 
-from tests.vm.cluster.installed import Files, lab_with
-from tests.vm.cluster.recipes import follow, shell
+from tests.vm.cluster.installed import FileLoad, installed_lab_args
+from tests.vm.cluster.recipes import run_recipe, shell
 
-LAB = lab_with(320, count=4)
+LAB = installed_lab_args(320, count=4)
 MOUNTED = "mountpoint /srv/data && systemctl is-active pool"
 MOUNT_VOLUME = "mkdir -p /srv/vm1; mount /dev/pool/vm1 /srv/vm1"
 FSCK = {
@@ -43,12 +43,12 @@ def set_up(lab, hosts, file_system, lvm):
     hosts.create("data", "d1", "d2", options="--assume-clean --size=160M")
     hosts.create("pool", "d3", "d4", options="--assume-clean --size=256M")
     if file_system == "GFS2":
-        follow(lab, "COROSYNC.md", "Set up corosync")
-        follow(lab, "COROSYNC.md", "Set up the DLM")
-    follow(lab, "FILE-SYSTEMS.md", file_system)
+        run_recipe(lab, "COROSYNC.md", "Set up corosync")
+        run_recipe(lab, "COROSYNC.md", "Set up the DLM")
+    run_recipe(lab, "FILE-SYSTEMS.md", file_system)
     assert not re.search(WARNINGS[file_system], shell(node1, "mdclusterd --check"))
     for heading in (lvm, "Start and stop with the host", "Create and move a volume"):
-        follow(lab, "LVM.md", heading)
+        run_recipe(lab, "LVM.md", heading)
     shell(node2, "mkfs.ext4 -q /dev/pool/vm1")
     if lvm == "With lvmlockd":
         assert "locked by other host" in shell(node1, "lvchange -ay pool/vm1", 5)
@@ -61,15 +61,15 @@ def test_recipe(lab, hosts, file_system, lvm):
     node1, node2 = lab.guests
     set_up(lab, hosts, file_system, lvm)
     hosts.shut_down()
-    hosts.switch_on()
+    hosts.power_on()
     lab.each(lambda guest: hosts.wait_for(guest, MOUNTED))
     hosts.each("test ! -e /dev/pool/vm1")
     shell(node2, f"lvchange -ay pool/vm1; {MOUNT_VOLUME}")
 
-    loads = [Files(hosts, node1), Files(hosts, node2), Files(hosts, node2, "/srv/vm1")]
+    loads = [FileLoad(hosts, node1), FileLoad(hosts, node2), FileLoad(hosts, node2, "/srv/vm1")]
     before_mib = size_mib(node2, "/srv/data"), size_mib(node2, "/srv/vm1")
-    follow(lab, "FILE-SYSTEMS.md", f"Grow {file_system}")
-    follow(lab, "LVM.md", "Grow")
+    run_recipe(lab, "FILE-SYSTEMS.md", f"Grow {file_system}")
+    run_recipe(lab, "LVM.md", "Grow")
     hosts.wait_for(node2, f"test $(df -m --output=size /srv/data | tail -1) -gt {before_mib[0]}")
     assert size_mib(node2, "/srv/vm1") > before_mib[1]
     hosts.until_in_sync("data")
@@ -80,18 +80,18 @@ def test_recipe(lab, hosts, file_system, lvm):
     hosts.lose_member("data", *loads)
     hosts.lose_member("pool", *loads, disk="d4")
     assert not hosts.fenced()
-    hosts.cut_writer(*loads)
+    hosts.power_cut_writer(*loads)
     assert_taken_over(hosts, node1, loads[0], loads)
-    hosts.switch_on()
+    hosts.power_on()
     hosts.wait_for(node2, MOUNTED)
-    loads += [Files(hosts, node1), Files(hosts, node2), Files(hosts, node1, "/srv/vm1")]
+    loads += [FileLoad(hosts, node1), FileLoad(hosts, node2), FileLoad(hosts, node1, "/srv/vm1")]
     hosts.repair("data")
     hosts.repair("pool", disk="d4")
     assert hosts.fenced() == {"node2"}
 
     # The witness makes the writer's side, node2, survive. o2cb alone would choose node1.
     hosts.make_writer(node2)
-    lab.fence.mend()
+    lab.fence.reset()
     for load in loads[3:]:
         load.progress()
     lab.network.split(["node1"], ["node2"])

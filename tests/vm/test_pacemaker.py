@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.vm.cluster.installed import Files, lab_with
-from tests.vm.cluster.recipes import follow, shell
+from tests.vm.cluster.installed import FileLoad, installed_lab_args
+from tests.vm.cluster.recipes import run_recipe, shell
 
-LAB = lab_with(32, count=6)
+LAB = installed_lab_args(32, count=6)
 MOUNTED = "mountpoint /srv/data"
 SETTLED = "crm_resource --wait --timeout=300s"
 pytestmark = pytest.mark.kernel("6.12")
@@ -24,9 +24,9 @@ def test_recipe(lab, hosts):
     node1, node2 = lab.guests
     for array, disks in {"data": "d1 d2", "shared": "d3 d4", "vm": "d5 d6"}.items():
         hosts.create(array, *disks.split(), options="--assume-clean")
-    follow(lab, "COROSYNC.md", "Set up corosync")
+    run_recipe(lab, "COROSYNC.md", "Set up corosync")
     for heading in ("Set up", "On all nodes", "On one node at a time"):
-        follow(lab, "PACEMAKER.md", heading)
+        run_recipe(lab, "PACEMAKER.md", heading)
     shell(node1, "mdcadm --exclusive /dev/md/vm; mdcadm --deactivate /dev/md/vm")
     create = "pcs resource create {} ocf:mdcluster:array array={}"
     shell(node1, create.format("vm", "vm meta allow-migrate=true"))
@@ -43,16 +43,16 @@ def test_recipe(lab, hosts):
 
     source = owner_of(hosts, "data")
     owner = hosts.other(source)
-    loads = [Files(hosts, source)]
+    loads = [FileLoad(hosts, source)]
     loads[0].progress()
     move(owner, "db")
     assert owner_of(hosts, "data") is owner and not hosts.fenced()
-    loads.append(Files(hosts, owner))
+    loads.append(FileLoad(hosts, owner))
     hosts.restart_daemons(loads[1])
     assert owner_of(hosts, "data") is owner
     hosts.make_writer(owner)
     hosts.lose_member("data", loads[1])
-    survivor = hosts.cut_writer(loads[1])
+    survivor = hosts.power_cut_writer(loads[1])
     shell(
         survivor,
         "crm_resource --clear -r db; crm_attribute -t rsc_defaults -n resource-stickiness -v 100",
@@ -60,14 +60,14 @@ def test_recipe(lab, hosts):
     hosts.wait_for(survivor, MOUNTED)
     for load in loads:
         load.verify(survivor)
-    hosts.switch_on()
+    hosts.power_on()
     hosts.wait_for(owner, "crm_resource --locate -r shared-clone | grep " + owner.name)
     shell(survivor, SETTLED)
     hosts.repair("data")
     assert hosts.fenced() == {owner.name}
 
     hosts.shut_down()
-    hosts.switch_on()
+    hosts.power_on()
     hosts.wait_for(node2, "crm_resource --locate -r fs | grep running.on")
     shell(node2, SETTLED)
     for load in loads:

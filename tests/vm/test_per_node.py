@@ -1,7 +1,7 @@
 """Stops and starts on single nodes, Pacemaker's Raid1 agent, and arrays without a bitmap."""
 
 from mdcluster.control.verbs import Verb
-from tests.vm.cluster.harness import LIMIT_S
+from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.lab import Disk
 from tests.vm.test_changes import PATH
 
@@ -21,34 +21,34 @@ OCF_NOT_RUNNING = 7
 
 def run(proof, name, line, code=0):
     """Run the shell command `line` on the named guest, and require the exit code `code`."""
-    proof.lab[name].run(f"{line}; rc=$?; echo exit $rc; test $rc = {code}", timeout_s=LIMIT_S)
+    proof.lab[name].run(f"{line}; rc=$?; echo exit $rc; test $rc = {code}", timeout_s=TIMEOUT_S)
 
 
-def with_array(proof):
+def nodes_with_array(proof):
     """Return the names of the guests whose kernels run the array."""
     return [name for name in proof.names if proof.cluster.mdstat(name)]
 
 
 def test_another_node_continues_the_resync(proof):
     cluster = proof.cluster
-    proof.fresh(paused=True, options="--bitmap=none")
+    proof.recreate_array(paused=True, options="--bitmap=none")
     writer = cluster.writer()
     others = proof.others(writer)
     with proof.load(names=tuple(others)) as load:
         load.progress()
-        cluster.still(Verb.RESUME)
+        cluster.set_pause(Verb.RESUME)
         cluster.until_synced_to(1)
         run(proof, writer, f"mdcadm --stop --local {PATH}")
-        assert with_array(proof) == others
-        cluster.writer(not_=writer)
-        proof.in_sync()
+        assert nodes_with_array(proof) == others
+        cluster.writer(other_than=writer)
+        proof.until_in_sync()
         cluster.kill(writer)
         cluster.start(writer)
         cluster.writer()
         run(proof, writer, f"mdcadm --detail --test {PATH}", 4)
-        assert with_array(proof) == others
+        assert nodes_with_array(proof) == others
         run(proof, writer, f"mdcadm --assemble --local {PATH}")
-        assert with_array(proof) == proof.names
+        assert nodes_with_array(proof) == proof.names
         # Each new block device gets a new `diskseq`, so an equal value proves there was no stop.
         before = proof.lab[writer].read_text("/sys/block/md_data/diskseq")
         run(proof, writer, f"mdcadm --stop --all-nodes {PATH}", 1)
@@ -59,7 +59,7 @@ def test_another_node_continues_the_resync(proof):
 
 def test_the_raid1_resource_agent(proof):
     pair = proof.names[:2]
-    proof.in_sync()
+    proof.until_in_sync()
     for name in pair:
         run(
             proof,
@@ -70,18 +70,18 @@ def test_the_raid1_resource_agent(proof):
     for number, name in enumerate(pair, 1):
         run(proof, name, f"{RAID1} monitor", OCF_NOT_RUNNING)
         run(proof, name, f"{RAID1} start && {RAID1} monitor")
-        assert with_array(proof) == pair[:number]
+        assert nodes_with_array(proof) == pair[:number]
     for number, name in enumerate(pair, 1):
         run(proof, name, f"{RAID1} stop && {RAID1} stop")
         run(proof, name, f"{RAID1} monitor", OCF_NOT_RUNNING)
-        assert with_array(proof) == pair[number:]
+        assert nodes_with_array(proof) == pair[number:]
     run(proof, pair[0], f"mdcadm --assemble --all-nodes {PATH}")
 
 
 def test_a_power_cut_without_a_bitmap(proof):
     """The bitmap is removed under load. The members differ everywhere until a full resync."""
     cluster = proof.cluster
-    proof.fresh(level=10, options="--assume-clean")
+    proof.recreate_array(level=10, options="--assume-clean")
     victim = proof.others(cluster.writer())[0]
     with proof.load() as load:
         for kind in ("none", "internal", "none"):
@@ -91,7 +91,7 @@ def test_a_power_cut_without_a_bitmap(proof):
                 location = guest.read_text("/sys/block/md_data/md/bitmap/location").strip()
                 assert (location == "none") == (kind == "none")
         load.progress()
-        load.gone(victim)
+        load.forget_node(victim)
         cluster.power_cut(victim)
         cluster.until_running("data", *proof.others(victim))
         cluster.until_in_sync()

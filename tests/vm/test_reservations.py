@@ -6,9 +6,9 @@ from collections.abc import Iterator
 import pytest
 
 from mdcluster.control.verbs import ReleaseArgs, Verb
-from tests.blocks import spread
+from tests.blocks import scattered_blocks
 from tests.cluster.images import data_area, superblock
-from tests.vm.cluster.harness import LIMIT_S
+from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.cluster.iscsi import IscsiCluster
 from tests.vm.cluster.proof import BLOCKS, Proof
 from tests.vm.conftest import MD_STATE, SEED
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.kernel("6.12")
 def cluster(lab: Lab) -> Iterator[IscsiCluster]:
     made = IscsiCluster(lab)
     made.lab.each(made.log_in)
-    lab["node1"].run("mdcadm --init-quorum-disk /dev/mapper/quorum", timeout_s=LIMIT_S)
+    lab["node1"].run("mdcadm --init-quorum-disk /dev/mapper/quorum", timeout_s=TIMEOUT_S)
     yield made
     print(made.logs(80), made.target.run(MD_STATE, check=False).out)
 
@@ -54,7 +54,7 @@ def assert_locked_out(lab: Lab, name: str) -> None:
 def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> None:
     proof = Proof(cluster.lab, cluster, random.Random(SEED))
     for disk in MEMBERS:
-        proof.noise(disk)
+        proof.write_noise(disk)
     cluster.start_all()
     cluster.until(
         lambda: all(cluster.status(name).quorum.alive == 3 for name in proof.names),
@@ -62,7 +62,7 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
         FENCE_S,
     )
     cluster.create("data", *MEMBERS, paused=True)
-    proof.blocks = spread(BLOCKS, cluster.detail().array_sectors // 8, 2, seed=1)
+    proof.blocks = scattered_blocks(BLOCKS, cluster.detail().array_sectors // 8, 2, seed=1)
     cluster.until(lambda: all(map(cluster.is_reserved, MEMBERS)), "members are reserved", FENCE_S)
     first = cluster.writer()
     (second,) = proof.others(first)
@@ -70,9 +70,9 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
 
     with proof.load() as load:
         load.progress()
-        proof.in_mid_resync()
+        proof.resume_to_mid_sync()
         cluster.power_cut(first)
-        load.gone(first)
+        load.forget_node(first)
         until_alone(cluster, second)
         load.progress()
 
@@ -88,7 +88,7 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
         load.progress()
 
         lab[second].freeze()
-        load.gone(second)  # The frozen guest's clients resume writing when it is thawed.
+        load.forget_node(second)  # The frozen guest's clients resume writing when it is thawed.
         daemon = cluster.daemons.pop(second)
         until_alone(cluster, first)
         load.progress()
@@ -105,6 +105,6 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
     assert unchanged, "a late write has landed"
 
     cluster.power_cut(second)
-    cluster.client(first).call(Verb.RELEASE, ReleaseArgs(cluster.proposal(), "data"))
+    cluster.client(first).call(Verb.RELEASE, ReleaseArgs(cluster.new_proposal_id(), "data"))
     cluster.until(lambda: not any(map(cluster.registered, MEMBERS)), "keys are cleared", FENCE_S)
     assert not any(map(cluster.is_reserved, MEMBERS))

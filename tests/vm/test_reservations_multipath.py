@@ -38,11 +38,11 @@ def enlarge_one_path(cluster):
 
 
 def test_a_late_path_forgotten_keys_and_a_frozen_writer(cluster):
-    proof = reserved.ReservedProof(cluster)
+    proof = reserved.ReservationProof(cluster)
     cluster.lab.each(cluster.log_in)
     cluster.until_paths(d1=2, d2=2)
     cluster.lab["node1"].run("dmsetup create part --table '0 2048 linear /dev/mapper/d1 0'")
-    assert "use whole disks" in proof.on_lun("node1", "part", "lun.paths()", check=False).err
+    assert "use whole disks" in proof.eval_on_lun("node1", "part", "lun.paths()", check=False).err
     cluster.lab["node1"].run("dmsetup remove --retry part")
 
     cluster.unplug(PORTALS["d1"][0], PORTALS["d2"][1])
@@ -54,12 +54,12 @@ def test_a_late_path_forgotten_keys_and_a_frozen_writer(cluster):
         cluster.until_paths(d1=2, d2=2)
         cluster.until(lambda: cluster.registered_paths() == [4, 4], "late paths are registered")
         load.progress()
-        proof.forget_keys()
+        proof.clear_keys()
         cluster.until(lambda: cluster.registered_paths() == [4, 4], "all paths are back")
         load.progress()
         enlarge_one_path(cluster)
         frozen = proof.freeze_the_writer(load)
-    proof.thaw_locked_out(*frozen)
+    proof.thaw_and_assert_fenced(*frozen)
     assert cluster.registered_paths() == [2, 2]
     assert proof.verify(load)
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.vm.cluster import reserved
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab.kernels import NEWEST
 
 LAB = reserved.LAB
@@ -56,19 +56,19 @@ def cluster(lab):
     target = lab.guests[-1]
     made = Cluster(lab.without(target.name), reserved.SETTINGS)
     words = target.address, *reserved.MEMBERS
-    target.run(["sh", "-ec", EXPORT, *words], timeout_s=LIMIT_S)
-    made.lab.each(lambda guest: guest.run(["sh", "-ec", CONNECT, *words], timeout_s=LIMIT_S))
+    target.run(["sh", "-ec", EXPORT, *words], timeout_s=TIMEOUT_S)
+    made.lab.each(lambda guest: guest.run(["sh", "-ec", CONNECT, *words], timeout_s=TIMEOUT_S))
     yield made
     print(made.logs(60), target.run("dmesg | tail -n 30").out)
 
 
 def test_forgotten_keys_and_a_frozen_writer(cluster):
-    proof = reserved.ReservedProof(cluster)
+    proof = reserved.ReservationProof(cluster)
     proof.start()
     with proof.load(pause_ms=100) as load:
         load.progress()
-        proof.forget_keys()
+        proof.clear_keys()
         load.progress()
         frozen = proof.freeze_the_writer(load)
-    proof.thaw_locked_out(*frozen)
+    proof.thaw_and_assert_fenced(*frozen)
     assert proof.verify(load)

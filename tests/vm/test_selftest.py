@@ -20,7 +20,7 @@ def test_stock_kernels_pass(lab: Lab) -> None:
     assert [check["passed"] for check in told["checks"]] == [True] * 6
 
 
-def test_nothing_is_left_of_it(lab: Lab) -> None:
+def test_the_self_test_leaves_nothing_behind(lab: Lab) -> None:
     node = lab["node1"]
     before = node.run("losetup -a; dmsetup ls; ls /tmp /sys/block").out
 
@@ -61,7 +61,7 @@ def test_a_kernel_that_lets_failing_writes_through_does_not_pass(lab: Lab) -> No
     assert wrong == ["failed writes wait"]
 
 
-def test_who_is_not_root_is_told(lab: Lab) -> None:
+def test_a_non_root_user_gets_an_error(lab: Lab) -> None:
     done = lab["node1"].run(
         "setpriv --reuid 65534 --clear-groups mdclusterd --self-test", timeout_s=60, check=False
     )

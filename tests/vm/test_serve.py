@@ -7,8 +7,8 @@ import time
 import pytest
 
 from tests.blocks import Block
-from tests.cluster.images import assert_holds, assert_identical
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.cluster.images import assert_has_writes, assert_identical
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.verifier import NUMBERS
 from tests.vm.lab import Disk
 
@@ -29,7 +29,7 @@ SUSPEND = "/sys/block/md_data/md/suspend"
 pytestmark = pytest.mark.kernel("6.12")
 
 
-class Story:
+class ServeScenario:
     def __init__(self, lab):
         self.lab, self.host = lab, lab["node3"]
         self.cluster = VmCluster(lab.without("node3"), '[quorum]\ndisk = "/dev/mapper/q"\n')
@@ -53,12 +53,12 @@ class Story:
         self.host.write_text("/etc/hosts", "10.77.0.1 storage\n10.77.0.2 storage\n")
         self.host.run("; ".join(f"echo {n} >/proc/sys/net/ipv4/tcp_{k}" for k, n in TCP.items()))
         self.host.run(f"{KEY}; mkdir -p /run/lock; modprobe nbd nbds_max=1")
-        self.lab["node1"].run("mdcadm --init-quorum-disk /dev/mapper/q", timeout_s=LIMIT_S)
+        self.lab["node1"].run("mdcadm --init-quorum-disk /dev/mapper/q", timeout_s=TIMEOUT_S)
         self.cluster.start_all()
         self.cluster.until(lambda: self.cluster.status("node1").quorum.alive == 3, "a witness")
         self.lab["node1"].run(
             "mdcadm -CR /dev/md/data -l1 -n2 --exclusive --assume-clean /dev/mapper/d[12]",
-            timeout_s=LIMIT_S,
+            timeout_s=TIMEOUT_S,
         )
         self.serve("node1")
         self.serve("node2")
@@ -106,7 +106,7 @@ class Story:
 
 
 def test_a_client_survives_the_loss_of_a_path_and_of_either_server(lab):
-    story = Story(lab)
+    story = ServeScenario(lab)
     cluster = story.cluster
     try:
         story.start()
@@ -117,14 +117,14 @@ def test_a_client_survives_the_loss_of_a_path_and_of_either_server(lab):
         (second,) = {"node1", "node2"} - {first}
         story.cut_path_under_a_suspended_write(first, second)
         story.cut_power(second)
-        cluster.come_back(second)
+        cluster.boot_and_start(second)
         cluster.writer()
         story.serve(second)
         story.until(second, "standby")
         story.cut_power(first)
         load = story.processes["load"]
         load.signal(signal.SIGTERM)
-        assert load.wait(LIMIT_S) == 0
+        assert load.wait(TIMEOUT_S) == 0
         cluster.until_in_sync()
     finally:
         for name, process in story.processes.items():
@@ -133,4 +133,6 @@ def test_a_client_survives_the_loss_of_a_path_and_of_either_server(lab):
     versions = map(int, load.output().splitlines()[-1].split())
     images = [lab.image("d1"), lab.image("d2")]
     assert_identical(images)
-    assert_holds(images[0], [Block(n, 0, v, v) for n, v in zip(NUMBERS, versions, strict=True)])
+    assert_has_writes(
+        images[0], [Block(n, 0, v, v) for n, v in zip(NUMBERS, versions, strict=True)]
+    )

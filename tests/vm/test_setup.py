@@ -6,11 +6,11 @@ import tomllib
 import pytest
 
 from tests.vm.cluster import iscsi
-from tests.vm.cluster.installed import Files, Hosts, lab_with
-from tests.vm.cluster.recipes import blocks, shell
+from tests.vm.cluster.installed import FileLoad, InstalledCluster, installed_lab_args
+from tests.vm.cluster.recipes import code_blocks, shell
 from tests.vm.test_package import package  # noqa: F401
 
-LAB = lab_with(48) | {"nodes": 3}
+LAB = installed_lab_args(48) | {"nodes": 3}
 pytestmark = pytest.mark.kernel("6.12")
 
 # At every boot, the lab links `/etc/mdcluster.toml` to `/persist`, so the file must move there.
@@ -44,7 +44,7 @@ STEPS = (
 )
 
 
-def packaged(guest, command, code=0):
+def shell_with_package(guest, command, code=0):
     return shell(guest, f"PATH=/usr/sbin:/usr/bin\n{command}", code)
 
 
@@ -52,14 +52,14 @@ def install(lab, deb):
     if lab["node1"].run("test -e /etc/mdcluster.toml", check=False).ok:
         lab.reset()
     lab.each(lambda guest: guest.write_bytes("/tmp/mdcluster.deb", deb.read_bytes()))
-    lab.each(lambda guest: packaged(guest, INSTALL))
-    packaged(lab["node1"], KEY)
+    lab.each(lambda guest: shell_with_package(guest, INSTALL))
+    shell_with_package(lab["node1"], KEY)
     key = lab["node1"].read_text("/root/.ssh/id_ed25519.pub")
     lab.each(lambda guest: guest.write_text("/root/.ssh/authorized_keys", key))
 
 
 def readme():
-    ((_, text),) = blocks("README.md", "On real hosts")
+    ((_, text),) = code_blocks("README.md", "On real hosts")
     commands = [line.removeprefix("node1# ") for line in text.splitlines()]
     assert len(commands) <= 5
     return commands
@@ -68,40 +68,48 @@ def readme():
 def follow_readme(guest):
     """Run the README's commands, confirming the plan on a terminal. Return the chosen settings."""
     setup, *others = readme()
-    printed = packaged(guest, f"echo y | script -qec {shlex.quote(setup)} /dev/null")
+    printed = shell_with_package(guest, f"echo y | script -qec {shlex.quote(setup)} /dev/null")
     assert "Continue?" in printed and "(examined: node1, node2)" in printed
     for command in others:
-        packaged(guest, command)
+        shell_with_package(guest, command)
     return tomllib.loads(guest.read_text("/etc/mdcluster.toml"))
 
 
 def test_watchdog_and_a_third_node(package, lab):  # noqa: F811
     node1, node2, node3 = lab.guests
-    hosts = Hosts(lab)
+    hosts = InstalledCluster(lab)
     install(lab, package)
     for step in STEPS:
-        packaged(node1, KILL_AT.format(readme()[0], step))
+        shell_with_package(node1, KILL_AT.format(readme()[0], step))
     assert follow_readme(node1)["fence"] == {"watchdog": "/dev/watchdog"}
 
-    files = Files(hosts, node1)
+    files = FileLoad(hosts, node1)
     files.progress()
-    assert "node1, node2, node3)" in packaged(node1, "mdcadm --add-node node3 --yes")
+    assert "node1, node2, node3)" in shell_with_package(node1, "mdcadm --add-node node3 --yes")
     files.stop()
-    packaged(node1, "umount /srv/data; mdcadm --deactivate /dev/md/data")
-    packaged(node3, "mdcadm --activate /dev/md/data; mount --mkdir /dev/md/data /srv/data")
-    on_third = Files(hosts, node3)
+    shell_with_package(node1, "umount /srv/data; mdcadm --deactivate /dev/md/data")
+    shell_with_package(
+        node3, "mdcadm --activate /dev/md/data; mount --mkdir /dev/md/data /srv/data"
+    )
+    on_third = FileLoad(hosts, node3)
     on_third.progress()
-    assert "node3" in packaged(node1, "mdcadm --remove-node node3 --yes", code=1)
-    assert "node3 was fenced after" in packaged(node1, "mdcadm --fence-drill node3")
+    assert "node3" in shell_with_package(node1, "mdcadm --remove-node node3 --yes", code=1)
+    assert "node3 was fenced after" in shell_with_package(node1, "mdcadm --fence-drill node3")
     assert not node3.alive
-    packaged(node2, "mdcadm --activate /dev/md/data; mount --mkdir /dev/md/data /srv/data")
+    shell_with_package(
+        node2, "mdcadm --activate /dev/md/data; mount --mkdir /dev/md/data /srv/data"
+    )
     files.verify(node2)
     on_third.verify(node2)
 
     lab.start()
     hosts.wait_for(node1, "mdcadm --cluster --test && ssh node3 mdcadm --cluster --test")
-    assert "(examined: node1, node2)" in packaged(node1, "mdcadm --remove-node node3 --yes")
-    packaged(node3, "! systemctl is-active mdclusterd && ! systemctl is-enabled mdclusterd")
+    assert "(examined: node1, node2)" in shell_with_package(
+        node1, "mdcadm --remove-node node3 --yes"
+    )
+    shell_with_package(
+        node3, "! systemctl is-active mdclusterd && ! systemctl is-enabled mdclusterd"
+    )
     assert node1.read_text("/etc/clusterips") == node2.read_text("/etc/clusterips")
     assert hosts.status("node2").quorum == (3, 2, 3)
 
@@ -124,9 +132,11 @@ def test_reservations(package, lab):  # noqa: F811
 
     listed = follow_readme(node1)["fence"]["reservations"]
     assert len(listed) == 2 and all(path.startswith("/dev/disk/by-id/") for path in listed)
-    files = Files(Hosts(lab), node1)
+    files = FileLoad(InstalledCluster(lab), node1)
     files.progress()
-    assert "node1 was fenced after" in packaged(node2, "mdcadm --fence-drill node1")
+    assert "node1 was fenced after" in shell_with_package(node2, "mdcadm --fence-drill node1")
     assert not node1.run("dd if=/dev/mapper/d1 of=/dev/null count=1 iflag=direct", check=False).ok
-    packaged(node2, "mdcadm --activate /dev/md/data; mount --mkdir /dev/md/data /srv/data")
+    shell_with_package(
+        node2, "mdcadm --activate /dev/md/data; mount --mkdir /dev/md/data /srv/data"
+    )
     files.verify(node2)

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from tests.vm.cluster.site_loss import LAB, SitesProof  # noqa: F401 - LAB is for conftest
-from tests.vm.cluster.sites import Sites
+from tests.vm.cluster.sites import TwoSiteCluster
 
 pytestmark = pytest.mark.kernel("6.12")
 ROUNDS = [pytest.param(n, marks=[pytest.mark.long] * (n > 2)) for n in range(1, 6)]
@@ -14,7 +14,7 @@ ROUNDS = [pytest.param(n, marks=[pytest.mark.long] * (n > 2)) for n in range(1, 
 @pytest.fixture(scope="module", params=["reservations", "watchdog"])
 def proofs(booted_lab, request):
     """One cluster per fencing method. The watchdog cluster has no sites in its settings."""
-    cluster = Sites(booted_lab, request.param, named=request.param == "reservations")
+    cluster = TwoSiteCluster(booted_lab, request.param, named=request.param == "reservations")
     yield SitesProof(booted_lab, cluster, random.Random())
     booted_lab.reset()
 
@@ -25,7 +25,7 @@ def sites_in_turn(proof, number):
 
 def check(outcome):
     print(outcome)
-    assert outcome.copied < 0.7, "the member has had a full recovery"
+    assert outcome.written_fraction < 0.7, "the member has had a full recovery"
 
 
 @pytest.mark.parametrize("number", ROUNDS)
@@ -58,22 +58,22 @@ WITH_NAMES = pytest.mark.parametrize("proofs", ["reservations"], indirect=True)
 
 
 @WITH_NAMES
-def test_reads_stay_at_home(proof):
-    proof.until_whole()
+def test_reads_use_the_local_site(proof):
+    proof.until_recovered()
     proof.cluster.until(
-        lambda: [*map(proof.avoided_by, proof.names)] == [["d2"], ["d1"]], "at home"
+        lambda: [*map(proof.write_mostly_disks, proof.names)] == [["d2"], ["d1"]], "at home"
     )
 
 
 @WITH_NAMES
-def test_the_daemon_is_killed_meanwhile(proof):
+def test_the_daemon_is_killed_during_a_site_loss(proof):
     proof.make_writer("node1")
     proof.lose_site_and_daemon("node2")
 
 
 @WITH_NAMES
 def test_a_raid10_loses_its_first_copies(proof):
-    proof.fresh(level=10)
+    proof.recreate_array(level=10)
     proof.make_writer("node1")
     proof.lose_site("node2", power=True)
-    proof.fresh(level=1)
+    proof.recreate_array(level=1)

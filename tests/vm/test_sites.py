@@ -5,9 +5,9 @@ import random
 import pytest
 
 from tests.vm.cluster.site_loss import HEALTHY, LAB, SitesProof  # noqa: F401 - LAB is for conftest
-from tests.vm.cluster.sites import DISK_AT, Sites
+from tests.vm.cluster.sites import DISK_AT, TwoSiteCluster
 from tests.vm.conftest import ROUNDS
-from tests.vm.lab import Mood
+from tests.vm.lab import FenceMode
 
 CUTS = 2 if ROUNDS else 20
 """The number of link cuts. All but the first two are marked `long`. A soak repeats only two."""
@@ -16,7 +16,9 @@ pytestmark = pytest.mark.kernel("6.12")
 
 @pytest.fixture(scope="module")
 def proofs(booted_lab):
-    return SitesProof(booted_lab, Sites(booted_lab), random.Random())  # `proof` seeds it per test.
+    return SitesProof(
+        booted_lab, TwoSiteCluster(booted_lab), random.Random()
+    )  # `proof` seeds it per test.
 
 
 @pytest.mark.parametrize(
@@ -48,23 +50,25 @@ def test_a_cut_of_the_link_loses_nothing(proof, cut):
 
     with proof.load() as load:
         load.progress()
-        proof.a_while(0, 3)
+        proof.sleep_random(0, 3)
         # The losing host could wrongly acknowledge writes once its requests fail. Keep it powered
         # on until then, as a watchdog or a slow fence agent would.
-        lab.fence.mood = Mood.FAILS
+        lab.fence.mode = FenceMode.FAILS
         lab.network.split([winner], [loser])
         cluster.until(lambda: not cluster.reaches(loser, winner), "iSCSI gives up")
-        proof.a_while(2, 4)
+        proof.sleep_random(2, 4)
         load.status(loser)  # This raises if the loser has seen an error or stale data.
-        lab.fence.mood = Mood.WORKS
+        lab.fence.mode = FenceMode.WORKS
         cluster.until(lambda: not lab[loser].alive, f"{loser} is fenced")
-        cluster.gone(loser)
-        load.gone(loser)
-        cluster.until(lambda: proof.members() == [DISK_AT[winner]], "the far member is failed")
+        cluster.forget_node(loser)
+        load.forget_node(loser)
+        cluster.until(
+            lambda: proof.in_sync_members() == [DISK_AT[winner]], "the far member is failed"
+        )
         load.progress()
 
     lab.network.heal()
-    cluster.come_back(loser)
+    cluster.boot_and_start(loser)
     load.verify([lab.image(DISK_AT[winner])])
-    proof.until_whole()
+    proof.until_recovered()
     assert proof.verify(load)

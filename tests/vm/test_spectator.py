@@ -3,9 +3,9 @@
 import pytest
 
 from mdcluster.control.verbs import Verb
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import Disk
-from tests.vm.test_other_eyes import written
+from tests.vm.test_external_views import write_counts
 
 LAB = {"nodes": 2, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 4))}
 pytestmark = pytest.mark.kernel("6.12")
@@ -45,7 +45,7 @@ def test_reads_stop_and_resume(lab, cluster, level):
     cluster.start_all()
     cluster.create("data", "d1", "d2", level=level, options="--assume-clean")
     voter.run("mkdir /tmp/files && head -c 64K /dev/urandom > /tmp/files/file")
-    voter.run("mkfs.ext4 -q -O ^has_journal -d /tmp/files /dev/md/data 8M", timeout_s=LIMIT_S)
+    voter.run("mkfs.ext4 -q -O ^has_journal -d /tmp/files /dev/md/data 8M", timeout_s=TIMEOUT_S)
     mark("first")
     cluster.until(lambda: spectator.run("test -e /dev/md/data", check=False).ok, "it runs there")
     spectator.run("modprobe ext4; blockdev --flushbufs /dev/md/data; mount -r /dev/md/data /mnt")
@@ -53,11 +53,11 @@ def test_reads_stop_and_resume(lab, cluster, level):
     assert reads("first")
 
     lab.network.isolate("node2")
-    voter.run("mdcadm /dev/md/data --fail /dev/mapper/d1", timeout_s=LIMIT_S)
+    voter.run("mdcadm /dev/md/data --fail /dev/mapper/d1", timeout_s=TIMEOUT_S)
     mark("newer")
-    spectator.run(f"sleep {BOUND_S}", timeout_s=LIMIT_S)
+    spectator.run(f"sleep {BOUND_S}", timeout_s=TIMEOUT_S)
     assert_blocked()
-    health = spectator.run("mdcadm --cluster --test", check=False, timeout_s=LIMIT_S)
+    health = spectator.run("mdcadm --cluster --test", check=False, timeout_s=TIMEOUT_S)
     assert health.rc == 2 and "reads fail on spectator node2" in health.err
     lab.network.heal()
     cluster.until(healthy, "the spectator has caught up")
@@ -76,10 +76,10 @@ def test_reads_stop_and_resume(lab, cluster, level):
     cluster.start("node2")
     cluster.until(lambda: reads("third") and healthy(), "the new daemon has caught up")
 
-    voter.run("mdcadm --exclusive data", timeout_s=LIMIT_S)
+    voter.run("mdcadm --exclusive data", timeout_s=TIMEOUT_S)
     cluster.until(lambda: not spectator.run(READ_FILE, check=False).ok, "reads fail", BOUND_S)
     assert_blocked()
     spectator.run("umount /mnt")
     cluster.until(healthy, "the spectator has stopped the array")
     assert "md_data" not in spectator.read_text("/proc/mdstat")
-    assert written(spectator) == dict.fromkeys(spectator.disks, 0)
+    assert write_counts(spectator) == dict.fromkeys(spectator.disks, 0)

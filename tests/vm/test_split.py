@@ -9,7 +9,7 @@ from tests.cluster.images import assert_identical
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.ocfs2 import LIMIT_S, MOUNT, Ocfs2
 from tests.vm.lab import Disk
-from tests.vm.test_other_eyes import written
+from tests.vm.test_external_views import write_counts
 
 LAB = {"nodes": 3, "disks": (Disk("d1", 160), Disk("d2", 160))}
 pytestmark = pytest.mark.kernel("6.12")
@@ -58,7 +58,7 @@ def test_a_spectator_backs_up_ocfs2(lab, cluster):  # noqa: PLR0915
     cluster.create("data", "d1", "d2", options="--assume-clean --bitmap-chunk=1M")
     for guest in users:
         ocfs2.register(guest)
-    ocfs2.make(users[0])
+    ocfs2.mkfs(users[0])
     for guest in users:
         ocfs2.mount(guest)
         ocfs2.write(guest, "before")
@@ -113,7 +113,7 @@ def test_a_spectator_backs_up_ocfs2(lab, cluster):  # noqa: PLR0915
     ocfs2.fsck(users[0])
     assert cluster.members() == {"d1": "in_sync", "d2": "in_sync"}
     assert_identical(map(lab.image, ("d1", "d2")))
-    assert written(spectator) == {"d1": 0, "d2": 0}
+    assert write_counts(spectator) == {"d1": 0, "d2": 0}
     assert 0 < copied < size // 2
     assert "journal replayed successfully" in replay
     assert "All passes succeeded" in report, report

@@ -12,7 +12,7 @@ CUT_S = 5
 
 
 @pytest.mark.kernel("6.1")
-def test_load_costs_no_election_and_a_short_cut_no_host(proof):
+def test_load_causes_no_election_and_a_short_cut_no_fence(proof):
     cluster = proof.cluster
     writer = cluster.writer()
     term = cluster.status(writer).term
@@ -22,7 +22,7 @@ def test_load_costs_no_election_and_a_short_cut_no_host(proof):
         cluster.until_in_sync()
         cluster.change(Verb.FAIL, "d2")
         cluster.change(Verb.REMOVE, "d2")
-        proof.noise("d3")
+        proof.write_noise("d3")
         cluster.change(Verb.ADD, "d3")
         cluster.until_in_sync()
         load.progress()

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import Disk, Guest, Lab
 from tests.vm.lab.boot import CHECKOUT
 
@@ -41,7 +41,7 @@ def test_the_unit_as_it_is_shipped(lab: Lab) -> None:
     cluster.configure(node)
     install(node)
 
-    node.run("systemctl start mdclusterd", timeout_s=LIMIT_S)
+    node.run("systemctl start mdclusterd", timeout_s=TIMEOUT_S)
     cluster.writer([node.name])
     node.run("mdcadm --create /dev/md/data -l1 -n2 /dev/mapper/d1 /dev/mapper/d2", timeout_s=60)
     node.write_text("/etc/fstab", FSTAB)
@@ -49,9 +49,9 @@ def test_the_unit_as_it_is_shipped(lab: Lab) -> None:
     node.run("systemctl start srv-data.mount; echo kept >/srv/data/file; sync")
     cluster.until(lambda: "super 1.2" in cluster.mdstat(node.name), "the cluster's view is bound")
 
-    node.run("systemctl restart mdclusterd", timeout_s=LIMIT_S)
+    node.run("systemctl restart mdclusterd", timeout_s=TIMEOUT_S)
     cluster.writer([node.name])
-    node.run("echo more >>/srv/data/file; sync", timeout_s=LIMIT_S)
+    node.run("echo more >>/srv/data/file; sync", timeout_s=TIMEOUT_S)
 
     node.run(f"kill -STOP {show(node, 'MainPID')}")
     cluster.until(lambda: show(node, "NRestarts") != "0", "its watchdog has it started again")
@@ -59,10 +59,10 @@ def test_the_unit_as_it_is_shipped(lab: Lab) -> None:
     cluster.writer([node.name])
     assert node.run("sync; cat /srv/data/file").out == "kept\nmore\n"
 
-    node.run("systemctl stop srv-data.mount mdclusterd", timeout_s=LIMIT_S)
+    node.run("systemctl stop srv-data.mount mdclusterd", timeout_s=TIMEOUT_S)
     assert (show(node, "Result"), show(node, "ExecMainStatus")) == ("success", "0")
     assert "md_data" not in node.read_text("/proc/mdstat"), "unmounted first, then stopped"
-    node.run("systemctl start mdclusterd", timeout_s=LIMIT_S)
+    node.run("systemctl start mdclusterd", timeout_s=TIMEOUT_S)
     cluster.writer([node.name])
     cluster.until(lambda: cluster.detail(via=node.name).running == (node.name,), "it runs again")
 
@@ -85,8 +85,8 @@ def test_a_real_fence_agent_in_the_sandbox(lab: Lab) -> None:
     )
     node.run("chmod +x /usr/local/bin/fence_wrapped")
     install(node)
-    node.run("systemctl restart mdclusterd", timeout_s=LIMIT_S)
+    node.run("systemctl restart mdclusterd", timeout_s=TIMEOUT_S)
     node.run("until [ -s /run/fence-agents/policy ]; do sleep 1; done", timeout_s=60)
     assert "SCHED_RR" in node.run(f"chrt -p {show(node, 'MainPID')}").out
     assert "SCHED_OTHER" in node.read_text("/run/fence-agents/policy")
-    assert node.run("mdcadm --test-fencing", timeout_s=LIMIT_S).out == "node1: power on: ok\n"
+    assert node.run("mdcadm --test-fencing", timeout_s=TIMEOUT_S).out == "node1: power on: ok\n"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.conftest import MD_STATE
 from tests.vm.lab import Disk
 
@@ -26,7 +26,7 @@ def test_only_the_writes_that_need_space_fail(lab):
     guest, cluster = lab.guests[0], VmCluster(lab, "", driver='members = ["/dev/mapper/d1"]\n')
 
     def run(command, **options):
-        return guest.run(command, timeout_s=LIMIT_S, **options)
+        return guest.run(command, timeout_s=TIMEOUT_S, **options)
 
     run(["sh", "-ec", SET_UP])
     cluster.start_all()

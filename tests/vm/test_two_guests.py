@@ -29,11 +29,11 @@ def proofs(booted_lab):
 
 def test_a_member_fails_on_one_host(proof):
     cluster = proof.cluster
-    proof.in_sync()
-    disk, name = proof.rng.choice(proof.members()), proof.rng.choice(proof.names)
+    proof.until_in_sync()
+    disk, name = proof.rng.choice(proof.in_sync_members()), proof.rng.choice(proof.names)
     with proof.load() as load:
         load.progress()
-        proof.fail_data(name, disk)
+        proof.fail_data_writes(name, disk)
         cluster.until(lambda: cluster.members().get(disk) == "faulty", f"{disk} is failed")
         load.progress()
         proof.lab[name].disks[disk].heal()
@@ -46,15 +46,15 @@ def test_a_member_fails_on_one_host(proof):
 @pytest.mark.parametrize("role", ["writer", "follower"])
 def test_a_host_loses_power(proof, role):
     cluster = proof.cluster
-    proof.in_sync()
+    proof.until_in_sync()
     with proof.load() as load:
         load.progress()
         writer = cluster.writer()
         dead = writer if role == "writer" else proof.others(writer)[0]
         (survivor,) = proof.others(dead)
-        proof.a_while()
+        proof.sleep_random()
         cluster.power_cut(dead)
-        load.gone(dead)
+        load.forget_node(dead)
         cluster.until_running("data", survivor)
         load.progress(survivor)
         cluster.until_in_sync()

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from tests.vm.cluster import gates
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.recipes import shell
 from tests.vm.lab import Disk, Lab
 
@@ -13,7 +13,7 @@ LAB = {"nodes": 1, "disks": (Disk("d1", 64), Disk("d2", 64)), "udev": True}
 TRIGGER = "udevadm trigger --action=add --subsystem-match=block; udevadm settle --timeout=60"
 
 
-def test_udev_assembles_an_array_that_is_marked_by_nobody(lab: Lab) -> None:
+def test_udev_assembles_a_plain_array(lab: Lab) -> None:
     node = lab["node1"]
     paths = " ".join(disk.path for disk in node.disks.values())
     node.run(f"mdadm --create /dev/md/plain --run --level=1 --raid-devices=2 {paths}")
@@ -55,13 +55,13 @@ def test_udev_and_lvm_leave_error_gates_alone(lab):
     node, cluster = lab["node1"], VmCluster(lab, "")
     cluster.start_all()
     cluster.create("data", "d1", "d2", options="--assume-clean")
-    node.run("vgcreate vg /dev/md/data && lvcreate -n lv -L 8M vg", timeout_s=LIMIT_S)
-    names = gates.existing(node)
+    node.run("vgcreate vg /dev/md/data && lvcreate -n lv -L 8M vg", timeout_s=TIMEOUT_S)
+    names = gates.gate_names(node)
     assert len(names) == 4
 
-    listed = node.run("vgchange -an && pvs --all --noheadings -o pv_name", timeout_s=LIMIT_S)
+    listed = node.run("vgchange -an && pvs --all --noheadings -o pv_name", timeout_s=TIMEOUT_S)
     assert "/dev/md" in listed.out and "gate" not in listed.out + listed.err
-    assert gates.existing(node) == names
+    assert gates.gate_names(node) == names
     assert not node.run("find /dev/mapper /dev/disk /dev/mdcluster -name '*gate*' || true").out
 
     cluster.freeze("node1")
@@ -82,7 +82,7 @@ def test_udev_and_lvm_leave_error_gates_alone(lab):
 
     node.disks["d2"].heal()
     node.run(f"kill -CONT {cluster.daemons['node1'].pid}")
-    assert writer.wait(LIMIT_S) == 0
+    assert writer.wait(TIMEOUT_S) == 0
     assert cluster.stop("node1") == 0
 
 

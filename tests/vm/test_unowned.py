@@ -3,7 +3,7 @@
 import pytest
 
 from tests.cluster.images import assert_identical
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.conftest import MD_STATE
 from tests.vm.lab import Disk
 from tests.vm.test_udev import RULES
@@ -30,15 +30,15 @@ def cluster(started):
     guest = started.lab.guests[0]
     yield started
     print(started.logs(50), guest.run(MD_STATE).out)
-    guest.run("mdcadm --stop data; mdcadm --zero-superblock /dev/mapper/d?", timeout_s=LIMIT_S)
+    guest.run("mdcadm --stop data; mdcadm --zero-superblock /dev/mapper/d?", timeout_s=TIMEOUT_S)
 
 
 @pytest.mark.parametrize("level", [1, 10])
-def test_it_recovers_across_a_restart_and_gives_way(cluster, level):
+def test_an_unowned_array_recovers_across_a_restart_and_yields_to_activation(cluster, level):
     guest = cluster.lab.guests[0]
 
     def run(command):
-        return guest.run(command, timeout_s=LIMIT_S).out
+        return guest.run(command, timeout_s=TIMEOUT_S).out
 
     def limit(kib):
         run(f"sed -i 's/^speed_max_kib.*/speed_max_kib = {kib}/' /etc/mdcluster.toml")

@@ -6,14 +6,14 @@ import time
 import pytest
 
 from mdcluster.control.verbs import NodeArgs, Verb
-from mdcluster.core.features import LEVEL
+from mdcluster.core.model.features import LEVEL
 from tests import released
-from tests.blocks import spread
+from tests.blocks import scattered_blocks
 from tests.cluster.images import assert_identical, fill_with_noise
 from tests.vm.cluster import gates
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.load import Load
-from tests.vm.lab import Disk, Mood
+from tests.vm.lab import Disk, FenceMode
 
 LAB = {"nodes": 3, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 5))}
 SLOW = "[resync]\nspeed_max_kib = 32\nwindow_min_kib = 64\nwindow_max_kib = 64\n"
@@ -54,7 +54,7 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):
     cluster, first = VmCluster(lab, SLOW), lab["node1"]
     old = {g.name: released.install(g.machine.folder / commit, commit) for g in lab.guests}
 
-    lab.fence.mood = Mood.FAILS  # A wrongly fenced guest then stays up, and keeps its log.
+    lab.fence.mode = FenceMode.FAILS  # A wrongly fenced guest then stays up, and keeps its log.
 
     def start(name, python):
         cluster.command = [*python, "-m", "mdcluster.daemon.main"]
@@ -62,15 +62,17 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):
 
     def old_mdcadm(words):
         command = f"{shlex.join(old['node1'])} -m mdcluster.tools.mdcadm {words}"
-        return first.run(command, timeout_s=LIMIT_S, cwd="/dev/mapper").out
+        return first.run(command, timeout_s=TIMEOUT_S, cwd="/dev/mapper").out
 
     def install(name, python, writer):
-        cluster.client(writer).call(Verb.TRANSFER, NodeArgs(cluster.proposal(), writer))
+        cluster.client(writer).call(Verb.TRANSFER, NodeArgs(cluster.new_proposal_id(), writer))
         assert cluster.stop(name) == 0
         start(name, python)
-        took_s = cluster.until(lambda: cluster.ended(name) or cluster.status(name), "it starts")
+        took_s = cluster.until(
+            lambda: cluster.has_exited(name) or cluster.status(name), "it starts"
+        )
         print(f"{name} started in {took_s:.0f} s")
-        assert not cluster.ended(name), cluster.logs()
+        assert not cluster.has_exited(name), cluster.logs()
         for array in ("files", "data"):
             cluster.until_running(array, *old)
         load.progress()
@@ -86,13 +88,13 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):
     old_mdcadm("-CR /dev/md/files -l1 -n2 d3 missing")
     old_mdcadm("-CR /dev/md/data -l10 -n2 --chunk=64 d1 d2")
     cluster.until_running("data", *old)
-    first.run("mke2fs -qt ext4 /dev/md/files && mount /dev/md/files /mnt", timeout_s=LIMIT_S)
+    first.run("mke2fs -qt ext4 /dev/md/files && mount /dev/md/files /mnt", timeout_s=TIMEOUT_S)
     files = first.spawn("files", ["sh", "-c", FILES])
-    blocks = spread(150, cluster.detail().array_sectors // 8, 3, seed=1)
+    blocks = scattered_blocks(150, cluster.detail().array_sectors // 8, 3, seed=1)
     with Load(lab.guests, blocks, "/persist/known", "/dev/md/data", 400) as load:
         load.progress()
         install("node1", ["python"], writer="node3")
-        assert bool(gates.existing(first)) == (level >= 5), "only level 5 can take gates over"
+        assert bool(gates.gate_names(first)) == (level >= 5), "only level 5 can take gates over"
         install("node1", old["node1"], writer="node1")
         install("node1", ["python"], writer="node1")
         install("node2", ["python"], writer="node1")
@@ -105,13 +107,13 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):
                 "/etc/mdcluster.toml", guest.read_text("/etc/mdcluster.toml").replace(SLOW, "")
             )
         )
-        lab.each(lambda guest: guest.run("mdcadm --reload", timeout_s=LIMIT_S))
+        lab.each(lambda guest: guest.run("mdcadm --reload", timeout_s=TIMEOUT_S))
         cluster.until_in_sync()
     assert load.verify(legs)
     first.run("touch /run/enough")
-    assert files.wait(LIMIT_S) == 0
-    first.run(VERIFY, timeout_s=LIMIT_S)
-    assert [asked for asked in lab.fence.asked if asked.action == "off"] == [], cluster.logs(200)
+    assert files.wait(TIMEOUT_S) == 0
+    first.run(VERIFY, timeout_s=TIMEOUT_S)
+    assert [asked for asked in lab.fence.requests if asked.action == "off"] == [], cluster.logs(200)
 
 
 @pytest.mark.kernel("6.12")
@@ -119,7 +121,7 @@ def test_running_arrays_get_error_gates_without_a_resync(lab):
     """Upgrade from the last release without error gates, with a mounted raid1 and a busy raid10."""
     arrays = {"files": ("d3", "d4"), "data": ("d1", "d2")}
     cluster, first = VmCluster(lab, ""), lab["node1"]
-    lab.fence.mood = Mood.FAILS
+    lab.fence.mode = FenceMode.FAILS
     for guest in lab.guests:
         old = released.install(guest.machine.folder / "ungated", "227e223")
         cluster.command = [*old, "-m", "mdcluster.daemon.main"]
@@ -127,10 +129,10 @@ def test_running_arrays_get_error_gates_without_a_resync(lab):
         cluster.start(guest.name)
     cluster.create("files", *arrays["files"], options="--assume-clean")
     cluster.create("data", *arrays["data"], level=10, options="--assume-clean --chunk=64")
-    assert not any(lab.each(gates.existing))
-    first.run("mke2fs -qt ext4 /dev/md/files && mount /dev/md/files /mnt", timeout_s=LIMIT_S)
+    assert not any(lab.each(gates.gate_names))
+    first.run("mke2fs -qt ext4 /dev/md/files && mount /dev/md/files /mnt", timeout_s=TIMEOUT_S)
     files = first.spawn("files", ["sh", "-c", FILES])
-    blocks = spread(150, cluster.detail().array_sectors // 8, 3, seed=1)
+    blocks = scattered_blocks(150, cluster.detail().array_sectors // 8, 3, seed=1)
 
     def all_gated():
         return all(gates.is_gated(g, arrays[array], array) for g in lab.guests for array in arrays)
@@ -150,8 +152,8 @@ def test_running_arrays_get_error_gates_without_a_resync(lab):
         cluster.until(all_gated, "every member has a gate on every node")
         load.progress()
     first.run("touch /run/enough")
-    assert files.wait(LIMIT_S) == 0
-    first.run(VERIFY, timeout_s=LIMIT_S)
+    assert files.wait(TIMEOUT_S) == 0
+    first.run(VERIFY, timeout_s=TIMEOUT_S)
     first.run("umount /mnt")
 
     assert load.verify([cluster.image(disk) for disk in arrays["data"]])
@@ -161,4 +163,4 @@ def test_running_arrays_get_error_gates_without_a_resync(lab):
         assert cluster.detail(array).sync is None
     for event in ("sync_started", "member_failed"):
         assert not any(cluster.events(name, event) for name in cluster.daemons), cluster.logs(200)
-    assert [asked for asked in lab.fence.asked if asked.action == "off"] == [], cluster.logs(200)
+    assert [asked for asked in lab.fence.requests if asked.action == "off"] == [], cluster.logs(200)

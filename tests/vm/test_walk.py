@@ -11,18 +11,18 @@ STEPS = 12
 
 
 @pytest.mark.long
-def test_nothing_is_lost_whatever_is_typed_and_happens(proof: Proof) -> None:
-    proof.in_sync()
+def test_random_commands_and_faults_lose_no_data(proof: Proof) -> None:
+    proof.until_in_sync()
     with proof.load() as load:
         load.progress()
         walk = Walk(proof, load)
         try:
             for _ in range(STEPS):
                 walk.step()
-            walk.mend()
+            walk.repair()
             load.progress()
         finally:
-            print(*walk.told, sep="\n")  # pytest shows this log after a failure, or with `-rP`.
-    images = [proof.cluster.image(disk) for disk in proof.members()]
+            print(*walk.log, sep="\n")  # pytest shows this log after a failure, or with `-rP`.
+    images = [proof.cluster.image(disk) for disk in proof.in_sync_members()]
     assert len(images) >= 2
     assert load.verify(images)

@@ -13,7 +13,7 @@ RESET_S = 60.0
 pytestmark = pytest.mark.kernel("6.12")
 
 
-def fenced(proof: Proof, names: list[str]) -> list[str]:
+def fence_methods(proof: Proof, names: list[str]) -> list[str]:
     """Return the fencing methods in the `node_fenced` events that these nodes have logged."""
     return [event["how"] for name in names for event in proof.cluster.events(name, "node_fenced")]
 
@@ -21,22 +21,22 @@ def fenced(proof: Proof, names: list[str]) -> list[str]:
 def test_frozen_daemon_is_reset_with_its_host(proof: Proof) -> None:
     """The kernel keeps copying and writing until the reset, so the takeover must wait for it."""
     cluster = proof.cluster
-    proof.fresh(paused=True)
+    proof.recreate_array(paused=True)
     with proof.load() as load:
         load.progress()
-        proof.in_mid_resync()
+        proof.resume_to_mid_sync()
         frozen = cluster.writer()
         left = proof.others(frozen)
-        load.gone(frozen)
+        load.forget_node(frozen)
         cluster.freeze(frozen)
         proof.lab[frozen].wait_dead(RESET_S)
-        cluster.gone(frozen)
-        assert not fenced(proof, left), "others went on before it was reset"
+        cluster.forget_node(frozen)
+        assert not fence_methods(proof, left), "others went on before it was reset"
         cluster.writer(left)
         cluster.until_running("data", *left)
-        assert ["its watchdog has reset it" in how for how in fenced(proof, left)] == [True]
+        assert ["its watchdog has reset it" in how for how in fence_methods(proof, left)] == [True]
         load.progress(*left)
-        proof.back(frozen, load=load)
+        proof.reboot_and_rejoin(frozen, load=load)
         load.progress()
         cluster.until_in_sync()
     assert proof.verify(load)
@@ -46,21 +46,23 @@ def test_frozen_daemon_is_reset_with_its_host(proof: Proof) -> None:
 def test_host_that_is_cut_off_is_reset(proof: Proof) -> None:
     """Without a lease, the host stops feeding its watchdog. It counts as fenced after the reset."""
     cluster = proof.cluster
-    proof.in_sync()
+    proof.until_in_sync()
     with proof.load() as load:
         load.progress()
-        before = fenced(proof, proof.names)
+        before = fence_methods(proof, proof.names)
         cut = proof.rng.choice(proof.names)
         left = proof.others(cut)
-        load.gone(cut)
+        load.forget_node(cut)
         proof.lab.network.isolate(cut)
         proof.lab[cut].wait_dead(RESET_S)
-        cluster.gone(cut)
-        assert not set(fenced(proof, left)) - set(before), "others went on before it was reset"
+        cluster.forget_node(cut)
+        assert not set(fence_methods(proof, left)) - set(before), (
+            "others went on before it was reset"
+        )
         cluster.until_running("data", *left)
         load.progress(*left)
         proof.lab.network.heal()
-        proof.back(cut, load=load)
+        proof.reboot_and_rejoin(cut, load=load)
         load.progress()
         cluster.until_in_sync()
     assert proof.verify(load)

@@ -10,7 +10,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.cluster.harness import TooLongError
+from tests.cluster.harness import WaitTimeoutError
 from tests.walk import quota
 from tests.walk.admin import DONE, LOST, REFUSED
 from tests.walk.nodes import TOPOLOGIES
@@ -86,7 +86,7 @@ def main():
         run(base, given.seed, given.seconds, report)
         missing = quota.shortfall(report.counts, given.seconds)
         code, verdict = (2, f"VOID: {'; '.join(missing)}") if missing else (0, "passed")
-    except (Violation, TooLongError) as error:
+    except (Violation, WaitTimeoutError) as error:
         code, verdict = 1, f"FAILED: {error}"
     report.log(verdict)
     print_counts(report.counts)

@@ -9,10 +9,10 @@ import uuid
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError, ProtocolError
-from mdcluster.control.shape import build
+from mdcluster.control.json_records import from_json
 from mdcluster.control.status import ClusterStatus, WhyData
 from mdcluster.control.verbs import ARGS, ArrayArgs, NoArgs, Verb
-from mdcluster.core.reasons import Code
+from mdcluster.core.model.reasons import Code
 from tests.walk.nodes import LIMIT_S
 from tests.walk.report import Violation
 
@@ -27,7 +27,7 @@ class Command(threading.Thread):
 
     def __init__(self, admin, node, verb, args):
         words = " ".join(f"{key}={value}" for key, value in args.items())
-        super().__init__(name=admin.brief(f"{node}: {verb} {words}"), daemon=True)
+        super().__init__(name=admin.shorten_paths(f"{node}: {verb} {words}"), daemon=True)
         self.verb, self.args = verb, args
         self.outcome = self.code = self.text = self.waiting = ""
         self._admin, self._node = admin, node
@@ -36,15 +36,19 @@ class Command(threading.Thread):
         admin = self._admin
         args = ARGS[self.verb](proposal=str(uuid.uuid4()), **self.args)
         try:
-            with Client(admin.nodes[self._node].socket, silence_s=LIMIT_S, patience_s=RETRY_S) as c:
+            with Client(
+                admin.nodes[self._node].socket,
+                silence_timeout_s=LIMIT_S,
+                reconnect_timeout_s=RETRY_S,
+            ) as c:
                 outcome, text = DONE, c.call(self.verb, args, self._progress).text
         except ControlError as error:
-            admin.judge(self.name, error)
+            admin.check_error(self.name, error)
             outcome, text = REFUSED if isinstance(error, RefusedError) else LOST, str(error)
             self.code = error.refusal.code
         admin.report.count(f"{self.verb} {outcome}")
         admin.report.log(
-            f"    {self._node}: {self.verb} -> {outcome} {self.code} {admin.brief(text)}"
+            f"    {self._node}: {self.verb} -> {outcome} {self.code} {admin.shorten_paths(text)}"
         )
         self.text, self.outcome = text, outcome
 
@@ -62,10 +66,10 @@ class Admin:
         self._commands = [command for command in self._commands if command.is_alive()]
         return self._commands
 
-    def brief(self, text):
+    def shorten_paths(self, text):
         return text.replace(f"{self.nodes.images}/", "")
 
-    def judge(self, request, error):
+    def check_error(self, request, error):
         """Report a violation if the error indicates a bug. Refused or lost requests are normal."""
         bug = error.refusal.code in (Code.INTERNAL, Code.BAD_REQUEST)
         if bug or isinstance(error, ProtocolError):
@@ -91,11 +95,13 @@ class Admin:
                 raise ControlError(reply.text)
 
         try:
-            with Client(self.nodes[node].socket, silence_s=QUERY_S, patience_s=0) as client:
+            with Client(
+                self.nodes[node].socket, silence_timeout_s=QUERY_S, reconnect_timeout_s=0
+            ) as client:
                 data = client.call(verb, args, give_up, dry_run=dry_run).data
-            return build(kind, data, verb, strict=False) if kind else data
+            return from_json(kind, data, verb, strict=False) if kind else data
         except ControlError as error:
-            self.judge(f"{node}: {verb} {args}", error)
+            self.check_error(f"{node}: {verb} {args}", error)
             return error
 
     def status(self, node):

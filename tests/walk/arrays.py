@@ -59,16 +59,16 @@ class Array:
             Image(cluster.image(f"{name}.{number}", IMAGE_BYTES // MIB))
             for number in range(max(disks + 2, 5))
         ]
-        self.cells = model.spread(SIZES_BYTES[0] * (disks if level == 10 else 2) // 2, rng)
+        self.cells = model.random_cells(SIZES_BYTES[0] * (disks if level == 10 else 2) // 2, rng)
         self.hot = self.cells  # Clients write only these cells, so most bitmap chunks stay clean.
         self.quiet = False  # True makes the clients disconnect from this array.
         self.connections = 0
-        self.outage = None  # the image that is broken or unmapped
+        self.unavailable_image = None  # the image that is broken or unmapped
         self.migrating = False  # True once --migrate has requested a second owner
         self.splits = {}  # the time of each --split request, by snapshot name
         self.snapshots = {}  # by snapshot UUID: the values of its cells when it was first checked
-        self.handover = None  # the last create, release or adopt command
-        self.destructive = None  # the last create, release, adopt or erase command
+        self.last_handover = None  # the last create, release or adopt command
+        self.last_destructive = None  # the last create, release, adopt or erase command
 
     def close(self):
         for image in self.images:
@@ -79,13 +79,13 @@ class Array:
 
     def free_images(self, detail):
         used = {member.uuid for member in detail.members}
-        return [i for i in self.images if i.device not in used and i is not self.outage]
+        return [i for i in self.images if i.device not in used and i is not self.unavailable_image]
 
     def released_images(self):
         """Return the active members if the newest superblocks are those of a plain md array."""
         found = []
         for image in self.images:
-            if image is not self.outage and uuid.UUID(image.device).int:
+            if image is not self.unavailable_image and uuid.UUID(image.device).int:
                 found.append((image, superblock(image.path)))
         newest = max((one for _, one in found), key=lambda one: (one.ctime, one.events))
         return [
@@ -93,10 +93,10 @@ class Array:
             for image, one in found
             if (one.set_uuid, one.events) == (newest.set_uuid, newest.events)
             and one.role < ROLE_MAX
-            and not one.guarded
+            and not one.has_guard_bit
         ]
 
-    def creation(self, images, size_bytes=SIZES_BYTES[0]):
+    def create_args(self, images, size_bytes=SIZES_BYTES[0]):
         """Return the arguments of `create`. The same members in the same order keep their data."""
         return {
             "name": self.name,

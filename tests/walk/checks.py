@@ -2,7 +2,7 @@
 
 import time
 
-from mdcluster.control.arrays import ArrayDetail, Health, MemberWord
+from mdcluster.control.arrays import ArrayDetail, Health, MemberStateName
 from mdcluster.control.verbs import ArrayArgs, Verb
 from tests.cluster.images import SECTOR_BYTES
 from tests.walk.arrays import CHUNK_BYTES
@@ -20,11 +20,15 @@ def check_anytime(walk, array):
     before = walk.admin.detail(array)
     if before is None:
         return
-    problem = _members(array, before) or _owners(walk, array, before) or _health(before)
+    problem = (
+        _members_problem(array, before)
+        or _owners_problem(walk, array, before)
+        or _health_problem(before)
+    )
     content = _snapshot_content(array, before.snapshot)
     if content:
-        problem = problem or _snapshot(walk, array, before.snapshot, content)
-    if _version(walk.admin.detail(array)) != _version(before):
+        problem = problem or _snapshot_problem(walk, array, before.snapshot, content)
+    if _state_key(walk.admin.detail(array)) != _state_key(before):
         return
     if problem:
         raise Violation(f"{array.name}: {problem}")
@@ -34,16 +38,16 @@ def check_anytime(walk, array):
         walk.report.count("snapshots checked")
 
 
-def _version(detail):
+def _state_key(detail):
     return detail and (detail.uuid, detail.events, detail.running, detail.snapshot)
 
 
 def _in_sync(array, detail):
-    members = (member for member in detail.members if member.state is MemberWord.IN_SYNC)
+    members = (member for member in detail.members if member.state is MemberStateName.IN_SYNC)
     return [(array.image_of(member.uuid), member.role) for member in members]
 
 
-def _members(array, detail):
+def _members_problem(array, detail):
     """Return a problem if an in-sync member lacks an acknowledged write, and "" otherwise."""
     for image, role in _in_sync(array, detail):
         if image is None:  # A new member is committed before its superblock is written.
@@ -55,9 +59,9 @@ def _members(array, detail):
     return ""
 
 
-def _health(detail):
+def _health_problem(detail):
     """Return a problem if the reported health contradicts the rest of the array's detail."""
-    whole = sum(m.state is MemberWord.IN_SYNC for m in detail.members) == detail.raid_disks
+    whole = sum(m.state is MemberStateName.IN_SYNC for m in detail.members) == detail.raid_disks
     if detail.health is Health.HEALTHY and not (whole and detail.serving == detail.running):
         return f"it is called healthy: {detail}"
     return "it is unhealthy without a cause" * (
@@ -84,7 +88,7 @@ def _healthy_means_usable(walk, array, node):
         time.sleep(0.05)
 
 
-def _owners(walk, array, detail):
+def _owners_problem(walk, array, detail):
     if not detail.exclusive:
         return ""
     serving = [
@@ -102,7 +106,7 @@ def _snapshot_content(array, snapshot):
     return image and [array.values_on(image, 0, cell) for cell in array.cells]
 
 
-def _snapshot(walk, array, snapshot, content):
+def _snapshot_problem(walk, array, snapshot, content):
     """Return a problem unless the snapshot is one point in time, unchanged, and read correctly."""
     name = snapshot.name
     if snapshot.uuid not in array.snapshots:

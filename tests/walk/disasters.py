@@ -5,10 +5,10 @@ Only the last two discard writes and roll the model back. The cluster must settl
 
 import time
 
-from mdcluster.control.arrays import MemberWord
+from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import Verb
-from mdcluster.core.reasons import Code
-from mdcluster.core.waits import Cause
+from mdcluster.core.model.reasons import Code
+from mdcluster.core.model.waits import WaitCause
 from mdcluster.md.nbd.protocol import NbdError
 from tests.walk import checks
 from tests.walk.admin import DONE, REFUSED
@@ -46,7 +46,7 @@ def fork_and_resolve(walk, rng):
     for one in walk.arrays:
         _quiesce(walk, one)
         if one is not array:
-            _insist(walk, one, Verb.STOP)
+            _retry_until_done(walk, one, Verb.STOP)
     first, second = rng.sample(walk.nodes.topology.voters, 2)
     members = _in_sync(walk, array)
     halves = {first: members[::2], second: members[1::2]}
@@ -62,19 +62,21 @@ def fork_and_resolve(walk, rng):
     for node in halves:
         walk.nodes.start(node)
     until(walk, "the nodes meet again", lambda: has_leases(walk))
-    idle = until(walk, "the fork is reported", lambda: _reported(walk, array, halves))
+    idle = until(walk, "the fork is reported", lambda: _reported_fork_node(walk, array, halves))
     used = first if idle == second else second
     _use_model(array, models[used])
     checks.check_anytime(walk, array)
-    _refused(walk, array, Verb.READD, Code.CONFLICT, device=str(rng.choice(halves[idle])))
+    _expect_refusal(walk, array, Verb.READD, Code.CONFLICT, device=str(rng.choice(halves[idle])))
 
     kept = rng.choice((used, idle))
     walk.report.log(f"keep the half of {kept}; the array is on that of {used}")
     if kept == idle:
-        _insist(walk, array, Verb.STOP)
+        _retry_until_done(walk, array, Verb.STOP)
     keep = str(rng.choice(halves[kept]))
-    _refused(walk, array, Verb.RESOLVE_FORK, Code.NEEDS_FORCE, keep=keep)
-    _insist(walk, array, Verb.RESOLVE_FORK, rng.choice((first, second)), keep=keep, force=True)
+    _expect_refusal(walk, array, Verb.RESOLVE_FORK, Code.NEEDS_FORCE, keep=keep)
+    _retry_until_done(
+        walk, array, Verb.RESOLVE_FORK, rng.choice((first, second)), keep=keep, force=True
+    )
     _use_model(array, models[kept])
     for one in walk.arrays:
         one.quiet = False
@@ -87,13 +89,13 @@ def forced_start(walk, rng):
     heal_arrays(walk, rng)
     _quiesce(walk, array)
     if _detail(walk, array).exclusive:
-        _insist(walk, array, Verb.SHARED)
-    _insist(walk, array, Verb.STOP)
+        _retry_until_done(walk, array, Verb.SHARED)
+    _retry_until_done(walk, array, Verb.STOP)
     stale, model = rng.choice(_in_sync(walk, array)), _model(array)
     backup = until(walk, "a backup", lambda: _steady_content(stale))
     array.hot = rng.sample(array.cells, 4)
-    until(walk, "a write that the backup lacks", lambda: _written(walk, array, "a"))
-    _insist(walk, array, Verb.STOP)
+    until(walk, "a write that the backup lacks", lambda: _try_write(walk, array, "a"))
+    _retry_until_done(walk, array, Verb.STOP)
     until(walk, "the stop reaches the disk", lambda: _steady_content(stale))
     with stale.path.open("r+b") as file:
         file.write(backup)
@@ -101,11 +103,11 @@ def forced_start(walk, rng):
     for image in hidden:
         image.unmap()
     node = rng.choice(walk.nodes.awake_voters)
-    _refused(walk, array, Verb.ASSEMBLE, Code.PREPARE_FAILED, run=True)
-    _insist(walk, array, Verb.ASSEMBLE, node, run=True, force=True)
+    _expect_refusal(walk, array, Verb.ASSEMBLE, Code.PREPARE_FAILED, run=True)
+    _retry_until_done(walk, array, Verb.ASSEMBLE, node, run=True, force=True)
     _use_model(array, model)
     array.hot = rng.sample(array.cells, 4)
-    until(walk, "a write to the old copy", lambda: _written(walk, array, node))
+    until(walk, "a write to the old copy", lambda: _try_write(walk, array, node))
     for image in hidden:
         image.restore()
     array.quiet = False
@@ -133,7 +135,7 @@ def _detail(walk, array):
 
 
 def _in_sync(walk, array):
-    members = (m for m in _detail(walk, array).members if m.state is MemberWord.IN_SYNC)
+    members = (m for m in _detail(walk, array).members if m.state is MemberStateName.IN_SYNC)
     return [array.image_of(member.uuid) for member in sorted(members, key=lambda m: m.role)]
 
 
@@ -142,7 +144,7 @@ def _quiesce(walk, array):
     until(walk, f"the I/O to {array.name} ends", lambda: not array.connections)
 
 
-def _insist(walk, array, verb, node="a", **args):
+def _retry_until_done(walk, array, verb, node="a", **args):
     def done():
         return walk.issue(node, verb, {"array": array.name, **args}).outcome == DONE
 
@@ -162,7 +164,7 @@ def _run_alone(walk, array, node, peer, half, rng):
 
     until(walk, f"{node} continues alone", continued)
     array.hot = rng.sample(array.cells, 4)
-    until(walk, f"{node} writes to its half", lambda: _written(walk, array, node))
+    until(walk, f"{node} writes to its half", lambda: _try_write(walk, array, node))
     array.quiet = False
     walk.clients.burst(array, 0.5)
     rng.choice((walk.nodes.kill, walk.nodes.terminate))(node)
@@ -171,7 +173,7 @@ def _run_alone(walk, array, node, peer, half, rng):
         image.restore()
 
 
-def _written(walk, array, node):
+def _try_write(walk, array, node):
     detail = _detail(walk, array)
     if node not in detail.running:
         verb = Verb.ACTIVATE if detail.exclusive else Verb.ASSEMBLE
@@ -184,9 +186,11 @@ def _written(walk, array, node):
     return True
 
 
-def _reported(walk, array, halves):
+def _reported_fork_node(walk, array, halves):
     """Return the node whose half --why and --detail both report as the unused fork, or None."""
-    named = [set(wait.by) for wait in walk.admin.waits() or () if wait.cause == Cause.FORK]
+    named = [
+        set(wait.blocked_by) for wait in walk.admin.waits() or () if wait.cause == WaitCause.FORK
+    ]
     forked = set(_detail(walk, array).forked)
     for node, half in halves.items():
         if named == [{image.device for image in half}] and forked == set(map(str, half)):
@@ -194,7 +198,7 @@ def _reported(walk, array, halves):
     return None
 
 
-def _refused(walk, array, verb, code, **args):
+def _expect_refusal(walk, array, verb, code, **args):
     def answered():
         command = walk.issue("a", verb, {"array": array.name, **args})
         return command.code not in TRY_AGAIN and command

@@ -2,12 +2,12 @@
 
 import shutil
 
-from mdcluster.control.arrays import MemberWord
+from mdcluster.control.arrays import MemberStateName
 
 KINDS = ("kill", "freeze", "kill", "terminate", "kill", "freeze", "kill all", "kill")
 
 
-def strike(walk, rng):
+def inject_node_fault(walk, rng):
     """Inject a node fault, half of the time on the writer. Faults cycle through `KINDS`."""
     nodes = walk.nodes
     if not walk.faults:
@@ -36,7 +36,7 @@ def reinstall(walk, rng):
     """Delete a voter's state directory, provided that two other voters remain to admit it again."""
     nodes = walk.nodes
     if len(nodes.topology.voters) > 2:
-        nodes.replaced = name = rng.choice(nodes.topology.voters)
+        nodes.reinstalled = name = rng.choice(nodes.topology.voters)
         nodes.kill(name)
         walk.report.log(f"reinstall {name}")
         shutil.rmtree(nodes[name].state_dir)
@@ -44,17 +44,21 @@ def reinstall(walk, rng):
 
 
 def begin_outage(array, detail, rng, report):
-    members = [m for m in detail.members if m.state in (MemberWord.IN_SYNC, MemberWord.RECOVERING)]
+    members = [
+        m
+        for m in detail.members
+        if m.state in (MemberStateName.IN_SYNC, MemberStateName.RECOVERING)
+    ]
     if len(members) > 1 and (image := array.image_of(rng.choice(members).uuid)):
         harm = rng.choice((image.break_io, image.break_io, image.unmap))
         report.log(f"disk outage: {harm.__name__} {image.path.name}")
         report.count("disk outages")
-        array.outage = image
+        array.unavailable_image = image
         harm()
 
 
 def end_outage(array, report):
-    if array.outage:
-        report.log(f"disk returns: {array.outage.path.name}")
-        array.outage.restore()
-        array.outage = None
+    if array.unavailable_image:
+        report.log(f"disk returns: {array.unavailable_image.path.name}")
+        array.unavailable_image.restore()
+        array.unavailable_image = None

@@ -48,7 +48,7 @@ class Cell:
             for word in set(memoryview(data).cast("Q"))
         }
 
-    def since(self, moment_s):
+    def writes_since(self, moment_s):
         """Return the last write that was acknowledged before `moment_s`, and all later writes."""
         found = []
         for write in reversed(self.writes):
@@ -59,17 +59,17 @@ class Cell:
 
     def problem(self, found, begun_s):
         """Explain why a read that began at `begun_s` must not return `found`, or return ""."""
-        allowed = {write.value for write in self.since(begun_s)}
+        allowed = {write.value for write in self.writes_since(begun_s)}
         if found <= allowed:
             return ""
         return f"cell {self.number} at {self.offset} holds {sorted(found)}, not {sorted(allowed)}"
 
     @property
     def undefined(self):
-        return any(write.failed for write in self.since(time.monotonic()))
+        return any(write.failed for write in self.writes_since(time.monotonic()))
 
 
-def spread(size_bytes, rng):
+def random_cells(size_bytes, rng):
     """Return `CELLS` cells at random offsets, spread evenly over an array."""
     stride = size_bytes // CELLS // BLOCK_BYTES * BLOCK_BYTES
     return [

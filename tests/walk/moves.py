@@ -7,7 +7,7 @@ because the model tolerates none.
 
 from typing import NamedTuple
 
-from mdcluster.control.arrays import MemberWord
+from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import MemberStep, Scope, Verb
 from tests.cluster.images import SECTOR_BYTES
 from tests.walk.arrays import SIZES_BYTES
@@ -16,7 +16,7 @@ EXCLUDED = {
     Verb.FENCE_ACK: "a dead embedded node is fenced by its lock; confirming a live one is unsafe",
     Verb.FENCE_DRILL: "nothing here can fence a process that lives; the walk freezes nodes instead",
 }
-ANYWAY = 0.05
+BASE_WEIGHT = 0.05
 """The base weight of every move, so that the walk also tries commands that should be refused."""
 HANDOVERS = (Verb.CREATE, Verb.RELEASE, Verb.ADOPT)
 """While one of these verbs is in progress, the cluster may not know the array."""
@@ -31,17 +31,17 @@ class Move(NamedTuple):
     args: dict
 
 
-class View:
+class ArrayView:
     """An array's latest reported state, with helpers that choose the arguments of a move."""
 
     def __init__(self, nodes, array, detail, rng):
         self.nodes, self.array, self.detail, self.rng = nodes, array, detail, rng
         self.node = rng.choice(nodes.listening)
-        self.in_sync = self.members(MemberWord.IN_SYNC)
-        self.faulty = [m for m in self.members(MemberWord.FAULTY) if not m.snapshot]
-        self.spares = self.members(MemberWord.SPARE)
-        self.active = self.in_sync + self.members(MemberWord.RECOVERING)
-        self.whole = len(self.in_sync) == detail.raid_disks
+        self.in_sync = self.members(MemberStateName.IN_SYNC)
+        self.faulty = [m for m in self.members(MemberStateName.FAULTY) if not m.snapshot]
+        self.spares = self.members(MemberStateName.SPARE)
+        self.active = self.in_sync + self.members(MemberStateName.RECOVERING)
+        self.fully_redundant = len(self.in_sync) == detail.raid_disks
         self.free = [str(image) for image in array.free_images(detail)]
 
     def members(self, state):
@@ -60,7 +60,7 @@ class View:
         return self.rng.random() < probability
 
     def move(self, weight, verb, on=None, **args):
-        return Move(weight + ANYWAY, on or self.node, verb, {"array": self.array.name, **args})
+        return Move(weight + BASE_WEIGHT, on or self.node, verb, {"array": self.array.name, **args})
 
 
 def members(view):
@@ -75,7 +75,7 @@ def members(view):
     if view.free:
         new = view.rng.choice(view.free)
         for verb in (Verb.ADD, Verb.ATTACH):
-            yield view.move(0.4 + (not view.whole), verb, device=new, force=True)
+            yield view.move(0.4 + (not view.fully_redundant), verb, device=new, force=True)
         yield Move(0.3, view.node, Verb.ERASE, {"device": new})
         if view.chance(0.5):
             steps = [(Verb.ADD, new), (Verb.REPLACE, old, new)]
@@ -108,7 +108,7 @@ def placement(view):
         "devices": listed if view.chance(0.3) else (),
         "run": view.chance(0.5),
         # If the newest member is away, --force would ask to use a stale member and lose data.
-        "force": view.chance(0.1) and not view.array.outage,
+        "force": view.chance(0.1) and not view.array.unavailable_image,
         "readonly": view.chance(0.05),
     }
     shared, idle = not detail.exclusive, not detail.running
@@ -126,7 +126,7 @@ def placement(view):
 
 
 def snapshots(view):
-    possible = view.whole and view.array.level == 1 and bool(view.detail.bitmap)
+    possible = view.fully_redundant and view.array.level == 1 and bool(view.detail.bitmap)
     name = f"{view.array.name}-snap{len(view.array.splits)}"
     device = view.one_of(view.in_sync)
     yield view.move(6 * possible, Verb.SPLIT, name=name, device=device, force=True)
@@ -139,13 +139,13 @@ def snapshots(view):
 
 
 def handovers(view):
-    if view.array.outage:
+    if view.array.unavailable_image:
         return
     yield view.move(0.6, Verb.RELEASE, force=view.chance(0.5))
-    if view.whole and not view.detail.running:
+    if view.fully_redundant and not view.detail.running:
         paths = [view.path(member) for member in sorted(view.in_sync, key=lambda m: m.role)]
         size_bytes = view.detail.size_sectors * SECTOR_BYTES
-        yield Move(2, view.node, Verb.CREATE, view.array.creation(paths, size_bytes))
+        yield Move(2, view.node, Verb.CREATE, view.array.create_args(paths, size_bytes))
 
 
 def cluster(view):
@@ -154,8 +154,8 @@ def cluster(view):
     yield Move(0.2, view.node, Verb.RELOAD, {})
     speed = {"speed_max_kib": view.rng.choice((None, 0, 20_000))}
     yield Move(0.3, view.node, Verb.SYNC_SPEED, speed)
-    if nodes.replaced:
-        yield Move(10, view.node, Verb.ADMIT, {"node": nodes.replaced})
+    if nodes.reinstalled:
+        yield Move(10, view.node, Verb.ADMIT, {"node": nodes.reinstalled})
     dead = [name for name in voters if name not in nodes.started]
     if dead and len(voters) == 2 and not nodes.topology.witness:
         yield Move(60, view.node, Verb.CONTINUE_WITHOUT, {"node": dead[0]})
@@ -166,9 +166,9 @@ def moves(view):
     return [move for group in groups for move in group(view)]
 
 
-def comeback(array, node):
+def restore_move(array, node):
     """Return the move that recreates or re-adopts an array that the cluster no longer knows."""
-    if array.handover.verb is Verb.CREATE:
-        return Move(1, node, Verb.CREATE, array.handover.args)
+    if array.last_handover.verb is Verb.CREATE:
+        return Move(1, node, Verb.CREATE, array.last_handover.args)
     devices = tuple(map(str, array.released_images()))
     return Move(1, node, Verb.ADOPT, {"devices": devices})

@@ -57,7 +57,7 @@ class Nodes(Cluster):
         self._ports = _ports()
         self.started = set()
         self.frozen = set()
-        self.replaced = ""  # the voter that lost its state directory, until it is admitted
+        self.reinstalled = ""  # the voter that lost its state directory, until it is admitted
         if topology.witness:
             disk = base / "quorum"
             with disk.open("xb") as file:
@@ -112,7 +112,7 @@ class Nodes(Cluster):
         self.await_exit(name)
 
     def await_exit(self, name):
-        code = self[name].wait_end(LIMIT_S)
+        code = self[name].wait_exit(LIMIT_S)
         self._ended(name)
         if code not in (0, -signal.SIGTERM):  # SIGTERM kills a daemon that has no handler yet.
             raise Violation(f"{name} exited with {code} when asked to stop")
@@ -131,7 +131,7 @@ class Nodes(Cluster):
     def check_alive(self):
         for name in sorted(self.started):
             if not self[name].alive:
-                raise Violation(f"{name} exited with {self[name].wait_end()}\n{self[name].log(5)}")
+                raise Violation(f"{name} exited with {self[name].wait_exit()}\n{self[name].log(5)}")
 
     def _fault(self, kind, name):
         self.check_alive()
@@ -142,7 +142,7 @@ class Nodes(Cluster):
         """Record that the daemon has exited, and save its log before the next start drops it."""
         self.started.remove(name)
         self.frozen.discard(name)
-        text = "".join(f"{json.dumps(line)}\n" for line in self[name].lines)
+        text = "".join(f"{json.dumps(line)}\n" for line in self[name].log_lines)
         with (self.base / f"{name}.log").open("a") as file:
             file.write(text)
         if "Traceback" in text:

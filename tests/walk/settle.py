@@ -2,14 +2,14 @@
 
 import time
 
-from mdcluster.control.arrays import ArrayDetail, MemberWord
+from mdcluster.control.arrays import ArrayDetail, MemberStateName
 from mdcluster.control.verbs import ArrayArgs, Verb
-from mdcluster.core.reasons import Code
-from mdcluster.core.waits import Cause
+from mdcluster.core.model.reasons import Code
+from mdcluster.core.model.waits import WaitCause
 from mdcluster.md.nbd.protocol import NbdError
 from tests.walk import checks, faults
 from tests.walk.admin import REFUSED
-from tests.walk.moves import View, comeback
+from tests.walk.moves import ArrayView, restore_move
 from tests.walk.nodes import LIMIT_S
 from tests.walk.report import Violation
 
@@ -33,7 +33,7 @@ def until(walk, what, attempt):
 def has_leases(walk):
     def ready(node):
         status = walk.admin.status(node)
-        needs_none = node in walk.nodes.topology.spectators or node == walk.nodes.replaced
+        needs_none = node in walk.nodes.topology.spectators or node == walk.nodes.reinstalled
         return status and status.writer and (needs_none or status.io_lease_ms_left)
 
     return all(map(ready, walk.nodes.daemons))
@@ -45,51 +45,55 @@ def settle(walk, rng):
         faults.end_outage(array, walk.report)
     faults.revive(walk.nodes, rng, everything=True)
     until(walk, "every node has a lease", lambda: has_leases(walk))
-    until(walk, "every command ends", lambda: _nodes_mended(walk) and not walk.admin.pending)
+    until(walk, "every command ends", lambda: _repair_nodes(walk) and not walk.admin.pending)
     # Compare the members before healing the arrays, because a full recovery would hide damage.
     for heal in (False, True)[: rng.choice((1, 2, 2))]:
-        until(walk, "the arrays come to rest", lambda heal=heal: _rested(walk, rng, heal))
+        until(
+            walk,
+            "the arrays come to rest",
+            lambda heal=heal: _repair_and_check_idle(walk, rng, heal),
+        )
         for array in walk.arrays:
             _verify(walk, array)
     walk.report.count("settles")
 
 
 def heal_arrays(walk, rng):
-    until(walk, "the arrays are whole", lambda: _rested(walk, rng, heal=True))
+    until(walk, "the arrays are whole", lambda: _repair_and_check_idle(walk, rng, heal=True))
 
 
-def _nodes_mended(walk):
+def _repair_nodes(walk):
     """Take the node actions from docs/guide/TROUBLESHOOTING.md. Return True if none is needed."""
     waits, nodes = walk.admin.waits(), walk.nodes
     if waits is None:
         return False
-    if nodes.replaced:
-        walk.issue(nodes.awake_voters[0], Verb.ADMIT, {"node": nodes.replaced})
+    if nodes.reinstalled:
+        walk.issue(nodes.awake_voters[0], Verb.ADMIT, {"node": nodes.reinstalled})
         return False
-    left = {wait.by[0] for wait in waits if wait.cause == Cause.LEFT}
+    left = {wait.by[0] for wait in waits if wait.cause == WaitCause.LEFT}
     for node in sorted(left):
         nodes.terminate(node)
         nodes.start(node)
     return not left
 
 
-def _rested(walk, rng, heal):
-    if not (_nodes_mended(walk) and has_leases(walk)):
+def _repair_and_check_idle(walk, rng, heal):
+    if not (_repair_nodes(walk) and has_leases(walk)):
         return False
-    mended = [_array_mended(walk, array, rng, heal) for array in walk.arrays]
-    return all(mended) and all(_at_rest(walk, array) for array in walk.arrays)
+    mended = [_repair_array(walk, array, rng, heal) for array in walk.arrays]
+    return all(mended) and all(_detail_if_idle(walk, array) for array in walk.arrays)
 
 
-def _array_mended(walk, array, rng, heal):
+def _repair_array(walk, array, rng, heal):
     """Issue the next command that the array needs. Return True if it needs none."""
     node = rng.choice(walk.nodes.awake_voters)
     detail = walk.admin.lookup(array)
-    if detail == Code.NOT_FOUND and array.handover:
-        walk.issue(*comeback(array, node)[1:], array=array)
+    if detail == Code.NOT_FOUND and array.last_handover:
+        walk.issue(*restore_move(array, node)[1:], array=array)
     if not isinstance(detail, ArrayDetail):
         return False
-    view = View(walk.nodes, array, detail, rng)
-    move = _to_run(view, node) or (heal and _to_heal(view, node))
+    view = ArrayView(walk.nodes, array, detail, rng)
+    move = _next_start_move(view, node) or (heal and _next_heal_move(view, node))
     if not move:
         return True
     command = walk.issue(*move[1:], array=array)
@@ -98,7 +102,7 @@ def _array_mended(walk, array, rng, heal):
     return False
 
 
-def _to_run(view, node):
+def _next_start_move(view, node):
     detail = view.detail
     if not detail.running:
         return view.move(1, Verb.ACTIVATE if detail.exclusive else Verb.ASSEMBLE, node)
@@ -107,7 +111,7 @@ def _to_run(view, node):
     return None
 
 
-def _to_heal(view, node):
+def _next_heal_move(view, node):
     """Return the next move towards full redundancy and a bitmap, or None if none is needed."""
     detail, snapshot = view.detail, view.detail.snapshot
     if snapshot:
@@ -117,16 +121,18 @@ def _to_heal(view, node):
         return view.move(1, Verb.REJOIN, node, array=snapshot.name, force=bool(snapshot.readers))
     if view.faulty:
         return view.move(1, Verb.READD, node, device=view.one_of(view.faulty))
-    if not view.whole and not (view.spares or view.members(MemberWord.RECOVERING)):
+    if not view.fully_redundant and not (view.spares or view.members(MemberStateName.RECOVERING)):
         return view.move(1, Verb.ATTACH, node, device=view.rng.choice(view.free), force=True)
-    if view.whole and view.spares:  # A spare would take a failed member's role before a re-add.
+    if (
+        view.fully_redundant and view.spares
+    ):  # A spare would take a failed member's role before a re-add.
         return view.move(1, Verb.REMOVE, node, device=view.one_of(view.spares))
     if not detail.bitmap and not detail.sync:
         return view.move(1, Verb.GROW, node, bitmap="internal")
     return None
 
 
-def _at_rest(walk, array):
+def _detail_if_idle(walk, array):
     """Return the array's detail if it runs with no sync or wait pending, and None otherwise."""
     detail = walk.admin.detail(array)
     if not detail or not detail.running or detail.sync:
@@ -146,10 +152,10 @@ def _verify(walk, array):
 
 def _verified(walk, array):
     """Verify the array. Return False to retry, as a slow machine can cause an election any time."""
-    if not (detail := _at_rest(walk, array)):
+    if not (detail := _detail_if_idle(walk, array)):
         return False
     unequal = checks.unequal_chunks(array, detail)
-    if (again := _at_rest(walk, array)) is None or again.events != detail.events:
+    if (again := _detail_if_idle(walk, array)) is None or again.events != detail.events:
         return False
     if unequal:
         raise Violation(f"{array.name} is called in sync, but its copies differ: chunks {unequal}")
@@ -169,7 +175,7 @@ def _health_agrees(walk, array, detail):
     for node in detail.running:
         seen = walk.admin.query(node, Verb.DETAIL, ArrayArgs(array.name), ArrayDetail)
         if not isinstance(seen, ArrayDetail) or any(
-            w.cause != Cause.DEGRADED for w in seen.problems
+            w.cause != WaitCause.DEGRADED for w in seen.problems
         ):
             walk.report.log(f"{array.name} works on {node}, which says {seen}")
             return False

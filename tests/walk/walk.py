@@ -6,19 +6,25 @@ from contextlib import ExitStack
 
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.verbs import HistoryArgs, NoArgs, Verb
-from mdcluster.core.reasons import Code
+from mdcluster.core.model.reasons import Code
 from tests.walk import disasters, faults
 from tests.walk.admin import DONE, Admin
 from tests.walk.arrays import Array
 from tests.walk.checks import check_anytime
 from tests.walk.clients import Clients
-from tests.walk.moves import DESTRUCTIVE, HANDOVERS, View, comeback, moves
+from tests.walk.moves import DESTRUCTIVE, HANDOVERS, ArrayView, moves, restore_move
 from tests.walk.nodes import LIMIT_S, TOPOLOGIES, Nodes
 from tests.walk.settle import has_leases, settle, until
 
 COMMAND_S = 2.0
 """How long the walk waits for a command before it lets the command continue in the background."""
-NEED_CLOSED = (Verb.STOP, Verb.DEACTIVATE, Verb.EXCLUSIVE, Verb.READONLY, Verb.RELEASE)
+VERBS_NEEDING_CLOSED_ARRAY = (
+    Verb.STOP,
+    Verb.DEACTIVATE,
+    Verb.EXCLUSIVE,
+    Verb.READONLY,
+    Verb.RELEASE,
+)
 OPTIONAL = (Verb.PAUSE, Verb.READONLY, Verb.ACTION, Verb.EXCLUSIVE, Verb.SHARED, Verb.REJOIN)
 FULL_COPIES = (Verb.ADD, Verb.ATTACH, Verb.GROW, Verb.CREATE, Verb.RELEASE)
 
@@ -61,14 +67,14 @@ class Walk(ExitStack):
         return status and status.witness and status.witness.votes
 
     def _created(self, array):
-        args = array.creation(array.images[: array.disks])
+        args = array.create_args(array.images[: array.disks])
         return self.admin.detail(array) or self.admin.change("a", Verb.CREATE, args).outcome == DONE
 
     def check_running(self):
         self.nodes.check_alive()
         self.report.raise_violations()
         if self._admission and self._admission.outcome == DONE:
-            self.nodes.replaced, self._admission = "", None
+            self.nodes.reinstalled, self._admission = "", None
 
     def epoch(self, enough):
         """Take 40 to 89 random steps, or fewer once `enough()` is true, and then settle."""
@@ -108,11 +114,11 @@ class Walk(ExitStack):
         faults.revive(self.nodes, rng)
         if move := self._choose(array, rng, rare):
             self._inspect(array, move, rng)
-            self._play(array, move, rng, with_fault and self._may_strike(rng))
+            self._run_move(array, move, rng, with_fault and self._may_inject_fault(rng))
         time.sleep(pause_s)
         check_anytime(self, array)
 
-    def _may_strike(self, rng):
+    def _may_inject_fault(self, rng):
         """Return whether to inject a fault. Overlapping faults are rare, to keep a quorum."""
         status = self.admin.status(self.nodes.awake_voters[0])
         self.writer = status.writer if status else ""
@@ -120,23 +126,23 @@ class Walk(ExitStack):
         return self.writer in self.nodes.awake and (whole or rng.random() < 0.2)
 
     def _choose(self, array, rng, rare):
-        if array.destructive and array.destructive.is_alive():
+        if array.last_destructive and array.last_destructive.is_alive():
             return None
         undisturbed = not self.admin.pending
         newest = self.admin.lookup(array)
-        if newest == Code.NOT_FOUND and array.handover:
-            return comeback(array, rng.choice(self.nodes.listening))
+        if newest == Code.NOT_FOUND and array.last_handover:
+            return restore_move(array, rng.choice(self.nodes.listening))
         detail = newest if isinstance(newest, ArrayDetail) else self.admin.detail(array, False)
         if detail is None:
             time.sleep(0.5)
             return None
-        offered = moves(View(self.nodes, array, detail, rng))
+        offered = moves(ArrayView(self.nodes, array, detail, rng))
         (move,) = rng.choices(offered, [self._weight(move, rare) for move in offered])
         if move.verb in DESTRUCTIVE and not (undisturbed and detail is newest):
             return None
-        if array.outage and rng.random() < 0.4:
+        if array.unavailable_image and rng.random() < 0.4:
             faults.end_outage(array, self.report)
-        elif not array.outage and rng.random() < 0.07 and self._may_lose_disk(move):
+        elif not array.unavailable_image and rng.random() < 0.07 and self._may_lose_disk(move):
             faults.begin_outage(array, detail, rng, self.report)
         return move
 
@@ -161,8 +167,8 @@ class Walk(ExitStack):
             line = rng.choice((*lines, "--doctor", f"-X {image}", f"-E {image}"))
             self.admin.mdcadm(node, *line.split())
 
-    def _play(self, array, move, rng, with_fault):
-        if move.verb in NEED_CLOSED and rng.random() < 0.9:
+    def _run_move(self, array, move, rng, with_fault):
+        if move.verb in VERBS_NEEDING_CLOSED_ARRAY and rng.random() < 0.9:
             array.quiet = True
             time.sleep(0.15)
         if with_fault or move.verb is Verb.SPLIT:
@@ -173,7 +179,7 @@ class Walk(ExitStack):
         if with_fault:
             if command.is_alive():
                 self.report.count("faults during a command")
-            faults.strike(self, rng)
+            faults.inject_node_fault(self, rng)
         array.quiet = False
 
     def issue(self, node, verb, args, array=None, wait_s=LIMIT_S):
@@ -186,9 +192,9 @@ class Walk(ExitStack):
             wait_s = LIMIT_S
         command = self.admin.change(node, verb, args, wait_s)
         if verb in DESTRUCTIVE:
-            array.destructive = command
+            array.last_destructive = command
         if verb in HANDOVERS:
-            array.handover = command
+            array.last_handover = command
         if verb is Verb.ADMIT:
             self._admission = command
         return command

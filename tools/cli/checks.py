@@ -10,40 +10,46 @@ from typing import Final
 
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import (
-    KEYWORDS,
+    DEVICE_KEYWORDS,
     MEMBER_ACTIONS,
     MISC_ACTIONS,
-    SCOPED_ACTIONS,
+    OPTIONAL_ARRAY_ACTIONS,
     Command,
     Step,
 )
-from mdcluster.tools.cli.options import Mode, Standing
+from mdcluster.tools.cli.options import Mode, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS
 from mdcluster.tools.cli.values import UsageError
 
 REFUSED_EXIT: Final = 1
 
-_FORMATTED: Final = {"detail", "examine", "examine-bitmap", "examine-badblocks", "detail-platform"}
-_ON_DEVICES: Final = ("examine", "examine-bitmap", "examine-badblocks", "zero-superblock")
+_FORMATTED_REPORTS: Final = {
+    "detail",
+    "examine",
+    "examine-bitmap",
+    "examine-badblocks",
+    "detail-platform",
+}
+_DEVICE_ACTIONS: Final = ("examine", "examine-bitmap", "examine-badblocks", "zero-superblock")
 """Misc-mode actions whose arguments are member devices."""
-_REPORTS: Final = {*_FORMATTED, "query", "wait", "wait-clean", "udev-rules", "dump"} | {
+_REPORTS: Final = {*_FORMATTED_REPORTS, "query", "wait", "wait-clean", "udev-rules", "dump"} | {
     *("cluster", "mdstat", "why", "check-timing", "test-fencing", "events", "watch", "history"),
     *("wait-ready", "doctor", "report"),
 }
-ON_ARRAYS: Final = {
+ARRAY_ACTIONS: Final = {
     *("detail", "stop", "run", "readonly", "readwrite", "rejoin"),
     *("action", "wait", "wait-clean", "release", "forget", "pause", "resume"),
     "wait-ready",
     *("exclusive", "shared", "activate", "deactivate"),
     *("serve", "resolve-fork"),
-    *SCOPED_ACTIONS,
+    *OPTIONAL_ARRAY_ACTIONS,
 }
 """Misc-mode actions whose arguments are always arrays."""
-_SCANNING: Final = ("detail", "examine", "stop", "wait", "wait-clean", "detail-platform")
+_SCAN_ACTIONS: Final = ("detail", "examine", "stop", "wait", "wait-clean", "detail-platform")
 _IGNORED_IN_MISC: Final = ("test", "config", "metadata", "scan")
 """Options that mdadm accepts with any of its actions, and ignores where they do not apply."""
 SETUP_ACTIONS: Final = ("setup", "add-node", "remove-node")
-_ON_ALL: Final = ("pause", "resume")
+_ALL_ARRAYS_BY_DEFAULT: Final = ("pause", "resume")
 """Actions that apply to all arrays if no array is named."""
 
 
@@ -54,13 +60,13 @@ def check(command: Command) -> None:
     _check_scope(command)
     if command.array:
         command.array = values.array_name(command.array)
-    _BY_MODE[command.mode](command)
+    _CHECK_BY_MODE[command.mode](command)
 
 
 def _check_refused(command: Command) -> None:
     mode = command.mode
     actions = dict.fromkeys(step.action for step in command.steps)
-    for name in (mode, *actions, *command.given):
+    for name in (mode, *actions, *command.options):
         why = OPTIONS[name].refusal(mode) if name in OPTIONS else ""
         if why:
             raise UsageError(f"--{name} is not supported for cluster arrays: {why}", REFUSED_EXIT)
@@ -74,7 +80,7 @@ def _check_scope(command: Command) -> None:
     if not given or command.mode is Mode.ASSEMBLE:
         return
     actions = {step.action for step in command.steps}
-    actions |= {"stop", "run", "readonly", "readwrite"} & set(command.given)
+    actions |= {"stop", "run", "readonly", "readwrite"} & set(command.options)
     others = actions - {"stop", "run", "wait", "wait-clean"}
     if command.mode not in (Mode.MISC, Mode.MANAGE) or others or not actions & {"stop", "run"}:
         raise UsageError(f"--{given[0]} is only meaningful with --assemble, --run or --stop")
@@ -87,11 +93,11 @@ def _check_formats(command: Command) -> None:
         raise UsageError(f"--{formats[0]} and --json contradict each other: give one of them")
     actions = {step.action for step in command.steps}
     for name in ("brief", "export"):
-        if command.has(name) and OPTIONS[command.action].standing is Standing.OWN:
+        if command.has(name) and OPTIONS[command.action].support is OptionSupport.MDCADM_ONLY:
             raise UsageError(f"--{name} is only meaningful with --detail or --examine")
-    if command.has("dry-run") and not _changes(command, actions):
+    if command.has("dry-run") and not _is_change(command, actions):
         raise UsageError("--dry-run is only meaningful with a change")
-    if command.has("json") and len(command.parts()) > 1:
+    if command.has("json") and len(command.split_by_action()) > 1:
         raise UsageError("--json prints one document: give one action")
     if command.has("readonly") and command.has("readwrite"):
         raise UsageError("Cannot set both readonly and readwrite")
@@ -99,7 +105,7 @@ def _check_formats(command: Command) -> None:
         raise UsageError("Cannot both Stop and Run an array")
 
 
-def _changes(command: Command, actions: set[str]) -> bool:
+def _is_change(command: Command, actions: set[str]) -> bool:
     """Return whether the command asks the daemon for a change."""
     if command.mode is Mode.MISC:
         return not actions & _REPORTS
@@ -114,25 +120,25 @@ def _check_misc(command: Command) -> None:
     if action == "setup" and not device:
         raise UsageError("--setup needs the hosts, as in --setup alpha beta gamma")
     if action == "sync-speed":
-        values.speed_kib(command.given[action])
+        values.speed_kib(command.options[action])
     if action in MISC_ACTIONS and not device:
         if action in ("examine", "adopt") and not command.has("scan"):
             raise UsageError(f"No devices to {action}")
-        if action in _ON_ALL:
+        if action in _ALL_ARRAYS_BY_DEFAULT:
             return
-        if not command.has("scan") or action not in _SCANNING:
+        if not command.has("scan") or action not in _SCAN_ACTIONS:
             raise UsageError("No devices given.")
     if action == "split":
         _check_split(command)
-    if action == "resolve-fork" and (len(command.steps) > 1 or not command.given.get("keep")):
+    if action == "resolve-fork" and (len(command.steps) > 1 or not command.options.get("keep")):
         raise UsageError("give one array and the half to keep: --resolve-fork ARRAY --keep=MEMBER")
     if action == "adopt":
-        _no_doubles(command.devices)
-        if "name" in command.given:
-            values.new_name(command.given["name"])
+        _refuse_duplicates(command.devices)
+        if "name" in command.options:
+            values.check_new_name(command.options["name"])
     command.steps = tuple(
         Step(step.action, values.array_name(step.device), step.device)
-        if step.device and step.action in ON_ARRAYS
+        if step.device and step.action in ARRAY_ACTIONS
         else step
         for step in command.steps
     )
@@ -141,7 +147,7 @@ def _check_misc(command: Command) -> None:
 def _check_split(command: Command) -> None:
     if len(command.steps) > 2 or not command.has("name"):
         raise UsageError("--split takes an array and a name: --split ARRAY --name=SNAP [MEMBER]")
-    values.new_name(values.array_name(command.given["name"]))
+    values.check_new_name(values.array_name(command.options["name"]))
 
 
 def _check_misc_options(command: Command, action: str) -> None:
@@ -149,7 +155,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("test", ("detail", "cluster")),
         ("older-than", ("scheduled-check",)),
         ("config", ("check-timing", "test-fencing", "serve", "examine", "detail")),
-        ("metadata", _ON_DEVICES),
+        ("metadata", _DEVICE_ACTIONS),
         ("name", ("adopt", "split", "update-subarray", "setup")),
         ("witness", ("setup",)),
         ("sites", ("setup",)),
@@ -163,9 +169,9 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("listen", ("serve",)),
         ("tls-creds", ("serve",)),
         ("kinds", ("events",)),
-        ("scan", _SCANNING),
+        ("scan", _SCAN_ACTIONS),
     ):
-        if name in _IGNORED_IN_MISC and OPTIONS[action].standing is not Standing.OWN:
+        if name in _IGNORED_IN_MISC and OPTIONS[action].support is not OptionSupport.MDCADM_ONLY:
             continue
         if command.has(name) and action not in actions:
             places = " or ".join(f"--{one}" for one in actions)
@@ -173,11 +179,11 @@ def _check_misc_options(command: Command, action: str) -> None:
     for name, check_value in (("metadata", values.metadata), ("action", values.action)):
         # `--examine` passes other metadata versions on to mdadm, except with `--json`.
         if command.has(name) and (action != "examine" or command.has("json")):
-            check_value(command.given[name])
+            check_value(command.options[name])
 
 
 def _check_create(command: Command) -> None:
-    given = command.given
+    given = command.options
     if "raid-devices" not in given:
         raise UsageError("no raid-devices specified.", 1)
     if "level" not in given:
@@ -198,9 +204,9 @@ def _check_create(command: Command) -> None:
         raise UsageError("at least 2 raid-devices needed for level 10", 1)
     _check_create_values(given)
     _check_create_devices(command, disks, spares)
-    values.new_name(command.array)
+    values.check_new_name(command.array)
     if "name" in given:
-        values.new_name(values.without_host(given["name"]))
+        values.check_new_name(values.without_host(given["name"]))
 
 
 def _check_create_values(given: dict[str, str]) -> None:
@@ -241,11 +247,11 @@ def _check_create_devices(command: Command, disks: int, spares: int) -> None:
         raise UsageError("Subdevs can't be all missing", 1)
     if "missing" in devices[disks:]:
         raise UsageError("a spare cannot be 'missing': give fewer spare-devices", 1)
-    _no_doubles([device for device in devices if device != "missing"])
+    _refuse_duplicates([device for device in devices if device != "missing"])
 
 
 def _check_assemble(command: Command) -> None:
-    given = command.given
+    given = command.options
     if given.get("bitmap", "internal") not in ("internal", "clustered"):
         raise UsageError("--assemble takes no bitmap file: bitmaps are on the members")
     for name, check in (("uuid", values.uuid), ("metadata", values.metadata)):
@@ -264,17 +270,19 @@ def _check_assemble(command: Command) -> None:
         return
     if "missing" in command.devices:
         raise UsageError("'missing' only meaningful with --create and --re-add")
-    _no_doubles(command.devices)
+    _refuse_duplicates(command.devices)
 
 
 def _check_manage(command: Command) -> None:
     others = ("stop", "run", "readonly", "readwrite")
     if not command.steps and not any(map(command.has, others)):
         raise UsageError(f"nothing to do with {command.array}: give --add, --remove or --fail")
-    words = {word for keywords in KEYWORDS.values() for word in keywords} | {"missing"}
+    words = {word for keywords in DEVICE_KEYWORDS.values() for word in keywords} | {"missing"}
     for step in command.steps:
-        if step.device in words and step.device not in KEYWORDS.get(step.action, ()):
-            fit = " or ".join(f"--{a}" for a, known in KEYWORDS.items() if step.device in known)
+        if step.device in words and step.device not in DEVICE_KEYWORDS.get(step.action, ()):
+            fit = " or ".join(
+                f"--{a}" for a, known in DEVICE_KEYWORDS.items() if step.device in known
+            )
             raise UsageError(
                 f"'{step.device}' only meaningful with {fit}, not --{step.action}; for a file of "
                 f"that name use ./{step.device}"
@@ -288,12 +296,12 @@ def _check_manage(command: Command) -> None:
                 f"--with {device}: give at most one spare device for each device of --replace"
             )
     for action in MEMBER_ACTIONS:
-        _no_doubles([step.device for step in command.steps if step.action == action])
+        _refuse_duplicates([step.device for step in command.steps if step.action == action])
 
 
 def _check_grow(command: Command) -> None:
     """Validate `--grow` by the rules of mdadm's Grow_reshape (Grow.c)."""
-    given = command.given
+    given = command.options
     if "level" in given and not {"size", "raid-devices", "bitmap", "bitmap-chunk"} & set(given):
         raise UsageError("changing the level would require moving data", REFUSED_EXIT)
     if "bitmap" in given or "bitmap-chunk" in given:
@@ -320,15 +328,15 @@ def _check_grow(command: Command) -> None:
         )
     if "missing" in command.devices:
         raise UsageError("'missing' only meaningful with --create and --re-add")
-    _no_doubles(command.devices)
+    _refuse_duplicates(command.devices)
 
 
 def _check_grow_bitmap(command: Command) -> None:
-    if command.steps or {"size", "raid-devices"} & set(command.given):
+    if command.steps or {"size", "raid-devices"} & set(command.options):
         raise UsageError(
             "--bitmap changes cannot be used with other geometry changes in --grow mode", 1
         )
-    _check_bitmap(command.given)
+    _check_bitmap(command.options)
 
 
 def _check_bitmap(given: dict[str, str]) -> None:
@@ -338,7 +346,7 @@ def _check_bitmap(given: dict[str, str]) -> None:
         values.bitmap_chunk_sectors(given["bitmap-chunk"])
 
 
-def _no_doubles(devices: Sequence[str]) -> None:
+def _refuse_duplicates(devices: Sequence[str]) -> None:
     seen = set()
     for device in devices:
         if device in seen:
@@ -347,7 +355,7 @@ def _no_doubles(devices: Sequence[str]) -> None:
 
 
 def _check_monitor(command: Command) -> None:
-    given = command.given
+    given = command.options
     if not command.steps and not command.has("scan"):
         raise UsageError("Cannot monitor: need --scan or at least one device", 1)
     if command.has("pid-file") and not command.has("daemonise"):
@@ -362,18 +370,18 @@ def _check_monitor(command: Command) -> None:
         raise UsageError("please specify positive integer between 1 and 99 as rebuild increments.")
 
 
-def _nothing_more(command: Command) -> None:
+def _no_check(command: Command) -> None:
     """Check nothing. `_check_refused` has already refused the modes that use this function."""
 
 
-_BY_MODE: Final = {
+_CHECK_BY_MODE: Final = {
     Mode.CREATE: _check_create,
-    Mode.BUILD: _nothing_more,
+    Mode.BUILD: _no_check,
     Mode.ASSEMBLE: _check_assemble,
     Mode.MANAGE: _check_manage,
     Mode.GROW: _check_grow,
     Mode.MISC: _check_misc,
     Mode.MONITOR: _check_monitor,
-    Mode.INCREMENTAL: _nothing_more,
-    Mode.AUTODETECT: _nothing_more,
+    Mode.INCREMENTAL: _no_check,
+    Mode.AUTODETECT: _no_check,
 }

@@ -7,15 +7,15 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from mdcluster.tools.cli import values
-from mdcluster.tools.cli.options import Kind, Mode
+from mdcluster.tools.cli.options import Mode, OptionKind
 from mdcluster.tools.cli.table import names_of
 
-MISC_ACTIONS: Final = names_of(Kind.ACTION)
-LONE_ACTIONS: Final = names_of(Kind.LONE)
-SCOPED_ACTIONS: Final = names_of(Kind.SCOPED)
-NODE_ACTIONS: Final = names_of(Kind.NODE)
-MEMBER_ACTIONS: Final = names_of(Kind.MEMBER)
-KEYWORDS: Final = {
+MISC_ACTIONS: Final = names_of(OptionKind.ACTION)
+DEVICELESS_ACTIONS: Final = names_of(OptionKind.DEVICELESS)
+OPTIONAL_ARRAY_ACTIONS: Final = names_of(OptionKind.OPTIONAL_ARRAYS)
+NODE_ACTIONS: Final = names_of(OptionKind.NODE)
+MEMBER_ACTIONS: Final = names_of(OptionKind.MEMBER)
+DEVICE_KEYWORDS: Final = {
     "fail": ("detached", "set-A", "set-B", "set-C", "set-D"),
     "remove": ("failed", "faulty", "detached", "set-A", "set-B", "set-C", "set-D"),
     "add": (),
@@ -24,83 +24,85 @@ KEYWORDS: Final = {
     "with": (),
 }
 """The mdadm keywords that each action accepts in place of a device (Manage.c, Manage_subdevs)."""
-_OF_KERNEL: Final = ("fail", "remove")
+_KERNEL_NAME_ACTIONS: Final = ("fail", "remove")
 """Actions for which mdadm reads a word without a slash as a kernel device name, such as sdb."""
-_OF_MEMBERS: Final = (*_OF_KERNEL, "re-add", "replace", "with", "split")
+_MEMBER_ID_ACTIONS: Final = (*_KERNEL_NAME_ACTIONS, "re-add", "replace", "with", "split")
 """Actions that accept a member's UUID or number in place of a path."""
 
 
 class Step(NamedTuple):
     """One action on one device. `device` is '' if the action takes none.
 
-    `word` is an array's name as typed. `write_mostly` is True after `--write-mostly`, False after
+    `typed_name` is an array's name as typed. `write_mostly` is True after `--write-mostly`, False after
     `--readwrite`, and otherwise None.
     """
 
     action: str
     device: str
-    word: str = ""
+    typed_name: str = ""
     write_mostly: bool | None = None
 
     @property
-    def place(self) -> str:
+    def daemon_path(self) -> str:
         """The device as an absolute path, because the daemon has a different working directory.
 
         Keywords such as `missing`, and a member's UUID or number, are returned unchanged.
         """
         word = self.device
-        if word == "missing" or word in KEYWORDS.get(self.action, ()):
+        if word == "missing" or word in DEVICE_KEYWORDS.get(self.action, ()):
             return word
-        if self.action in _OF_MEMBERS and values.names_member(word):
+        if self.action in _MEMBER_ID_ACTIONS and values.is_member_id(word):
             return word
         here, kernels = values.absolute(word), f"/dev/{word}"
-        if self.action in _OF_KERNEL and "/" not in word:
+        if self.action in _KERNEL_NAME_ACTIONS and "/" not in word:
             return here if os.path.exists(here) and not os.path.exists(kernels) else kernels
         return here
 
 
 class Command:
-    """A parsed command line. `given` maps the long name of each given option to its value.
+    """A parsed command line. `options` maps the long name of each given option to its value.
 
     In modes that act on one array, `array` names it and `steps` lists its members, with the action
     "member" if no other was given. In other modes, `steps` lists all devices in order.
     """
 
     def __init__(
-        self, mode: Mode, steps: tuple[Step, ...], given: dict[str, str], verbosity: int
+        self, mode: Mode, steps: tuple[Step, ...], options: dict[str, str], verbosity: int
     ) -> None:
         self.mode = mode
         self.array = ""
         self.steps = steps
-        self.given = given
+        self.options = options
         self.verbosity = verbosity
-        self.may_mean_fence = False  # True if `--fence-ack` was cut to the misleading `--fence`
+        self.fence_ack_abbreviated = (
+            False  # True if `--fence-ack` was cut to the misleading `--fence`
+        )
 
     def has(self, name: str) -> bool:
-        return name in self.given
+        return name in self.options
 
     @property
     def action(self) -> str:
         """The first step's action in misc mode, and otherwise the name of the mode."""
         return self.steps[0].action if self.mode is Mode.MISC else self.mode
 
-    def parts(self) -> "list[Command]":
+    def split_by_action(self) -> "list[Command]":
         """Split a misc-mode command into one command per action. Other modes give `[self]`."""
         if self.mode is not Mode.MISC:
             return [self]
         grouped = groupby(self.steps, lambda step: step.action)
-        return [self.only(tuple(steps)) for _, steps in grouped]
+        return [self.with_steps(tuple(steps)) for _, steps in grouped]
 
-    def only(self, steps: Sequence[Step]) -> "Command":
+    def with_steps(self, steps: Sequence[Step]) -> "Command":
         """Return a copy of this command that has only the given steps."""
-        part = Command(self.mode, tuple(steps), self.given, self.verbosity)
-        part.may_mean_fence = self.may_mean_fence
+        part = Command(self.mode, tuple(steps), self.options, self.verbosity)
+        part.fence_ack_abbreviated = self.fence_ack_abbreviated
         return part
 
-    def words(self) -> list[str]:
+    def to_argv(self) -> list[str]:
         """Return mdadm arguments equivalent to this misc-mode command, which has one action."""
-        options = {name: value for name, value in self.given.items() if name not in MISC_ACTIONS}
-        options = {self.action: self.given.get(self.action, ""), **options}
+        options = {name: value for name, value in self.options.items() if name not in MISC_ACTIONS}
+        options = {self.action: self.options.get(self.action, ""), **options}
         louder = ["--verbose" if self.verbosity > 0 else "--quiet"] * abs(self.verbosity)
         said = [f"--{name}={value}" if value else f"--{name}" for name, value in options.items()]
         # mdadm ignores devices after "--", so a leading dash is escaped with "./" instead.
@@ -112,12 +114,12 @@ class Command:
         return tuple(step.device for step in self.steps)
 
     @property
-    def places(self) -> tuple[str, ...]:
+    def daemon_paths(self) -> tuple[str, ...]:
         """The devices in the form that is sent to the daemon, with paths made absolute."""
-        return tuple(step.place for step in self.steps)
+        return tuple(step.daemon_path for step in self.steps)
 
     @property
-    def names(self) -> tuple[str, ...]:
+    def named_devices(self) -> tuple[str, ...]:
         """The devices named on the command line. Empty if the action applies to all arrays."""
         return tuple(device for device in self.devices if device)
 
@@ -127,8 +129,8 @@ class Command:
         return self.has("brief") or (self.has("scan") and self.verbosity < 2)
 
 
-class Plea(NamedTuple):
+class HelpRequest(NamedTuple):
     """A request for help or the version. `mode` is the mode that the command line had set."""
 
-    what: str
+    option: str
     mode: Mode | None = None

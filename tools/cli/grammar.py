@@ -13,22 +13,22 @@ from typing import Final
 
 from mdcluster.tools.cli.checks import check
 from mdcluster.tools.cli.command import (
-    LONE_ACTIONS,
+    DEVICELESS_ACTIONS,
     NODE_ACTIONS,
-    SCOPED_ACTIONS,
+    OPTIONAL_ARRAY_ACTIONS,
     Command,
-    Plea,
+    HelpRequest,
     Step,
 )
-from mdcluster.tools.cli.options import Kind, Mode, Option, Standing
-from mdcluster.tools.cli.table import OPTIONS, OWN_BY_RELEASE, SYNONYMS, by_letter
+from mdcluster.tools.cli.options import Mode, Option, OptionKind, OptionSupport
+from mdcluster.tools.cli.table import OPTIONS, OPTIONS_BY_RELEASE, SYNONYMS, by_letter
 from mdcluster.tools.cli.values import UsageError
 
 WORDS_MAX: Final = 4096
 
-_PLEAS: Final = ("help", "help-options", "help-config")
-_ONE_ARRAY: Final = (Mode.CREATE, Mode.BUILD, Mode.ASSEMBLE, Mode.MANAGE, Mode.GROW)
-_TWICE: Final = {
+_HELP_OPTIONS: Final = ("help", "help-options", "help-config")
+_SINGLE_ARRAY_MODES: Final = (Mode.CREATE, Mode.BUILD, Mode.ASSEMBLE, Mode.MANAGE, Mode.GROW)
+_REPEAT_ERRORS: Final = {
     "chunk": "chunk/rounding may only be specified once. Second value is {new}.",
     "size": "size may only be specified once. Second value is {new}.",
     "array-size": "array-size may only be specified once. Second value is {new}.",
@@ -49,27 +49,32 @@ _TWICE: Final = {
     "update-subarray": "subarray can only be specified once",
 }
 """mdadm's error messages for an option that is given twice with different values."""
-_OF_MISC: Final = (Kind.ACTION, Kind.LONE, Kind.SCOPED, Kind.NODE)
+_MISC_KINDS: Final = (
+    OptionKind.ACTION,
+    OptionKind.DEVICELESS,
+    OptionKind.OPTIONAL_ARRAYS,
+    OptionKind.NODE,
+)
 _LAST_WINS: Final = (
     *("prefer", "homehost", "auto", "symlinks", "write-behind", "socket", "increment", "nodes"),
     *("home-cluster", "bitmap-chunk", "consistency-policy"),
 )
 _FIRST_WINS: Final = ("mail", "program", "delay", "pid-file")
-_ALONE: Final = ("examine", "adopt", "split", "setup")
-_HARMLESS: Final = {"detail", "query", "wait", "wait-clean"}
+_SOLE_ACTIONS: Final = ("examine", "adopt", "split", "setup")
+_DROPPABLE_ACTIONS: Final = {"detail", "query", "wait", "wait-clean"}
 """Actions that are dropped if no device follows them. mdadm drops any such action, and Pacemaker's
 Raid1 agent relies on that when it runs `--stop ARRAY --wait-clean -W`."""
 
 
-def parse(words: Sequence[str]) -> Command | Plea:
+def parse(words: Sequence[str]) -> Command | HelpRequest:
     """Parse and validate the arguments after the program name. Raise UsageError if invalid."""
-    command = read(words)
+    command = parse_unchecked(words)
     if isinstance(command, Command):
         check(command)
     return command
 
 
-def read(words: Sequence[str]) -> Command | Plea:
+def parse_unchecked(words: Sequence[str]) -> Command | HelpRequest:
     """Parse the arguments without validation, so the command may be unsupported or incomplete."""
     if len(words) > WORDS_MAX:
         raise UsageError(
@@ -77,9 +82,9 @@ def read(words: Sequence[str]) -> Command | Plea:
         )
     parser = _Parser(list(words))
     parser.run()
-    for what in (*_PLEAS, "version"):
-        if what in parser.given:
-            return Plea(what, parser.mode)
+    for what in (*_HELP_OPTIONS, "version"):
+        if what in parser.options:
+            return HelpRequest(what, parser.mode)
     return parser.command()
 
 
@@ -91,14 +96,14 @@ class _Parser:
         self.mode: Mode | None = None
         self.action = ""
         self.steps: list[Step] = []
-        self.given: dict[str, str] = {}
+        self.options: dict[str, str] = {}
         self.verbosity = 0
-        self.unused = ""  # the latest action, until a device follows it
+        self.pending_action = ""  # the latest action, until a device follows it
         self.write_mostly: bool | None = None
-        self.may_mean_fence = False
+        self.fence_ack_abbreviated = False
 
     def run(self) -> None:
-        while self.words and not any(plea in self.given for plea in _PLEAS):
+        while self.words and not any(plea in self.options for plea in _HELP_OPTIONS):
             word = self.words.pop(0)
             if word == "--":
                 while self.words:
@@ -115,10 +120,10 @@ class _Parser:
         option = _find_long(name)
         if option.needs_value and not equals:
             value = self._next_value(f"--{option.name}", option)
-        elif equals and not option.value:
+        elif equals and not option.metavar:
             raise UsageError(f"--{option.name} takes no value, but '{value}' is given")
         self._option(option, value, f"--{option.name}")
-        self.may_mean_fence |= option.name == "fence-ack" and "fence-".startswith(name)
+        self.fence_ack_abbreviated |= option.name == "fence-ack" and "fence-".startswith(name)
 
     def _short(self, word: str) -> None:
         """Parse a group of short options. The first that takes a value consumes the rest."""
@@ -128,7 +133,7 @@ class _Parser:
             shown = f"-{letter}"
             option = by_letter(letter, self.mode)
             if option is None:
-                close = _close(word[1:])
+                close = _similar_options(word[1:])
                 hint = f"; did you mean --{close[0]}?" if close else ""
                 raise UsageError(f"unknown option {shown} in {word}{hint}")
             if option.needs_value:
@@ -139,31 +144,33 @@ class _Parser:
 
     def _next_value(self, shown: str, option: Option) -> str:
         if not self.words:
-            raise UsageError(f"{shown} needs a value: {shown} {option.value}")
+            raise UsageError(f"{shown} needs a value: {shown} {option.metavar}")
         return self.words.pop(0)
 
     def _option(self, option: Option, value: str, shown: str) -> None:
         if shown in ("-c", "--config") and not self.mode and value.startswith(("-h", "--h")):
-            self.given["help-config"] = ""  # As in mdadm, `-c --help` shows the config file's help.
+            self.options["help-config"] = (
+                ""  # As in mdadm, `-c --help` shows the config file's help.
+            )
             return
-        if option.kind is not Kind.ANY:
+        if option.kind is not OptionKind.ANY:
             self._set_mode(option, shown)
         if option.name in ("write-mostly", "readwrite") and self.mode is not Mode.MISC:
             self.write_mostly = option.name == "write-mostly"
         if option.name in ("verbose", "quiet"):
             self.verbosity += 1 if option.name == "verbose" else -1
-        elif option.kind in _OF_MISC and self.mode is Mode.MISC:
+        elif option.kind in _MISC_KINDS and self.mode is Mode.MISC:
             self._misc_action(option, value)
-        elif option.kind is Kind.MEMBER and self.mode is not Mode.INCREMENTAL:
+        elif option.kind is OptionKind.MEMBER and self.mode is not Mode.INCREMENTAL:
             if option.name == "with" and self.action != "replace":
                 raise UsageError("--with must follow --replace")
             self._finish_action()
-            self.action = self.unused = option.name
-        elif option.kind is not Kind.MODE:
-            self._remember(option, value)
+            self.action = self.pending_action = option.name
+        elif option.kind is not OptionKind.MODE:
+            self._record_option(option, value)
 
     def _set_mode(self, option: Option, shown: str) -> None:
-        wanted = option.forces or (option.sets if self.mode is None else self.mode)
+        wanted = option.required_mode or (option.default_mode if self.mode is None else self.mode)
         if wanted is None:
             raise UsageError(f"{shown} does not set the mode, and so cannot be the first option.")
         if self.mode is None:
@@ -185,32 +192,41 @@ class _Parser:
     def _misc_action(self, option: Option, value: str) -> None:
         """Set the action for the devices that follow. Any action overrides an unused `--query`."""
         before = self.action
-        if self.unused == "query" or {self.unused, option.name} <= _HARMLESS:
-            before = self.unused = ""
-        if self.unused and self.unused != option.name and option.kind is Kind.ACTION:
+        if (
+            self.pending_action == "query"
+            or {self.pending_action, option.name} <= _DROPPABLE_ACTIONS
+        ):
+            before = self.pending_action = ""
+        if (
+            self.pending_action
+            and self.pending_action != option.name
+            and option.kind is OptionKind.ACTION
+        ):
             raise UsageError(
                 f"--{option.name} cannot be given with --{before} without a device in between"
             )
-        exclusive = (*LONE_ACTIONS, *SCOPED_ACTIONS, *NODE_ACTIONS, *_ALONE)
+        exclusive = (*DEVICELESS_ACTIONS, *OPTIONAL_ARRAY_ACTIONS, *NODE_ACTIONS, *_SOLE_ACTIONS)
         if before and before != option.name and (before in exclusive or option.name in exclusive):
             raise UsageError(f"--{option.name} cannot be given with --{before}")
-        if option.kind is Kind.NODE:
+        if option.kind is OptionKind.NODE:
             if before:
                 raise UsageError(f"--{option.name} takes one node, but is given twice")
             self.steps.append(Step(option.name, value))
-        elif option.value:
-            self._remember(option, value)
+        elif option.metavar:
+            self._record_option(option, value)
         self.action = option.name
-        self.unused = option.name if option.kind is Kind.ACTION else ""
+        self.pending_action = option.name if option.kind is OptionKind.ACTION else ""
 
-    def _remember(self, option: Option, value: str) -> None:
-        old = self.given.get(option.name)
+    def _record_option(self, option: Option, value: str) -> None:
+        old = self.options.get(option.name)
         if old == value or (old is not None and option.name in _FIRST_WINS):
             return
-        if old is not None and option.value and option.name not in _LAST_WINS:
-            text = _TWICE.get(option.name, f"--{option.name} given twice: {{old}} and {{new}}")
+        if old is not None and option.metavar and option.name not in _LAST_WINS:
+            text = _REPEAT_ERRORS.get(
+                option.name, f"--{option.name} given twice: {{old}} and {{new}}"
+            )
             raise UsageError(text.format(old=old, new=value))
-        self.given[option.name] = value
+        self.options[option.name] = value
 
     def _device(self, word: str) -> None:
         if not word or "\0" in word:
@@ -223,7 +239,7 @@ class _Parser:
             raise UsageError(f"Must give one of -a/-r/-f for subsequent devices at {word}")
         if self.mode is Mode.GROW and self.steps and not self.action:
             raise UsageError(f"Must give -a/--add for devices to add: {word}")
-        if self.action in (*LONE_ACTIONS, *NODE_ACTIONS):
+        if self.action in (*DEVICELESS_ACTIONS, *NODE_ACTIONS):
             raise UsageError(f"--{self.action} takes no device, but {word} is given")
         if self.mode is Mode.MISC and not self.action:
             raise UsageError(f"No action given for {word} in --misc mode; try --detail {word}")
@@ -231,11 +247,11 @@ class _Parser:
         action = "member" if is_array else self.action or "member"
         self.steps.append(Step(action, word, write_mostly=self.write_mostly))
         if not is_array:
-            self.unused = ""
+            self.pending_action = ""
 
     def _finish_action(self) -> None:
-        if self.unused and self.unused not in _HARMLESS:
-            raise UsageError(f"--{self.unused} needs a device after it")
+        if self.pending_action and self.pending_action not in _DROPPABLE_ACTIONS:
+            raise UsageError(f"--{self.pending_action} needs a device after it")
 
     def command(self) -> Command:
         """Build the `Command` after all words have been consumed."""
@@ -247,10 +263,10 @@ class _Parser:
             self.steps = [Step(self.action, "")]
         elif self.mode in (Mode.MANAGE, Mode.GROW, Mode.MISC):
             self._finish_action()
-        command = Command(self.mode, tuple(self.steps), self.given, self.verbosity)
-        command.may_mean_fence = self.may_mean_fence
+        command = Command(self.mode, tuple(self.steps), self.options, self.verbosity)
+        command.fence_ack_abbreviated = self.fence_ack_abbreviated
         scan = self.mode is Mode.ASSEMBLE and command.has("scan")
-        if self.mode in _ONE_ARRAY and not scan:
+        if self.mode in _SINGLE_ARRAY_MODES and not scan:
             if not self.steps:
                 raise UsageError("an md device must be given in this mode")
             command.array = self.steps[0].device
@@ -271,8 +287,8 @@ def _find_long(name: str) -> Option:
         return OPTIONS[name]
     known = (*OPTIONS, *SYNONYMS)
     begun = sorted({SYNONYMS.get(full, full) for full in known if name and full.startswith(name)})
-    theirs = [full for full in begun if OPTIONS[full].standing is not Standing.OWN]
-    ours = ([full for full in begun if full in added.split()] for added in OWN_BY_RELEASE)
+    theirs = [full for full in begun if OPTIONS[full].support is not OptionSupport.MDCADM_ONLY]
+    ours = ([full for full in begun if full in added.split()] for added in OPTIONS_BY_RELEASE)
     oldest = next(filter(None, (theirs, *ours)), begun)
     if len(oldest) == 1:
         return OPTIONS[oldest[0]]
@@ -280,12 +296,12 @@ def _find_long(name: str) -> Option:
         raise UsageError(
             f"option --{name} is ambiguous: {', '.join(f'--{full}' for full in begun)}"
         )
-    close = _close(name)
+    close = _similar_options(name)
     hint = f"; did you mean {' or '.join(f'--{one}' for one in close)}?" if close else ""
     raise UsageError(f"unknown option --{name}{hint}")
 
 
-def _close(name: str) -> list[str]:
+def _similar_options(name: str) -> list[str]:
     import difflib  # noqa: PLC0415 - imported only after a typo, to keep start-up fast
 
     return difflib.get_close_matches(name.lstrip("-"), [*OPTIONS, *SYNONYMS], n=2, cutoff=0.7)

@@ -20,20 +20,22 @@ class Mode(StrEnum):
     AUTODETECT = "auto-detect"
 
 
-class Kind(StrEnum):
+class OptionKind(StrEnum):
     """How an option affects the parsing of the words around it."""
 
     ANY = "any"  # The option is valid in any mode and sets none.
     MODE = "mode"  # The option only sets the mode.
     ACTION = "action"  # a misc-mode action on the devices that follow
-    LONE = "lone"  # a misc-mode action that takes no device
-    SCOPED = "scoped"  # a misc-mode action on the arrays that follow, or on all if none follows
+    DEVICELESS = "lone"  # a misc-mode action that takes no device
+    OPTIONAL_ARRAYS = (
+        "scoped"  # a misc-mode action on the arrays that follow, or on all if none follows
+    )
     NODE = "node"  # a misc-mode action whose value names a node
     MEMBER = "member"  # a manage-mode action on the members that follow
-    PLAIN = "plain"  # The option is only recorded in `Command.given`.
+    PLAIN = "plain"  # The option is only recorded in `Command.options`.
 
 
-class Standing(StrEnum):
+class OptionSupport(StrEnum):
     """How far `mdcadm` supports an mdadm option for cluster arrays."""
 
     SAME = "same"
@@ -41,38 +43,38 @@ class Standing(StrEnum):
     DIFFERS = "differs"
     IGNORED = "ignored"
     REFUSED = "refused"
-    OWN = "own"  # The option exists only in `mdcadm`.
+    MDCADM_ONLY = "own"  # The option exists only in `mdcadm`.
 
 
 class Option(NamedTuple):
-    """A long option. `also` lists its synonyms, and `modes` the modes in which it is valid.
+    """A long option. `synonyms` lists its synonyms, and `modes` the modes in which it is valid.
 
-    `value` is the placeholder in the help: '' for no value, or in brackets for an optional value.
-    `forces` is a mode that the option sets and requires. `sets` applies only if no mode is set yet.
+    `metavar` is the placeholder in the help: '' for no value, or in brackets for an optional value.
+    `required_mode` is a mode that the option sets and requires. `default_mode` applies only if no mode is set yet.
     `letter` is the short form. Where options share a letter in a mode, the first in the table wins.
-    `refused` maps each mode in which cluster arrays do not support the option to the reason.
-    `why` is the reason if the option is refused in all modes, and otherwise a note for the manual.
+    `refused_in` maps each mode in which cluster arrays do not support the option to the reason.
+    `note` is the reason if the option is refused in all modes, and otherwise a note for the manual.
     """
 
     name: str
-    text: str
-    value: str = ""
-    kind: Kind = Kind.PLAIN
-    forces: Mode | None = None
-    sets: Mode | None = None
+    help_text: str
+    metavar: str = ""
+    kind: OptionKind = OptionKind.PLAIN
+    required_mode: Mode | None = None
+    default_mode: Mode | None = None
     modes: tuple[Mode, ...] = tuple(Mode)
     letter: str = ""
-    also: tuple[str, ...] = ()
-    standing: Standing = Standing.SAME
-    why: str = ""
-    refused: Mapping[Mode, str] = {}
+    synonyms: tuple[str, ...] = ()
+    support: OptionSupport = OptionSupport.SAME
+    note: str = ""
+    refused_in: Mapping[Mode, str] = {}
 
     @property
     def needs_value(self) -> bool:
-        return bool(self.value) and not self.value.startswith("[")
+        return bool(self.metavar) and not self.metavar.startswith("[")
 
     def refusal(self, mode: Mode) -> str:
         """Return why cluster arrays do not support this option in `mode`, or '' if they do."""
-        if self.standing is Standing.REFUSED:
-            return self.why
-        return self.refused.get(mode, "")
+        if self.support is OptionSupport.REFUSED:
+            return self.note
+        return self.refused_in.get(mode, "")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from mdcluster.tools.cli.options import Kind, Mode, Option
+from mdcluster.tools.cli.options import Mode, Option, OptionKind
 from mdcluster.tools.cli.table import GROUPS, OPTIONS, by_letter
 from mdcluster.tools.output import NAME
 
@@ -105,7 +105,7 @@ _MODES: Final = {
     Mode.INCREMENTAL: ("--incremental device", "  mdcadm --incremental /dev/sdb\n"),
 }
 """The usage line and examples of each mode that takes arguments."""
-_HANDED: Final = """\
+_PASS_THROUGH_TEXT: Final = """\
 This is not supported for cluster arrays: {why}.
 For other arrays the command is passed to mdadm unchanged; see mdadm --{mode} --help.
 """
@@ -122,9 +122,9 @@ def help_text(mode: Mode | None) -> str:
         return _OVERVIEW
     usage, example = _MODES[mode]
     option = OPTIONS[mode]
-    text = f"Usage: mdcadm {usage}\n\n{option.text[0].upper()}{option.text[1:]}.\n"
+    text = f"Usage: mdcadm {usage}\n\n{option.help_text[0].upper()}{option.help_text[1:]}.\n"
     if why := option.refusal(mode):
-        text += _HANDED.format(why=why, mode=mode)
+        text += _PASS_THROUGH_TEXT.format(why=why, mode=mode)
     else:
         text += f"\nOptions of {mode} mode:\n{_lines(mode)}"
     return f"{text}\nExample:\n{example}"
@@ -133,18 +133,20 @@ def help_text(mode: Mode | None) -> str:
 def options_text() -> str:
     """Return the help for every option that works on cluster arrays, grouped by topic."""
     return "\n".join(
-        f"{title}:\n" + "".join(_line(option, None) for option in group if _honoured(option, None))
+        f"{title}:\n" + "".join(_line(option, None) for option in group if _is_listed(option, None))
         for title, group in GROUPS.items()
     )
 
 
 def _lines(mode: Mode) -> str:
-    return "".join(_line(option, mode) for option in OPTIONS.values() if _honoured(option, mode))
+    return "".join(_line(option, mode) for option in OPTIONS.values() if _is_listed(option, mode))
 
 
-def _honoured(option: Option, mode: Mode | None) -> bool:
+def _is_listed(option: Option, mode: Mode | None) -> bool:
     """Return whether the help for `mode` lists the option. None means the help for all modes."""
-    if mode is not None and (option.kind is Kind.MODE or option.forces not in (None, mode)):
+    if mode is not None and (
+        option.kind is OptionKind.MODE or option.required_mode not in (None, mode)
+    ):
         return False
     return any(not option.refusal(one) for one in option.modes if mode in (None, one))
 
@@ -164,5 +166,5 @@ def _line(option: Option, mode: Mode | None) -> str:
     modes = option.modes if mode is None else (mode,)
     has_letter = any(by_letter(option.letter, one) is option for one in modes)
     short = f"-{option.letter}" if option.letter and has_letter else ""
-    long = f"--{option.name}" + (f"={option.value}" if option.value else "")
-    return f"  {long:<24} {short:<3} : {option.text}\n"
+    long = f"--{option.name}" + (f"={option.metavar}" if option.metavar else "")
+    return f"  {long:<24} {short:<3} : {option.help_text}\n"

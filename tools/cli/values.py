@@ -7,10 +7,10 @@ import os
 import re
 from typing import Final
 
-from mdcluster.devnames import plain_name
+from mdcluster.devnames import array_name_of
 from mdcluster.errors import MdclusterError
 
-INVALID_EXIT: Final = 2
+USAGE_EXIT: Final = 2
 """mdadm's exit code for a usage error."""
 
 NAME_MAX: Final = 32
@@ -21,20 +21,20 @@ _SIZE: Final = re.compile(r"([0-9]{1,18})([KMGTs]?)")
 _UUID: Final = re.compile(r"(?:[0-9a-fA-F][:. -]?){31}[0-9a-fA-F]")
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]*")
 _LEVELS: Final = {"raid1": 1, "1": 1, "mirror": 1, "raid10": 10, "10": 10}
-_OTHER_LEVELS: Final = (
+_UNSUPPORTED_LEVELS: Final = (
     *("linear", "raid0", "0", "stripe", "raid4", "4", "raid5", "5", "raid6", "6"),
     *("multipath", "mp", "faulty", "container"),
 )
 _ACTIONS: Final = ("check", "repair", "idle")
-_OTHER_ACTIONS: Final = ("frozen", "resync", "recover")
+_UNSUPPORTED_ACTIONS: Final = ("frozen", "resync", "recover")
 _METADATA: Final = ("1.2", "1", "default")
-_OTHER_METADATA: Final = ("0", "0.90", "1.0", "1.1", "ddf", "imsm")
+_UNSUPPORTED_METADATA: Final = ("0", "0.90", "1.0", "1.1", "ddf", "imsm")
 
 
 class UsageError(MdclusterError):
     """The command line is invalid, or asks for something that cluster arrays do not support."""
 
-    def __init__(self, text: str, exit_code: int = INVALID_EXIT) -> None:
+    def __init__(self, text: str, exit_code: int = USAGE_EXIT) -> None:
         self.exit_code = exit_code
         super().__init__(text)
 
@@ -94,7 +94,7 @@ def speed_kib(text: str) -> int | None:
 def level(text: str) -> int:
     if text in _LEVELS:
         return _LEVELS[text]
-    if text in _OTHER_LEVELS:
+    if text in _UNSUPPORTED_LEVELS:
         raise UsageError(f"raid level {text} cannot be shared by nodes: use raid1 or raid10")
     hint = ", write -l1 or --level=1" if text.startswith("=") else ", expected raid1 or raid10"
     raise UsageError(f"invalid raid level: {text}{hint}")
@@ -129,7 +129,7 @@ def uuid(text: str) -> str:
     return "-".join(digits[low:high] for low, high in itertools.pairwise(cuts))
 
 
-def names_member(text: str) -> bool:
+def is_member_id(text: str) -> bool:
     """Return whether `text` is a member's UUID or number rather than a path."""
     return _UUID.fullmatch(text) is not None or re.fullmatch(r"[0-9]{1,4}", text) is not None
 
@@ -151,7 +151,7 @@ def metadata(text: str) -> str:
     """Parse `--metadata`. Cluster arrays support only version 1.2."""
     if text in _METADATA:
         return "1.2"
-    if text in _OTHER_METADATA:
+    if text in _UNSUPPORTED_METADATA:
         raise UsageError(f"metadata {text} cannot be shared by nodes: use 1.2")
     raise UsageError(f"unrecognised metadata identifier: {text}; expected 1.2")
 
@@ -159,7 +159,7 @@ def metadata(text: str) -> str:
 def action(text: str) -> str:
     if text in _ACTIONS:
         return text
-    hint = "the writer does that automatically; " if text in _OTHER_ACTIONS else ""
+    hint = "the writer does that automatically; " if text in _UNSUPPORTED_ACTIONS else ""
     raise UsageError(f"invalid action {text}: {hint}expected {', '.join(_ACTIONS)}")
 
 
@@ -174,21 +174,21 @@ def bitmap(text: str) -> str:
     raise UsageError(f"bitmap must be 'internal' or 'none', not '{text}'")
 
 
-NO_HOST: Final = ("any", "<none>", "<ignore>", "")
+NO_HOMEHOST_VALUES: Final = ("any", "<none>", "<ignore>", "")
 NODES_MAX: Final = 32
-"""The most bitmap slots that a member can have, one per node (`metadata.layout.PROFILES`)."""
+"""The most bitmap slots that a member can have, one per node (`metadata.layout.AREA_PROFILES`)."""
 
 
-def set_name(name: str, homehost: str | None, array: str) -> str:
+def superblock_name(name: str, homehost: str | None, array: str) -> str:
     """Return the name for the superblocks (HOST:NAME or NAME), or '' if it equals `array`.
 
     The rule is that of mdadm's init_super1 (super1.c), except that there is no default host,
     because the array is local to every node.
     """
-    if name.partition(":")[0] in NO_HOST:
+    if name.partition(":")[0] in NO_HOMEHOST_VALUES:
         name = without_host(name)
     with_host = f"{homehost}:{name}"
-    if homehost is not None and homehost not in NO_HOST and ":" not in name:
+    if homehost is not None and homehost not in NO_HOMEHOST_VALUES and ":" not in name:
         name = with_host if len(with_host) < NAME_MAX else name
     return "" if name == array else name
 
@@ -234,7 +234,7 @@ def bitmap_of(given: dict[str, str]) -> str:
     return kind
 
 
-def is_short(text: str) -> bool:
+def is_short_md_name(text: str) -> bool:
     """Return whether `text` is `mdN` or `md_N`, which are short for `/dev/mdN`."""
     return re.fullmatch(r"md_?[0-9]+", text) is not None
 
@@ -243,16 +243,18 @@ def array_name(text: str) -> str:
     """Return the array's identifier: NAME for `/dev/md/NAME`, N for `/dev/mdN`, or a UUID.
 
     Other paths, such as udev's `/dev/disk/by-id/md-uuid-...`, are resolved first. The name of a new
-    array must also pass `new_name`.
+    array must also pass `check_new_name`.
     """
     path = os.path.realpath(text) if "/" in text and not text.startswith("/dev/md/") else text
-    name = text.removeprefix("md").removeprefix("_") if is_short(text) else plain_name(path)
+    name = (
+        text.removeprefix("md").removeprefix("_") if is_short_md_name(text) else array_name_of(path)
+    )
     if not name or "/" in name:
         raise UsageError(f"{text} does not appear to be an md device: give /dev/md/NAME", 1)
     return uuid(name) if _UUID.fullmatch(name) else name
 
 
-def new_name(text: str) -> str:
+def check_new_name(text: str) -> str:
     """Validate a new array's name, which has up to 32 letters, digits and `_ . + -`."""
     if len(text) > NAME_MAX:
         raise UsageError(f"name '{text}' is too long, {NAME_MAX} chars max.")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from mdcluster.metadata import examine
-from mdcluster.metadata.errors import ForeignError, Where
-from mdcluster.metadata.scan import ArrayMembers, Member, Scan
+from mdcluster.metadata.errors import DeviceLocation, ForeignError
+from mdcluster.metadata.scan import ArrayMembers, ScannedDevice, ScanResult
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES, md_uuid
 from mdcluster.tools.inspection.report import (
     Report,
@@ -15,44 +15,46 @@ from mdcluster.tools.inspection.report import (
     absent_lines,
     array_title,
 )
-from mdcluster.tools.inspection.standing import Standing, Verdict, problems_of, standing
+from mdcluster.tools.inspection.verdicts import ArrayVerdicts, Verdict, judge_members, problems_of
 
-_OF_EACH: Final = frozenset({"device_uuid", "device_number", "device_role", "role", "checksum"})
+_PER_MEMBER_FIELDS: Final = frozenset(
+    {"device_uuid", "device_number", "device_role", "role", "checksum"}
+)
 """Superblock fields that are expected to differ between members."""
 
 
-def compare(found: Scan) -> Report:
+def compare(found: ScanResult) -> Report:
     """Report verdicts and differences per array. Members of several arrays count as a problem."""
     report = Report(problems=problems_of(found))
     for array in found.arrays:
-        judged, differing = standing(array), differences(array)
+        judged, differing = judge_members(array), differences(array)
         report.sections.append(_verdict_section(array, judged))
         report.sections.append(_difference_section(array, differing))
         report.data.append(_data(array, judged, differing))
     for array in found.arrays[1:]:
         first = found.arrays[0]
-        where = Where(array.freshest.path, SUPER_OFFSET_BYTES)
+        location = DeviceLocation(array.freshest.path, SUPER_OFFSET_BYTES)
         uuid, other = md_uuid(array.set_uuid), md_uuid(first.set_uuid)
         text = f"member of array {uuid}, but {first.freshest.path} is a member of {other}"
         report.problems.append(
-            ForeignError(where, text, "only members of the same array can be compared")
+            ForeignError(location, text, "only members of the same array can be compared")
         )
     return report
 
 
 def differences(array: ArrayMembers) -> dict[str, list[object]]:
     """Map each field that differs to its values, in the order of `array.members`."""
-    facts = [_facts(member) for member in array.members]
+    facts = [_comparable_fields(device) for device in array.members]
     names = dict.fromkeys(name for one in facts for name in one)
     table = {name: [one.get(name) for one in facts] for name in names}
     return {name: row for name, row in table.items() if any(value != row[0] for value in row)}
 
 
-def _facts(member: Member) -> dict[str, object]:
-    assert member.superblock is not None
-    facts = examine.as_dict(member.superblock)
-    facts = {name: value for name, value in facts.items() if name not in _OF_EACH}
-    header = member.header
+def _comparable_fields(device: ScannedDevice) -> dict[str, object]:
+    assert device.superblock is not None
+    facts = examine.as_dict(device.superblock)
+    facts = {name: value for name, value in facts.items() if name not in _PER_MEMBER_FIELDS}
+    header = device.header
     if header is not None:
         facts |= {
             "area.cluster_uuid": str(header.cluster_uuid),
@@ -63,22 +65,24 @@ def _facts(member: Member) -> dict[str, object]:
             "area.covered_sectors": header.covered_sectors,
             "area.nodes": [node.name.encode("utf-8", "replace").decode() for node in header.nodes],
         }
-    if member.superblock.guarded:
-        facts["newest_commit"] = list(member.newest_at)
-    return facts | {"device_size_bytes": member.size_bytes}
+    if device.superblock.has_guard_bit:
+        facts["newest_commit"] = list(device.newest_version)
+    return facts | {"device_size_bytes": device.size_bytes}
 
 
 # --- tables and JSON output -----------------------------------------------------------
 
 
-def _verdict_section(array: ArrayMembers, judged: Standing) -> Section:
+def _verdict_section(array: ArrayMembers, judged: ArrayVerdicts) -> Section:
     lines = (f"  {judged.rule}", *absent_lines(judged.absent))
     rows = []
-    for member in array.all_members:
-        one, verdict = member.shown, judged.verdicts[member.path]
+    for device in array.all_members:
+        one, verdict = device.display_superblock, judged.verdicts[device.path]
         facts = (examine.device_role(one), str(one.events)) if one is not None else ("-", "-")
-        at = str(member.newest_at) if member.newest_at != (0, 0) and member.header else "-"
-        rows.append((member.path, *facts, at, verdict.word, verdict.why))
+        at = (
+            str(device.newest_version) if device.newest_version != (0, 0) and device.header else "-"
+        )
+        rows.append((device.path, *facts, at, verdict.word, verdict.why))
     columns = ("MEMBER", "ROLE", "EVENTS", "NEWEST COMMIT", "VERDICT", "WHY")
     return Section(array_title(array), lines, columns, tuple(rows))
 
@@ -86,7 +90,7 @@ def _verdict_section(array: ArrayMembers, judged: Standing) -> Section:
 def _difference_section(array: ArrayMembers, differing: dict[str, list[object]]) -> Section:
     if not differing:
         return Section("  nothing else differs in superblocks and cluster areas")
-    columns = ("FIELD", *(member.path for member in array.members))
+    columns = ("FIELD", *(device.path for device in array.members))
     rows = tuple(
         (name, *("-" if value is None else str(value) for value in values))
         for name, values in differing.items()
@@ -95,7 +99,7 @@ def _difference_section(array: ArrayMembers, differing: dict[str, list[object]])
 
 
 def _data(
-    array: ArrayMembers, judged: Standing, differing: dict[str, list[object]]
+    array: ArrayMembers, judged: ArrayVerdicts, differing: dict[str, list[object]]
 ) -> dict[str, object]:
     return {
         "array_uuid": md_uuid(array.set_uuid),
@@ -107,8 +111,8 @@ def _data(
             {
                 "field": name,
                 "values": [
-                    {"device": member.path, "value": value}
-                    for member, value in zip(array.members, values, strict=True)
+                    {"device": device.path, "value": value}
+                    for device, value in zip(array.members, values, strict=True)
                 ],
             }
             for name, values in differing.items()
@@ -116,12 +120,12 @@ def _data(
     }
 
 
-def _member_data(member: Member, verdict: Verdict) -> dict[str, object]:
-    one, device = member.shown, member.device_uuid
+def _member_data(scanned_device: ScannedDevice, verdict: Verdict) -> dict[str, object]:
+    one, device = scanned_device.display_superblock, scanned_device.device_uuid
     assert device is not None
-    term, seq = member.newest_at
+    term, seq = scanned_device.newest_version
     return {
-        "device": member.path,
+        "device": scanned_device.path,
         "device_uuid": md_uuid(device),
         "device_role": None if one is None else examine.device_role(one),
         "events": None if one is None else one.events,

@@ -5,17 +5,17 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
 from typing import Final
 
-from mdcluster.core.model import ArrayState
-from mdcluster.core.rules.bad_sectors import in_words, unreadable_in
-from mdcluster.core.rules.geometry import shown_array_sectors, survives_without
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.rules.geometry import survives_without, visible_array_sectors
+from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_in
 from mdcluster.errors import MdclusterError
 from mdcluster.md.raid import geometry_of
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.errors import MetadataError, Where
-from mdcluster.metadata.scan import Scan
+from mdcluster.metadata.errors import DeviceLocation, MetadataError
+from mdcluster.metadata.scan import ScanResult
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.tools.inspection.report import Report, Section
-from mdcluster.tools.inspection.standing import standing
+from mdcluster.tools.inspection.verdicts import judge_members
 
 STEP_SECTORS: Final = 8192
 
@@ -30,10 +30,10 @@ class UnreadableSectorsError(MetadataError):
     kind = "unreadable-sectors"
 
 
-def extract(found: Scan, output: str) -> Report:
+def extract(found: ScanResult, output: str) -> Report:
     """Write the image to `output`. On failure, remove it and raise MdclusterError."""
     state, paths = _sources(found)
-    size_bytes = shown_array_sectors(state) * SECTOR
+    size_bytes = visible_array_sectors(state) * SECTOR
     try:
         image = os.fdopen(os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
     except OSError as error:
@@ -57,20 +57,20 @@ def extract(found: Scan, output: str) -> Report:
     entry = {"name": state.name, "members": members, "output": output, "size_bytes": size_bytes}
     report = Report(sections=[Section(text)], data=[entry])
     if unreadable := unreadable_in(state):
-        what = f"sectors {in_words(unreadable)} were unreadable in the array"
+        what = f"sectors {format_ranges(unreadable)} were unreadable in the array"
         advice = "they hold filler, not data: restore the files that use them from a backup"
-        report.problems.append(UnreadableSectorsError(Where(output), what, advice))
+        report.problems.append(UnreadableSectorsError(DeviceLocation(output), what, advice))
     return report
 
 
-def _sources(found: Scan) -> tuple[ArrayState, dict[str, str]]:
+def _sources(found: ScanResult) -> tuple[ArrayState, dict[str, str]]:
     """Return the newest committed state, and the paths of its in-sync members by device UUID."""
-    for member in found.others:
-        raise ExtractError(str(member.problems[0]) if member.problems else member.path)
+    for device in found.others:
+        raise ExtractError(str(device.problems[0]) if device.problems else device.path)
     if len(found.arrays) != 1:
         raise ExtractError("these are members of several arrays; name those of one")
     (array,) = found.arrays
-    judged = standing(array)
+    judged = judge_members(array)
     if any(verdict.word == "forked" for verdict in judged.verdicts.values()):
         raise ExtractError("the array is forked; name the members of one half (see compare)")
     state = judged.newest.array if judged.newest else None
@@ -85,7 +85,7 @@ def _sources(found: Scan) -> tuple[ArrayState, dict[str, str]]:
 
 def _data(state: ArrayState, paths: Mapping[str, str]) -> Iterator[tuple[int, bytes]]:
     """Yield (byte offset, data) from the first available copy, as md reads during a resync."""
-    geometry, end = geometry_of(state), shown_array_sectors(state)
+    geometry, end = geometry_of(state), visible_array_sectors(state)
     with ExitStack() as stack:
         sources = {
             m.role: (stack.enter_context(DeviceReader(paths[m.device])), m.data_offset_sectors)

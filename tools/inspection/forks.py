@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from mdcluster.core.model import ArrayState
+from mdcluster.core.model.array import ArrayState
 from mdcluster.members.forks import forked_commit
 from mdcluster.members.records import last_commit
-from mdcluster.metadata.errors import ForkedError, Where
-from mdcluster.metadata.scan import Member, read_member
+from mdcluster.metadata.errors import DeviceLocation, ForkedError
+from mdcluster.metadata.scan import ScannedDevice, read_member
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
 
 ADVICE: Final = (
@@ -16,19 +16,19 @@ ADVICE: Final = (
 )
 
 
-def forks_of(members: Sequence[Member]) -> dict[str, ForkedError]:
+def forks_in_array(members: Sequence[ScannedDevice]) -> dict[str, ForkedError]:
     """Map each path in a fork to its error. `members` are of one array and include their rings."""
-    commits = [(member, commit) for member in members if (commit := last_commit(member))]
+    commits = [(device, commit) for device in members if (commit := last_commit(device))]
     if not commits:
         return {}
-    newest = max((commit for _, commit in commits), key=lambda commit: commit.stamp)
+    newest = max((commit for _, commit in commits), key=lambda commit: commit.version)
     assert isinstance(newest.state, ArrayState)
-    theirs = [member.path for member in members if forked_commit(member, newest)]
+    theirs = [device.path for device in members if forked_commit(device, newest)]
     used = {member.device for member in newest.state.writable if member.role >= 0}
     ours = [m.path for m in members if str(m.device_uuid) in used and m.path not in theirs]
     return {
         path: ForkedError(
-            Where(path, SUPER_OFFSET_BYTES),
+            DeviceLocation(path, SUPER_OFFSET_BYTES),
             f"the array is forked: this member and {', '.join(other)} went separate ways, and "
             "each may hold writes that the other lacks",
             ADVICE,
@@ -39,12 +39,14 @@ def forks_of(members: Sequence[Member]) -> dict[str, ForkedError]:
     }
 
 
-def forks_among(members: Sequence[Member]) -> Iterator[ForkedError]:
+def find_forks(members: Sequence[ScannedDevice]) -> Iterator[ForkedError]:
     """Yield the forks among members of any arrays. Rings are read only if role tables differ."""
-    arrays: dict[object, list[Member]] = {}
-    for member in members:
-        if member.superblock is not None and member.superblock.guarded:
-            arrays.setdefault(member.array_uuid, []).append(member)
+    arrays: dict[object, list[ScannedDevice]] = {}
+    for device in members:
+        if device.superblock is not None and device.superblock.has_guard_bit:
+            arrays.setdefault(device.array_uuid, []).append(device)
     for group in arrays.values():
-        if len({member.superblock and member.superblock.dev_roles for member in group}) > 1:
-            yield from forks_of([m if m.rings else read_member(m.path) for m in group]).values()
+        if len({device.superblock and device.superblock.dev_roles for device in group}) > 1:
+            yield from forks_in_array(
+                [m if m.rings else read_member(m.path) for m in group]
+            ).values()

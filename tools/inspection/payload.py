@@ -3,33 +3,36 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from typing import Final
 
 import msgpack  # type: ignore[import-untyped]
 
-from mdcluster.control.shape import plain
-from mdcluster.core.model import Entry
+from mdcluster.compat.json_keys import STATE_KEYS
+from mdcluster.control.json_records import to_json
+from mdcluster.core.model.cluster import Entry
 from mdcluster.errors import MdclusterError
 from mdcluster.members.records import ENTRY_CODEC
-from mdcluster.metadata.errors import DamagedError, Where
+from mdcluster.metadata.errors import DamagedError, DeviceLocation
 from mdcluster.metadata.rings import PAYLOAD_BYTES_MAX
 
 ITEMS_MAX: Final = 4096
 DEPTH_MAX: Final = 16
 
-Plain = None | bool | int | float | str | list["Plain"] | dict[str, "Plain"]
+JsonValue = None | bool | int | float | str | list["JsonValue"] | dict[str, "JsonValue"]
 
 
-def committed_state(payload: bytes, where: Where) -> Plain:
+def committed_state(payload: bytes, location: DeviceLocation) -> JsonValue:
     """Decode the state with field names, or as raw msgpack if its format is unknown.
     Raise DamagedError if both fail."""
     try:
-        return _plain(plain(ENTRY_CODEC.decode_as(Entry, payload).state), DEPTH_MAX)
+        state = ENTRY_CODEC.decode_as(Entry, payload).state
+        return _to_json_value(to_json(state), DEPTH_MAX, STATE_KEYS)
     except (MdclusterError, ValueError):
-        return decode_payload(payload, where)
+        return decode_payload(payload, location)
 
 
-def decode_payload(payload: bytes, where: Where) -> Plain:
+def decode_payload(payload: bytes, location: DeviceLocation) -> JsonValue:
     """Decode raw msgpack, turning bytes into hex strings. Raise DamagedError if it is invalid."""
     try:
         value = msgpack.unpackb(
@@ -42,25 +45,28 @@ def decode_payload(payload: bytes, where: Where) -> Plain:
             max_map_len=ITEMS_MAX,
             max_ext_len=0,
         )
-        return _plain(value, DEPTH_MAX)
+        return _to_json_value(value, DEPTH_MAX, {})
     except ValueError as exc:
         raise DamagedError(
-            where,
+            location,
             f"cannot decode the commit's state as msgpack: {exc}",
             "the record is intact; another version may have written it",
         ) from exc
 
 
-def _plain(value: object, depth: int) -> Plain:
-    """Convert `value` to JSON types. Raise ValueError if it is nested deeper than `depth`."""
+def _to_json_value(value: object, depth: int, keys: Mapping[str, str]) -> JsonValue:
+    """Convert `value` to JSON types, renaming `keys`. Raise ValueError if nested beyond `depth`."""
     if depth == 0:
         raise ValueError(f"nested deeper than {DEPTH_MAX}")
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, list):
-        return [_plain(item, depth - 1) for item in value]
+        return [_to_json_value(item, depth - 1, keys) for item in value]
     if isinstance(value, dict):
-        return {_key(key): _plain(item, depth - 1) for key, item in value.items()}
+        return {
+            _key(keys.get(key, key)): _to_json_value(item, depth - 1, keys)
+            for key, item in value.items()
+        }
     if isinstance(value, float):
         return value if math.isfinite(value) else str(value)
     if value is None or isinstance(value, (bool, int, str)):
@@ -72,7 +78,7 @@ def _key(key: object) -> str:
     return key.hex() if isinstance(key, bytes) else str(key)
 
 
-def outline(value: Plain, indent: str = "") -> list[str]:
+def outline(value: JsonValue, indent: str = "") -> list[str]:
     """Format `value` as indented lines, with one scalar per line."""
     if isinstance(value, dict):
         pairs = [(f"{key}:", item) for key, item in value.items()]
@@ -90,7 +96,7 @@ def outline(value: Plain, indent: str = "") -> list[str]:
     return lines
 
 
-def _scalar(value: Plain) -> str:
+def _scalar(value: JsonValue) -> str:
     """Format a scalar on one line, escaping control characters."""
     if isinstance(value, bool) or value is None:
         return {True: "yes", False: "no", None: "-"}[value]

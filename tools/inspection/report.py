@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from mdcluster.metadata.errors import MetadataError
-from mdcluster.metadata.scan import ArrayMembers, Member
+from mdcluster.metadata.scan import ArrayMembers, ScannedDevice
 from mdcluster.metadata.superblock import md_uuid
-from mdcluster.tools.inspection.standing import CUT_SHORT, Absent
+from mdcluster.tools.inspection.verdicts import TRUNCATED_TEXT, AbsentMember
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,21 +38,21 @@ def array_title(array: ArrayMembers) -> str:
     return f"Array {md_uuid(array.set_uuid)} {name}".rstrip() + ":"
 
 
-def what_it_is(member: Member) -> str:
+def describe_unassigned(device: ScannedDevice) -> str:
     """Describe a device that the scan could not assign to any array."""
-    if member.array_uuid is None:
+    if device.array_uuid is None:
         return "not a member of an array"
-    uuid = md_uuid(member.array_uuid)
-    if member.cut_short is not None:
-        return f"a member of array {uuid}, {CUT_SHORT}"
+    uuid = md_uuid(device.array_uuid)
+    if device.truncated_superblock is not None:
+        return f"a member of array {uuid}, {TRUNCATED_TEXT}"
     return f"a member of array {uuid} according to its cluster area; its superblock cannot be read"
 
 
-def number_or(value: int | None, none: str = "-") -> str:
+def format_optional(value: int | None, none: str = "-") -> str:
     return none if value is None else str(value)
 
 
-def absent_lines(members: Iterable[Absent]) -> Iterator[str]:
+def absent_lines(members: Iterable[AbsentMember]) -> Iterator[str]:
     """Yield a warning line for each member that the command line did not name."""
     for one in members:
         role = f"role {one.role}" if one.role >= 0 else "no role"
@@ -65,12 +65,12 @@ def absent_lines(members: Iterable[Absent]) -> Iterator[str]:
             )
 
 
-def absent_data(members: Iterable[Absent]) -> list[dict[str, object]]:
+def absent_data(members: Iterable[AbsentMember]) -> list[dict[str, object]]:
     return [{"device_uuid": m.device, "role": m.role, "state": m.state} for m in members]
 
 
-def no_area(member: Member) -> list[Section]:
+def plain_member_note(device: ScannedDevice) -> list[Section]:
     """Return a note if the device is a member of a plain md array, which has no cluster area."""
-    if member.superblock is None or member.superblock.guarded:
+    if device.superblock is None or device.superblock.has_guard_bit:
         return []  # The scan has already reported why the cluster area is missing.
-    return [Section(f"{member.path}: a member of a plain md array, without a cluster area")]
+    return [Section(f"{device.path}: a member of a plain md array, without a cluster area")]

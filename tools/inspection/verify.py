@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from mdcluster.metadata import bitmap, checks, native
-from mdcluster.metadata.bitmap import HEAD_BYTES
+from mdcluster.metadata import bitmap, checks, plain_md
+from mdcluster.metadata.bitmap import BITMAP_HEADER_BYTES
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.errors import DamagedError, ForeignError, MetadataError, Where
+from mdcluster.metadata.errors import DamagedError, DeviceLocation, ForeignError, MetadataError
 from mdcluster.metadata.layout import AREA_OFFSET_BYTES, HEADER_BYTES, HEADER_COPIES
-from mdcluster.metadata.scan import ArrayMembers, Member, Scan
+from mdcluster.metadata.scan import ArrayMembers, ScannedDevice, ScanResult
 from mdcluster.metadata.superblock import (
     FEATURE_BITMAP,
     FEATURE_REPLACEMENT,
@@ -27,16 +27,16 @@ from mdcluster.metadata.superblock import (
 )
 from mdcluster.tools.inspection import commits
 from mdcluster.tools.inspection.bitmaps import read_slots
-from mdcluster.tools.inspection.quorum import read_nonce
 from mdcluster.tools.inspection.report import (
     Report,
     Section,
     absent_data,
     absent_lines,
     array_title,
-    what_it_is,
+    describe_unassigned,
 )
-from mdcluster.tools.inspection.standing import Absent, Standing, standing
+from mdcluster.tools.inspection.verdicts import AbsentMember, ArrayVerdicts, judge_members
+from mdcluster.tools.inspection.voters import read_nonce
 
 PARTS: Final = ("device", "superblock", "area", "rings", "bitmaps", "places", "array")
 _AREA_HEADER_END: Final = AREA_OFFSET_BYTES + HEADER_COPIES * HEADER_BYTES
@@ -44,42 +44,42 @@ _AREA_HEADER_END: Final = AREA_OFFSET_BYTES + HEADER_COPIES * HEADER_BYTES
 
 @dataclass(slots=True)
 class Findings:
-    """One member's problems, grouped by `PARTS`. `looked` holds the parts that were checked."""
+    """One member's problems, grouped by `PARTS`. `checked_parts` holds the parts that were checked."""
 
     path: str
-    looked: set[str] = field(default_factory=set)
+    checked_parts: set[str] = field(default_factory=set)
     by_part: dict[str, list[MetadataError]] = field(default_factory=dict)
 
     def add(self, part: str, problems: Iterator[MetadataError] | list[MetadataError]) -> None:
-        self.looked.add(part)
+        self.checked_parts.add(part)
         self.by_part.setdefault(part, []).extend(problems)
 
     def count(self, part: str) -> int | None:
         """Return the number of problems in `part`, or None if that part was not checked."""
-        return len(self.by_part.get(part, ())) if part in self.looked else None
+        return len(self.by_part.get(part, ())) if part in self.checked_parts else None
 
     @property
     def problems(self) -> list[MetadataError]:
         return [problem for part in PARTS for problem in self.by_part.get(part, ())]
 
 
-def verify(found: Scan) -> Report:
+def verify(found: ScanResult) -> Report:
     """Report all problems, with a table of the checked parts of each member."""
     report = Report()
-    for member in found.others:
-        findings = _read_findings(member)
+    for device in found.others:
+        findings = _scan_findings(device)
         report.problems += findings.problems
-        report.sections.append(Section(f"{member.path}: {what_it_is(member)}"))
+        report.sections.append(Section(f"{device.path}: {describe_unassigned(device)}"))
         report.data.append(_data(None, [findings]))
     for array in found.arrays:
         _verify_array(array, report)
-    report.problems += _namesakes(found)
+    report.problems += _duplicate_names(found)
     return report
 
 
 def _verify_array(array: ArrayMembers, report: Report) -> None:
-    newest, judged = commits.newest_commit(array), standing(array)
-    members = {member.path: _member_findings(member) for member in array.all_members}
+    newest, judged = commits.newest_commit(array), judge_members(array)
+    members = {device.path: _member_findings(device) for device in array.all_members}
     for one in members.values():
         one.add("array", [])
     for problem in _array_problems(array, judged):
@@ -97,16 +97,16 @@ def _cell(count: int | None) -> str:
     return {None: "-", 0: "ok"}.get(count, f"{count} problem(s)")
 
 
-def _summary(newest: commits.Commit | None) -> Iterator[str]:
+def _summary(newest: commits.RingCommit | None) -> Iterator[str]:
     if newest is not None:
-        yield f"  newest commit: (term, seq) = {newest.record.at}, on {newest.where}"
+        yield f"  newest commit: (term, seq) = {newest.record.version}, on {newest.where}"
 
 
 def _data(
     array: ArrayMembers | None,
     found: list[Findings],
-    newest: commits.Commit | None = None,
-    absent: tuple[Absent, ...] = (),
+    newest: commits.RingCommit | None = None,
+    absent: tuple[AbsentMember, ...] = (),
 ) -> dict[str, object]:
     record = newest.record if newest is not None else None
     return {
@@ -123,16 +123,16 @@ def _data(
 # --- checks of a single member --------------------------------------------------------
 
 
-def _read_findings(member: Member) -> Findings:
+def _scan_findings(device: ScannedDevice) -> Findings:
     """Return the problems that the scan already found while reading the member."""
-    findings = Findings(member.path)
+    findings = Findings(device.path)
     findings.add("device", [])
-    if member.superblock is not None:
+    if device.superblock is not None:
         findings.add("superblock", [])
-    if member.header is not None:
+    if device.header is not None:
         findings.add("area", [])
         findings.add("rings", [])
-    for problem in member.all_problems:
+    for problem in device.all_problems:
         findings.add(_part_of(problem), [problem])
     return findings
 
@@ -146,79 +146,85 @@ def _part_of(problem: MetadataError) -> str:
     return "area" if at < _AREA_HEADER_END else "rings"
 
 
-def _member_findings(member: Member) -> Findings:
-    findings = _read_findings(member)
-    one, header = member.superblock, member.header
+def _member_findings(device: ScannedDevice) -> Findings:
+    findings = _scan_findings(device)
+    one, header = device.superblock, device.header
     if one is None:  # The scan has reported this, and most other checks need the superblock.
         if header is not None:
-            findings.add("rings", commits.unreadable(commits.commits_of(member)))
+            findings.add("rings", commits.check_states(commits.commits_of(device)))
         return findings
-    findings.add("superblock", checks.bounds(one, member.path))
+    findings.add("superblock", checks.check_bounds(one, device.path))
     beside: list[MetadataError] = []
-    head = _bitmap_head(member, beside)
+    head = _bitmap_head(device, beside)
     places = checks.regions(one, header, head)
     findings.add("device", beside)
-    findings.add("device", _bad_blocks(member, one))
+    findings.add("device", _bad_blocks(device, one))
     if head is not None:
-        findings.add("bitmaps", checks.internal_bitmap(one, head, member.path))
-    findings.add("places", checks.overlaps(places, member.size_bytes, member.path))
+        findings.add("bitmaps", checks.check_internal_bitmap(one, head, device.path))
+    findings.add("places", checks.check_overlaps(places, device.size_bytes, device.path))
     if header is None:
         return findings
     nonce: list[MetadataError] = []
-    read_nonce(member, nonce)
+    read_nonce(device, nonce)
     findings.add("area", nonce)
-    findings.add("area", checks.area_agrees(one, header, member.path))
-    findings.add("area", checks.node_table(header, member.path))
-    findings.add("rings", commits.unreadable(commits.commits_of(member)))
+    findings.add("area", checks.check_area_matches(one, header, device.path))
+    findings.add("area", checks.check_node_table(header, device.path))
+    findings.add("rings", commits.check_states(commits.commits_of(device)))
     if not findings.count("rings"):  # A damaged ring would already explain a missing commit.
-        findings.add("rings", commits.without_commit(member))
-    findings.add("superblock", commits.behind_rings(member))
-    findings.add("bitmaps", _slot_problems(member))
+        findings.add("rings", commits.check_superblock_ahead(device))
+    findings.add("superblock", commits.check_superblock_behind(device))
+    findings.add("bitmaps", _slot_problems(device))
     return findings
 
 
-def _bitmap_head(member: Member, problems: list[MetadataError]) -> native.BitmapHead | None:
-    one = member.superblock
+def _bitmap_head(
+    scanned_device: ScannedDevice, problems: list[MetadataError]
+) -> plain_md.BitmapHeader | None:
+    one = scanned_device.superblock
     if one is None or not one.feature_map & FEATURE_BITMAP:
         return None
     at = SUPER_OFFSET_BYTES + one.bitmap_offset * SECTOR
-    if not 0 <= at <= member.size_bytes - HEAD_BYTES:
+    if not 0 <= at <= scanned_device.size_bytes - BITMAP_HEADER_BYTES:
         return None
     try:
-        with DeviceReader(member.path) as device:
-            return native.decode_bitmap_head(device.read(at, HEAD_BYTES))
+        with DeviceReader(scanned_device.path) as device:
+            return plain_md.decode_bitmap_header(device.read(at, BITMAP_HEADER_BYTES))
     except MetadataError as exc:
         problems.append(exc)
         return None
 
 
-def _bad_blocks(member: Member, one: Superblock) -> Iterator[MetadataError]:
+def _bad_blocks(scanned_device: ScannedDevice, one: Superblock) -> Iterator[MetadataError]:
     """Report a non-empty md bad block log."""
     try:
-        with DeviceReader(member.path) as device:
-            extents = native.bad_extents(device, one)
+        with DeviceReader(scanned_device.path) as device:
+            extents = plain_md.bad_extents(device, one)
     except MetadataError as exc:
         yield exc
         return
     if sectors := sum(length for _, length in extents or ()):
-        where = Where(member.path, SUPER_OFFSET_BYTES + one.bblog_offset_sectors * SECTOR)
+        location = DeviceLocation(
+            scanned_device.path, SUPER_OFFSET_BYTES + one.bblog_offset_sectors * SECTOR
+        )
         text = f"its bad block log lists {sectors} sectors, which are not read"
-        yield DamagedError(where, text, "mdadm --examine-badblocks lists them; replace the device")
+        yield DamagedError(
+            location, text, "mdadm --examine-badblocks lists them; replace the device"
+        )
 
 
-def _slot_problems(member: Member) -> list[MetadataError]:
+def _slot_problems(device: ScannedDevice) -> list[MetadataError]:
     """Report unreadable slots and bits beyond the last chunk. Bits in free slots are harmless."""
-    header = member.header
+    header = device.header
     assert header is not None
     problems: list[MetadataError] = []
     chunks = bitmap.chunk_count(header.covered_sectors, header.bitmap_chunk_sectors)
-    for slot in read_slots(member, header, problems):
+    for slot in read_slots(device, header, problems):
         beyond = bitmap.count(slot.bits) - bitmap.count(slot.bits, chunks)
         if beyond:
-            where = Where(member.path, header.area.slot_offset_bytes(slot.index))
+            location = DeviceLocation(device.path, header.area.slot_offset_bytes(slot.index))
             text = f"bitmap slot {slot.index} has {beyond} bits set beyond its {chunks} chunks"
             problems.append(
-                DamagedError(where, text, "the bitmap is damaged, or the array has shrunk")
+                DamagedError(location, text, "the bitmap is damaged, or the array has shrunk")
             )
     return problems
 
@@ -226,55 +232,57 @@ def _slot_problems(member: Member) -> list[MetadataError]:
 # --- checks across an array's members -------------------------------------------------
 
 
-def _array_problems(array: ArrayMembers, judged: Standing) -> Iterator[MetadataError]:
+def _array_problems(array: ArrayMembers, judged: ArrayVerdicts) -> Iterator[MetadataError]:
     yield from array.problems
     yield from judged.problems
-    yield from _twice(array)
-    yield from _same_events(array)
-    yield from commits.forks([one for m in array.all_members for one in commits.commits_of(m)])
-    yield from commits.unlike_commit(array)
+    yield from _duplicate_roles(array)
+    yield from _same_commit_mismatches(array)
+    yield from commits.check_conflicts(
+        [one for m in array.all_members for one in commits.commits_of(m)]
+    )
+    yield from commits.check_superblocks_match(array)
 
 
-def _twice(array: ArrayMembers) -> Iterator[MetadataError]:
+def _duplicate_roles(array: ArrayMembers) -> Iterator[MetadataError]:
     """Report current members that share a device number, or a role without being a replacement."""
     numbers: dict[int, str] = {}
-    roles: dict[int, Member] = {}
-    for member in array.usable:
-        one = member.superblock
+    roles: dict[int, ScannedDevice] = {}
+    for device in array.usable:
+        one = device.superblock
         assert one is not None
-        where = Where(member.path, SUPER_OFFSET_BYTES)
-        if (other := numbers.setdefault(one.dev_number, member.path)) != member.path:
+        location = DeviceLocation(device.path, SUPER_OFFSET_BYTES)
+        if (other := numbers.setdefault(one.dev_number, device.path)) != device.path:
             text = f"device number {one.dev_number} is also used by {other}"
-            yield ForeignError(where, text, "one of them was copied from the other")
-        if one.role > ROLE_MAX or (first := roles.setdefault(one.role, member)) is member:
+            yield ForeignError(location, text, "one of them was copied from the other")
+        if one.role > ROLE_MAX or (first := roles.setdefault(one.role, device)) is device:
             continue
         assert first.superblock is not None
         if not (one.feature_map | first.superblock.feature_map) & FEATURE_REPLACEMENT:
             text = f"role {one.role} is also used by {first.path}, and neither is a replacement"
-            yield ForeignError(where, text, "only one of them has its data up to date")
+            yield ForeignError(location, text, "only one of them has its data up to date")
 
 
-def _same_events(array: ArrayMembers) -> Iterator[MetadataError]:
+def _same_commit_mismatches(array: ArrayMembers) -> Iterator[MetadataError]:
     """Report superblocks of the same commit that disagree on array-wide fields."""
-    first: dict[int, Member] = {}
-    for member in array.members:
-        one = member.superblock
-        if one is None or not one.guarded:
+    first: dict[int, ScannedDevice] = {}
+    for device in array.members:
+        one = device.superblock
+        if one is None or not one.has_guard_bit:
             continue
-        other = first.setdefault(one.events, member)
+        other = first.setdefault(one.events, device)
         assert other.superblock is not None
         names = ("set_name", "resync_offset_sectors", "dev_roles")
         differing = [n for n in names if getattr(one, n) != getattr(other.superblock, n)]
         if differing:
             yield DamagedError(
-                Where(member.path, SUPER_OFFSET_BYTES),
+                DeviceLocation(device.path, SUPER_OFFSET_BYTES),
                 f"same commit {(one.term, one.seq)} as {other.path}, but a different "
                 f"{', '.join(differing)}",
                 "the next commit replaces both",
             )
 
 
-def _namesakes(found: Scan) -> Iterator[MetadataError]:
+def _duplicate_names(found: ScanResult) -> Iterator[MetadataError]:
     """Report arrays that share a name but not a UUID, usually leftovers of an older array."""
     first: dict[str, ArrayMembers] = {}
     for array in found.arrays:
@@ -284,7 +292,7 @@ def _namesakes(found: Scan) -> Iterator[MetadataError]:
         other = first.setdefault(one.set_name, array)
         if other is not array:
             yield ForeignError(
-                Where(array.freshest.path, SUPER_OFFSET_BYTES),
+                DeviceLocation(array.freshest.path, SUPER_OFFSET_BYTES),
                 f"array {one.set_name!r} is {md_uuid(array.set_uuid)} here and "
                 f"{md_uuid(other.set_uuid)} on {other.freshest.path}",
                 "they are two arrays; the older one's members may be wiped",

@@ -3,28 +3,28 @@
 from __future__ import annotations
 
 from mdcluster.metadata import examine
-from mdcluster.metadata.cluster_area import Header, NodeEntry
-from mdcluster.metadata.errors import MetadataError, Where
-from mdcluster.metadata.layout import covered_sectors
-from mdcluster.metadata.rings import LANE_NAMES, Record, Ring, record_offset_bytes
-from mdcluster.metadata.scan import ArrayMembers, Member, Scan
+from mdcluster.metadata.cluster_area import AreaHeader, NodeEntry
+from mdcluster.metadata.errors import DeviceLocation, MetadataError
+from mdcluster.metadata.layout import bitmap_covered_sectors
+from mdcluster.metadata.rings import LANE_NAMES, Ring, RingRecord, record_offset_bytes
+from mdcluster.metadata.scan import ArrayMembers, ScannedDevice, ScanResult
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, Superblock, md_uuid
-from mdcluster.tools.examine import Shown, shown
-from mdcluster.tools.inspection.bitmaps import perhaps_unequal
-from mdcluster.tools.inspection.commits import Commit
+from mdcluster.tools.inspection.bitmaps import describe_possible_mismatch
+from mdcluster.tools.inspection.commits import RingCommit
 from mdcluster.tools.inspection.payload import committed_state, outline
 from mdcluster.tools.inspection.report import (
     Report,
     Section,
     absent_lines,
     array_title,
-    no_area,
-    number_or,
+    format_optional,
+    plain_member_note,
 )
-from mdcluster.tools.inspection.standing import Verdict, problems_of, standing
+from mdcluster.tools.inspection.verdicts import Verdict, judge_members, problems_of
+from mdcluster.tools.mdadm.examine import ExaminedMember, examine_member
 
 
-def superblocks(found: Scan) -> Report:
+def superblocks(found: ScanResult) -> Report:
     """Report each member's superblock in mdadm's format, and the header of its cluster area.
 
     As in `--examine`, a wrong checksum or a truncated device does not hide the superblock.
@@ -33,17 +33,17 @@ def superblocks(found: Scan) -> Report:
     for array in found.arrays:
         if not _is_guarded(array):  # Judging a cluster array needs commits, which this view skips.
             report.problems += array.outdated
-    for member in found.all_members:
-        one, header = shown(member), member.header
+    for device in found.all_members:
+        one, header = examine_member(device), device.header
         if one is None and header is None:
             continue
-        report.sections.append(Section(f"{member.path}:", _superblock_lines(one)))
+        report.sections.append(Section(f"{device.path}:", _superblock_lines(one)))
         if header is not None:
             report.sections.append(_header_section(header))
         report.data.append(
             {
-                "device": member.path,
-                "size_bytes": member.size_bytes,
+                "device": device.path,
+                "size_bytes": device.size_bytes,
                 "superblock": None if one is None else examine.as_dict(one.superblock),
                 "cluster_area": None if header is None else _header_data(header),
             }
@@ -51,19 +51,19 @@ def superblocks(found: Scan) -> Report:
     return report
 
 
-def _superblock_lines(one: Shown | None) -> tuple[str, ...]:
+def _superblock_lines(one: ExaminedMember | None) -> tuple[str, ...]:
     if one is None:
         return ()
     size = one.member.size_bytes
-    text = examine.examine_text(one.superblock, size, stored_checksum=one.stored)
+    text = examine.examine_text(one.superblock, size, stored_checksum=one.stored_checksum)
     return tuple(text.splitlines())
 
 
 def _is_guarded(array: ArrayMembers) -> bool:
-    return any(one.superblock is not None and one.superblock.guarded for one in array.members)
+    return any(one.superblock is not None and one.superblock.has_guard_bit for one in array.members)
 
 
-def _header_section(header: Header) -> Section:
+def _header_section(header: AreaHeader) -> Section:
     area = header.area
     facts = (
         ("Cluster Name", header.cluster_name),
@@ -86,13 +86,13 @@ def _node_row(node: NodeEntry) -> tuple[str, ...]:
     return (
         node.name,
         str(node.node_uuid),
-        number_or(node.voter_index, "spectator"),
-        number_or(node.bitmap_slot),
+        format_optional(node.voter_index, "spectator"),
+        format_optional(node.bitmap_slot),
         f"{node.boot_id}.{node.boot_counter}" if node.boot_id.int else "-",
     )
 
 
-def _header_data(header: Header) -> dict[str, object]:
+def _header_data(header: AreaHeader) -> dict[str, object]:
     return {
         "cluster_name": header.cluster_name.encode("utf-8", "replace").decode(),
         "cluster_uuid": str(header.cluster_uuid),
@@ -118,28 +118,30 @@ def _header_data(header: Header) -> dict[str, object]:
     }
 
 
-def checkpoints(found: Scan) -> Report:
+def checkpoints(found: ScanResult) -> Report:
     """Report each member's resync and recovery progress, and whether it is up to date."""
     report = Report(problems=problems_of(found))
     columns = ("MEMBER", "ROLE", "EVENTS", "TERM", "SEQ", "RESYNC", "RECOVERY", "UP TO DATE")
     for array in found.arrays:
-        judged = standing(array)
+        judged = judge_members(array)
         lines = [f"  {one.path}: {judged.verdicts[one.path].why}" for one in array.all_members]
         lines += absent_lines(judged.absent)
-        resync = _resync(array.freshest.superblock, judged.newest)
-        if resync == "done" and (text := perhaps_unequal(array, judged, report.problems)):
+        resync = _resync_state(array.freshest.superblock, judged.newest)
+        if resync == "done" and (
+            text := describe_possible_mismatch(array, judged, report.problems)
+        ):
             resync = "bitmap"
             lines.append(f"  {text}")
         rows = []
         data = []
-        for member in array.all_members:
-            verdict = judged.verdicts[member.path]
+        for device in array.all_members:
+            verdict = judged.verdicts[device.path]
             fresh = "yes" if verdict.wins else f"no, {verdict.word}"
-            if (one := member.superblock) is None:
-                rows.append((member.path, *"------", fresh))
+            if (one := device.superblock) is None:
+                rows.append((device.path, *"------", fresh))
                 continue
-            rows.append((member.path, *_checkpoint_row(one, resync), fresh))
-            data.append(_checkpoint_data(member.path, one, verdict))
+            rows.append((device.path, *_checkpoint_row(one, resync), fresh))
+            data.append(_checkpoint_data(device.path, one, verdict))
         report.sections.append(Section(array_title(array), tuple(lines), columns, tuple(rows)))
         report.data.append(
             {
@@ -151,7 +153,7 @@ def checkpoints(found: Scan) -> Report:
     return report
 
 
-def _resync(one: Superblock | None, newest: Commit | None) -> str:
+def _resync_state(one: Superblock | None, newest: RingCommit | None) -> str:
     """Return the resync state: "done", "position" (in sync up to a checkpoint), or "bitmap"
     (ended incarnations left dirty chunks)."""
     state = newest.array if newest is not None else None
@@ -173,7 +175,7 @@ def _position(sectors: int | None, whole: int) -> str:
 def _checkpoint_row(superblock: Superblock, resync: str) -> tuple[str, ...]:
     recovering = superblock.feature_map & FEATURE_RECOVERY
     recovery = superblock.recovery_offset_sectors if recovering else None
-    guarded = superblock.guarded
+    guarded = superblock.has_guard_bit
     return (
         examine.device_role(superblock),
         str(superblock.events),
@@ -190,7 +192,7 @@ def _resync_cell(superblock: Superblock, resync: str) -> str:
     if superblock.unclean:
         return "active"  # mdadm --examine uses this word for an unclean array.
     position = None if superblock.in_sync else superblock.resync_offset_sectors
-    return _position(position, covered_sectors(superblock))
+    return _position(position, bitmap_covered_sectors(superblock))
 
 
 def _checkpoint_data(path: str, superblock: Superblock, verdict: Verdict) -> dict[str, object]:
@@ -203,54 +205,54 @@ def _checkpoint_data(path: str, superblock: Superblock, verdict: Verdict) -> dic
     return {"device": path} | {key: facts[key] for key in wanted} | judged
 
 
-def rings(found: Scan) -> Report:
+def rings(found: ScanResult) -> Report:
     """Report the commits in each voter's ring, oldest first, and the newest state in full."""
     report = Report(problems=list(found.problems))
-    for member in found.all_members:
-        if member.header is None:
-            report.sections += no_area(member)
+    for device in found.all_members:
+        if device.header is None:
+            report.sections += plain_member_note(device)
             continue
-        for ring in member.rings:
-            report.sections.append(_ring_section(member, ring, member.header, report))
-        if not member.rings:
-            report.sections.append(Section(f"{member.path}: no commits in any ring"))
+        for ring in device.rings:
+            report.sections.append(_ring_section(device, ring, device.header, report))
+        if not device.rings:
+            report.sections.append(Section(f"{device.path}: no commits in any ring"))
     return report
 
 
-def _ring_section(member: Member, ring: Ring, header: Header, report: Report) -> Section:
+def _ring_section(device: ScannedDevice, ring: Ring, header: AreaHeader, report: Report) -> Section:
     lines: list[str] = []
     rows = []
     last = [record for lane in LANE_NAMES if (record := ring.newest(lane))]
     for record in ring.records:
         rows.append(_record_row(record))
         offset = record_offset_bytes(header.area, ring.voter_index, record.lane, record.index)
-        facts: dict[str, object] = {"device": member.path, **_record_data(record)}
+        facts: dict[str, object] = {"device": device.path, **_record_data(record)}
         try:
-            state = committed_state(record.payload, Where(member.path, offset))
+            state = committed_state(record.payload, DeviceLocation(device.path, offset))
         except MetadataError as exc:
             report.problems.append(exc)
         else:
             facts["state"] = state
             if record in last:
-                lines.append(f"  newest of {record.lane}, (term, seq) = {record.at}:")
+                lines.append(f"  newest of {record.lane}, (term, seq) = {record.version}:")
                 lines += outline(state, "    ")
         report.data.append(facts)
     names = [node.name for node in header.nodes if node.voter_index == ring.voter_index]
-    title = f"{member.path}, ring of voter {ring.voter_index} {','.join(names)}".rstrip()
+    title = f"{device.path}, ring of voter {ring.voter_index} {','.join(names)}".rstrip()
     columns = ("LANE", "INDEX", "TERM", "SEQ", "NODE", "BYTES")
     return Section(title + ":", tuple(lines), columns, tuple(rows))
 
 
-def _record_row(record: Record) -> tuple[str, ...]:
+def _record_row(record: RingRecord) -> tuple[str, ...]:
     numbers = (str(record.index), str(record.term), str(record.seq))
     return (record.lane, *numbers, str(record.node_uuid), str(len(record.payload)))
 
 
-def _record_data(record: Record) -> dict[str, object]:
+def _record_data(record: RingRecord) -> dict[str, object]:
     return {
         "voter_index": record.voter_index,
         "lane": record.lane,
-        "key": record.key,
+        "key": record.entry_key,
         "index": record.index,
         "term": record.term,
         "seq": record.seq,

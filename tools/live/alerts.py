@@ -11,11 +11,11 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from mdcluster.control.arrays import (
-    ArrayWord,
+    ArrayStateName,
     Health,
     MdstatArray,
     MemberInfo,
-    MemberWord,
+    MemberStateName,
     SyncState,
 )
 from mdcluster.control.status import ClusterStatus
@@ -27,9 +27,9 @@ WAITING_MS: Final = 60_000
 DAEMON_LOST_MS: Final = 10_000
 BLOCKED_MS: Final = 30_000
 UNHEALTHY_MS: Final = 15_000
-HELD_MAX: Final = 256
+KEPT_ALERTS_MAX: Final = 256
 
-MAILED: Final = (
+MAILED_EVENTS: Final = (
     *("Fail", "FailSpare", "DegradedArray", "SparesMissing", "TestMessage"),
     *("NodeLost", "NoWriter", "Waiting", "DaemonLost", "Forked", "Blocked"),
     *("Unhealthy", "SlowMember"),
@@ -39,13 +39,13 @@ _CRITICAL: Final = (
     *("NodeLost", "NoWriter", "DaemonLost", "Forked", "Blocked", "Unhealthy"),
 )
 _WARNING: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember")
-_AS_WANTED: Final = ("paused", "readonly")
+_REQUESTED_CAUSES: Final = ("paused", "readonly")
 """Wait causes that an administrator requested, which raise no Waiting alert."""
-_HAVE_OWN_EVENT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
+_CAUSES_WITH_ALERT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
 """Wait causes that have a dedicated alert: NodeLost, NoWriter, Forked or SlowMember."""
-_NO_FAILOVER: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
+_IMMEDIATE_CAUSES: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
 """If only these causes block an array, alert at once, because no failover can explain them."""
-_SPARE: Final = (MemberWord.SPARE, MemberWord.RECOVERING)
+_SPARE: Final = (MemberStateName.SPARE, MemberStateName.RECOVERING)
 
 
 class Alert(NamedTuple):
@@ -68,19 +68,19 @@ class Alert(NamedTuple):
         return "warning" if self.event.startswith(_WARNING) else "info"
 
     @property
-    def third(self) -> str:
+    def third_argument(self) -> str:
         """The alert program's third argument: the member, or a space and `extra` (Monitor.c)."""
         return self.member or (f" {self.extra}" if self.extra else "")
 
 
-class Look(NamedTuple):
+class ClusterPoll(NamedTuple):
     """The state of the cluster and its arrays at one poll."""
 
     status: ClusterStatus
     arrays: tuple[MdstatArray, ...]
 
 
-class Wanted(NamedTuple):
+class MonitorOptions(NamedTuple):
     """The monitor's options. `names` lists the arrays to watch, by name or UUID, and `scan` selects
     all arrays and the cluster itself. `spares` holds the expected spare counts from mdadm.conf.
     """
@@ -91,90 +91,90 @@ class Wanted(NamedTuple):
     spares: Mapping[str, int] = {}
     test: bool = False
 
-    def has(self, array: MdstatArray) -> bool:
+    def watches(self, array: MdstatArray) -> bool:
         return self.scan or bool({array.name, array.uuid} & self.names)
 
 
-class Tracker:
+class AlertDetector:
     """Turns successive polls into alerts. All times must come from a monotonic clock."""
 
-    def __init__(self, wanted: Wanted) -> None:
-        self._wanted = wanted
-        self._last: Look | None = None
-        self._ruled: ClusterStatus | None = None  # the latest status that had a writer
-        self._no_writer_ms: int | None = None
-        self._no_writer_told = False
-        self._waiting_told: frozenset[object] = frozenset()
-        self._lost_ms: int | None = None
-        self._lost_told = False
-        self._blocked_ms: dict[str, int] = {}
-        self._blocked_told: set[str] = set()
-        self._problem_ms: dict[tuple[str, str], int] = {}  # first seen, by (device, cause)
-        self._problems_told: set[tuple[str, str]] = set()
+    def __init__(self, options: MonitorOptions) -> None:
+        self._options = options
+        self._last: ClusterPoll | None = None
+        self._last_with_writer: ClusterStatus | None = None  # the latest status that had a writer
+        self._no_writer_since_ms: int | None = None
+        self._no_writer_reported = False
+        self._waits_reported: frozenset[object] = frozenset()
+        self._lost_since_ms: int | None = None
+        self._lost_reported = False
+        self._blocked_since_ms: dict[str, int] = {}
+        self._blocked_reported: set[str] = set()
+        self._problem_since_ms: dict[tuple[str, str], int] = {}  # first seen, by (device, cause)
+        self._problems_reported: set[tuple[str, str]] = set()
 
     @property
-    def is_timing(self) -> bool:
+    def has_pending_alert(self) -> bool:
         """Whether an unreported problem will raise an alert if it lasts long enough."""
-        untold = self._problem_ms.keys() - self._problems_told
-        return bool(untold or self._blocked_ms.keys() - self._blocked_told)
+        untold = self._problem_since_ms.keys() - self._problems_reported
+        return bool(untold or self._blocked_since_ms.keys() - self._blocked_reported)
 
-    def see(self, look: Look, now_ms: int) -> list[Alert]:
+    def on_poll(self, poll: ClusterPoll, now_ms: int) -> list[Alert]:
         """Record a poll and return the alerts for the changes since the previous poll."""
-        before, self._last = self._last, look
-        alerts = list(self._back(look))
-        if self._wanted.scan:
-            alerts += self._cluster(look, now_ms)
+        before, self._last = self._last, poll
+        alerts = list(self._daemon_back(poll))
+        if self._options.scan:
+            alerts += self._cluster(poll, now_ms)
         old = {array.uuid: array for array in before.arrays} if before is not None else {}
-        new = [array for array in look.arrays if self._wanted.has(array)]
+        new = [array for array in poll.arrays if self._options.watches(array)]
         for array in new:
             if before is None:
-                alerts += self._first(array)
+                alerts += self._initial_alerts(array)
             else:
                 alerts += self._array(old.get(array.uuid), array)
-        alerts += _forks(before, look, new)
-        alerts += self._blocked(new, look.status.node, now_ms, first=before is None)
-        alerts += self._unhealthy(look, new, now_ms, first=before is None)
-        alerts += _slow_members(before, look, new)
-        gone = set(old) - {array.uuid for array in look.arrays}
+        alerts += _forks(before, poll, new)
+        alerts += self._blocked(new, poll.status.node, now_ms, first=before is None)
+        alerts += self._unhealthy(poll, new, now_ms, first=before is None)
+        alerts += _slow_members(before, poll, new)
+        gone = set(old) - {array.uuid for array in poll.arrays}
         for array in (old[uuid] for uuid in sorted(gone)):
-            if self._wanted.has(array) and _runs(array):
+            if self._options.watches(array) and _is_active(array):
                 alerts.append(Alert("DeviceDisappeared", device_of(array.name)))
         if before is None:
             found = {name for array in new for name in (array.name, array.uuid)}
-            missing = sorted(self._wanted.names - found)
+            missing = sorted(self._options.names - found)
             alerts += [Alert("DeviceDisappeared", device_of(name)) for name in missing]
         return alerts
 
-    def blind(self, why: str, now_ms: int) -> list[Alert]:
+    def on_poll_failed(self, why: str, now_ms: int) -> list[Alert]:
         """Record a failed poll. Return a DaemonLost alert once, after `DAEMON_LOST_MS`."""
-        if self._lost_ms is None:
-            self._lost_ms = now_ms
-        if self._lost_told or now_ms - self._lost_ms < DAEMON_LOST_MS:
+        if self._lost_since_ms is None:
+            self._lost_since_ms = now_ms
+        if self._lost_reported or now_ms - self._lost_since_ms < DAEMON_LOST_MS:
             return []
-        self._lost_told = True
+        self._lost_reported = True
         name = self._last.status.name if self._last is not None else "mdcluster"
         return [Alert("DaemonLost", name, extra=why, local=True)]
 
-    def _back(self, look: Look) -> Iterator[Alert]:
-        if self._lost_told:
-            yield Alert("DaemonBack", look.status.name, look.status.node, local=True)
-        self._lost_ms, self._lost_told = None, False
+    def _daemon_back(self, poll: ClusterPoll) -> Iterator[Alert]:
+        if self._lost_reported:
+            yield Alert("DaemonBack", poll.status.name, poll.status.node, local=True)
+        self._lost_since_ms, self._lost_reported = None, False
 
     # --- cluster alerts ---------------------------------------------------------------
 
-    def _cluster(self, look: Look, now_ms: int) -> Iterator[Alert]:
-        status, name = look.status, look.status.name
+    def _cluster(self, poll: ClusterPoll, now_ms: int) -> Iterator[Alert]:
+        status, name = poll.status, poll.status.name
         yield from self._writer(status, now_ms)
-        waiting = (w for w in status.waiting if w.cause not in (*_AS_WANTED, "fork", "slow"))
+        waiting = (w for w in status.waiting if w.cause not in (*_REQUESTED_CAUSES, "fork", "slow"))
         long = {w.key: w for w in waiting if w.since_ms >= WAITING_MS}
-        arrays = {array.name for array in look.arrays}
+        arrays = {array.name for array in poll.arrays}
         for key, wait in long.items():
-            if key not in self._waiting_told:
+            if key not in self._waits_reported:
                 device = device_of(wait.subject) if wait.subject in arrays else name
                 yield Alert("Waiting", device, extra=wait.reason)
-        self._waiting_told = frozenset(long)
+        self._waits_reported = frozenset(long)
         if status.writer:  # Without a writer, a newly started daemon would report all nodes lost.
-            before, self._ruled = self._ruled, status
+            before, self._last_with_writer = self._last_with_writer, status
             yield from self._nodes(before or status, status)
 
     def _nodes(self, before: ClusterStatus, status: ClusterStatus) -> Iterator[Alert]:
@@ -191,12 +191,12 @@ class Tracker:
 
     def _writer(self, status: ClusterStatus, now_ms: int) -> Iterator[Alert]:
         if status.writer:
-            self._no_writer_ms, self._no_writer_told = None, False
+            self._no_writer_since_ms, self._no_writer_reported = None, False
             return
-        if self._no_writer_ms is None:
-            self._no_writer_ms = now_ms
-        if not self._no_writer_told and now_ms - self._no_writer_ms >= NO_WRITER_MS:
-            self._no_writer_told = True
+        if self._no_writer_since_ms is None:
+            self._no_writer_since_ms = now_ms
+        if not self._no_writer_reported and now_ms - self._no_writer_since_ms >= NO_WRITER_MS:
+            self._no_writer_reported = True
             reasons = "; ".join(wait.reason for wait in status.waiting)
             yield Alert("NoWriter", status.name, extra=reasons)
 
@@ -208,83 +208,87 @@ class Tracker:
         """Yield this node's Blocked and Unblocked alerts. The first poll skips the grace period,
         because `--oneshot` polls only once."""
         blocked = {x.uuid: x for x in arrays if x.health is Health.BLOCKED}
-        self._blocked_ms = {uuid: self._blocked_ms.get(uuid, now_ms) for uuid in blocked}
+        self._blocked_since_ms = {
+            uuid: self._blocked_since_ms.get(uuid, now_ms) for uuid in blocked
+        }
         for array in arrays:
             device = device_of(array.name)
-            lasts = first or now_ms - self._blocked_ms.get(array.uuid, now_ms) >= BLOCKED_MS
-            lasts = lasts or _NO_FAILOVER.issuperset(array.causes or ("",))
-            if array.uuid in blocked and lasts and array.uuid not in self._blocked_told:
-                self._blocked_told.add(array.uuid)
+            lasts = first or now_ms - self._blocked_since_ms.get(array.uuid, now_ms) >= BLOCKED_MS
+            lasts = lasts or _IMMEDIATE_CAUSES.issuperset(array.causes or ("",))
+            if array.uuid in blocked and lasts and array.uuid not in self._blocked_reported:
+                self._blocked_reported.add(array.uuid)
                 text = f"on {node}: {', '.join(array.causes)}; see mdcadm --why"
                 yield Alert("Blocked", device, extra=text, local=True)
-            elif array.uuid not in blocked and array.uuid in self._blocked_told:
-                self._blocked_told.discard(array.uuid)
+            elif array.uuid not in blocked and array.uuid in self._blocked_reported:
+                self._blocked_reported.discard(array.uuid)
                 yield Alert("Unblocked", device, extra=f"on {node}", local=True)
 
     def _unhealthy(
-        self, look: Look, arrays: list[MdstatArray], now_ms: int, *, first: bool
+        self, poll: ClusterPoll, arrays: list[MdstatArray], now_ms: int, *, first: bool
     ) -> Iterator[Alert]:
         """Yield Unhealthy for each problem without a dedicated alert, and Healthy afterwards."""
-        status, problems = look.status, dict[tuple[str, str], str]()
+        status, problems = poll.status, dict[tuple[str, str], str]()
         reasons = {(wait.subject, wait.cause): wait.reason for wait in reversed(status.problems)}
         for array in arrays:
-            for cause in _without_event(array):
+            for cause in _causes_without_alert(array):
                 problems[device_of(array.name), cause] = reasons.get((array.name, cause), cause)
-        names = {array.name for array in look.arrays}
-        for wait in status.problems if self._wanted.scan and status.writer else ():
-            if wait.subject not in names and wait.cause not in _HAVE_OWN_EVENT:
+        names = {array.name for array in poll.arrays}
+        for wait in status.problems if self._options.scan and status.writer else ():
+            if wait.subject not in names and wait.cause not in _CAUSES_WITH_ALERT:
                 problems[status.name, wait.cause] = f"{wait.subject}: {wait.reason}"
-        self._problem_ms = {key: self._problem_ms.get(key, now_ms) for key in problems}
-        for key in sorted(problems.keys() - self._problems_told):
-            if first or now_ms - self._problem_ms[key] >= UNHEALTHY_MS:
-                self._problems_told.add(key)
+        self._problem_since_ms = {key: self._problem_since_ms.get(key, now_ms) for key in problems}
+        for key in sorted(problems.keys() - self._problems_reported):
+            if first or now_ms - self._problem_since_ms[key] >= UNHEALTHY_MS:
+                self._problems_reported.add(key)
                 yield Alert("Unhealthy", key[0], extra=f"{problems[key]}; see mdcadm --why")
         ratings = {device_of(array.name): array.health for array in arrays}
         ratings[status.name] = status.health or Health.HEALTHY
-        for device in sorted({device for device, _ in self._problems_told}):
+        for device in sorted({device for device, _ in self._problems_reported}):
             if ratings.get(device, Health.HEALTHY) is Health.HEALTHY:
-                self._problems_told = {key for key in self._problems_told if key[0] != device}
+                self._problems_reported = {
+                    key for key in self._problems_reported if key[0] != device
+                }
                 yield from [Alert("Healthy", device)] * (device in ratings)
 
-    def _first(self, array: MdstatArray) -> Iterator[Alert]:
+    def _initial_alerts(self, array: MdstatArray) -> Iterator[Alert]:
         device = device_of(array.name)
-        if self._wanted.test:
+        if self._options.test:
             yield Alert("TestMessage", device, local=True)
-        if not _runs(array):
-            if {array.name, array.uuid} & self._wanted.names:
+        if not _is_active(array):
+            if {array.name, array.uuid} & self._options.names:
                 yield Alert("DeviceDisappeared", device)
             if "degraded" in array.causes:
                 yield Alert("DegradedArray", device)
             return
-        yield from self._noticed(array)
+        yield from self._redundancy_alerts(array)
 
-    def _noticed(self, array: MdstatArray) -> Iterator[Alert]:
+    def _redundancy_alerts(self, array: MdstatArray) -> Iterator[Alert]:
         """Yield DegradedArray and SparesMissing for an array that is newly seen running."""
         device = device_of(array.name)
-        in_sync = {m.role for m in array.members if m.state is MemberWord.IN_SYNC}
+        in_sync = {m.role for m in array.members if m.state is MemberStateName.IN_SYNC}
         if len(in_sync) < array.raid_disks:
             yield Alert("DegradedArray", device)
-        expected = self._wanted.spares.get(array.name, self._wanted.spares.get(array.uuid, 0))
-        if sum(m.state is MemberWord.SPARE for m in array.members) < expected:
+        expected = self._options.spares.get(array.name, self._options.spares.get(array.uuid, 0))
+        if sum(m.state is MemberStateName.SPARE for m in array.members) < expected:
             yield Alert("SparesMissing", device)
 
     def _array(self, before: MdstatArray | None, after: MdstatArray) -> Iterator[Alert]:
         device = device_of(after.name)
-        if before is None or not _runs(before):
-            if _runs(after):
+        if before is None or not _is_active(before):
+            if _is_active(after):
                 yield Alert("NewArray", device)
-                yield from self._noticed(after)
+                yield from self._redundancy_alerts(after)
             elif before is not None:
                 yield from _members(before, after)
             return
-        if not _runs(after):
+        if not _is_active(after):
             yield Alert("DeviceDisappeared", device)
             return
         yield from self._rebuild(before, after)
         yield from _members(before, after)
 
     def _rebuild(self, before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:
-        device, step = device_of(after.name), self._wanted.increment_percent
+        device, step = device_of(after.name), self._options.increment_percent
         was, now = _percent(before), _percent(after)
         same = before.sync and after.sync and before.sync.kind == after.sync.kind
         if was is not None and not same:
@@ -298,29 +302,33 @@ class Tracker:
             yield Alert(f"Rebuild{now:02d}", device)
 
 
-def _without_event(array: MdstatArray) -> list[str]:
+def _causes_without_alert(array: MdstatArray) -> list[str]:
     """Return the causes of the array's degraded health that have no dedicated alert."""
-    out = (member for member in array.members if member.state is not MemberWord.IN_SYNC)
-    in_sync = {member.role for member in array.members if member.state is MemberWord.IN_SYNC}
+    out = (member for member in array.members if member.state is not MemberStateName.IN_SYNC)
+    in_sync = {member.role for member in array.members if member.state is MemberStateName.IN_SYNC}
     lacks_member = len(in_sync) + sum(bool(member.snapshot) for member in out) < array.raid_disks
-    reported = _HAVE_OWN_EVENT | {"degraded"} if lacks_member else _HAVE_OWN_EVENT
+    reported = _CAUSES_WITH_ALERT | {"degraded"} if lacks_member else _CAUSES_WITH_ALERT
     causes = array.causes if array.health is Health.DEGRADED else ()
     return [cause for cause in causes if cause not in reported]
 
 
-def _slow_members(before: Look | None, look: Look, arrays: list[MdstatArray]) -> Iterator[Alert]:
+def _slow_members(
+    before: ClusterPoll | None, poll: ClusterPoll, arrays: list[MdstatArray]
+) -> Iterator[Alert]:
     told = {wait.key for wait in before.status.waiting} if before is not None else set()
     names = {array.name for array in arrays}
-    for wait in look.status.waiting:
+    for wait in poll.status.waiting:
         if wait.cause == "slow" and wait.subject in names and wait.key not in told:
             yield Alert("SlowMember", device_of(wait.subject), extra=wait.reason)
 
 
-def _forks(before: Look | None, look: Look, arrays: list[MdstatArray]) -> Iterator[Alert]:
+def _forks(
+    before: ClusterPoll | None, poll: ClusterPoll, arrays: list[MdstatArray]
+) -> Iterator[Alert]:
     """Yield Forked alerts. They are local, because the writer may not see the fork's other half."""
     told = {wait.key for wait in before.status.waiting} if before is not None else set()
     names = {array.name for array in arrays}
-    for wait in look.status.waiting:
+    for wait in poll.status.waiting:
         if wait.cause == "fork" and wait.subject in names and wait.key not in told:
             yield Alert("Forked", device_of(wait.subject), extra=wait.reason, local=True)
 
@@ -333,24 +341,26 @@ def _members(before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:
         now = new.get(uuid)
         if now is not None and now.snapshot:
             continue
-        if member.state is MemberWord.IN_SYNC and (now is None or now.state is not member.state):
-            yield Alert("Fail", device, _shown(now or member, member))
-        elif member.state in _SPARE and now is not None and now.state is MemberWord.FAULTY:
-            yield Alert("FailSpare", device, _shown(now, member))
+        if member.state is MemberStateName.IN_SYNC and (
+            now is None or now.state is not member.state
+        ):
+            yield Alert("Fail", device, _member_label(now or member, member))
+        elif member.state in _SPARE and now is not None and now.state is MemberStateName.FAULTY:
+            yield Alert("FailSpare", device, _member_label(now, member))
     for uuid, member in new.items():
         was = old.get(uuid)
-        joined = was is None or was.state is not MemberWord.IN_SYNC
-        if member.state is MemberWord.IN_SYNC and joined:
-            yield Alert("SpareActive", device, _shown(member, member))
+        joined = was is None or was.state is not MemberStateName.IN_SYNC
+        if member.state is MemberStateName.IN_SYNC and joined:
+            yield Alert("SpareActive", device, _member_label(member, member))
 
 
-def _shown(member: MemberInfo, before: MemberInfo) -> str:
+def _member_label(member: MemberInfo, before: MemberInfo) -> str:
     """Return the member's current or last known path on this node, or else its UUID."""
     return member.path or before.path or member.former_path or member.uuid
 
 
-def _runs(array: MdstatArray) -> bool:
-    return array.state is not ArrayWord.INACTIVE
+def _is_active(array: MdstatArray) -> bool:
+    return array.state is not ArrayStateName.INACTIVE
 
 
 def _percent(array: MdstatArray) -> int | None:
@@ -372,37 +382,39 @@ class Outbox:
     def __init__(self, keep_ms: int, *, everywhere: bool) -> None:
         self._keep_ms = keep_ms
         self._everywhere = everywhere
-        self._kept: deque[tuple[int, Alert]] = deque(maxlen=HELD_MAX)
+        self._kept: deque[tuple[int, Alert]] = deque(maxlen=KEPT_ALERTS_MAX)
         self._sender = ""
-        self._none_ms: int | None = None
+        self._no_writer_since_ms: int | None = None
 
     def __len__(self) -> int:
         return len(self._kept)
 
-    def due(self, alerts: list[Alert], status: ClusterStatus | None, now_ms: int) -> list[Alert]:
+    def take_due(
+        self, alerts: list[Alert], status: ClusterStatus | None, now_ms: int
+    ) -> list[Alert]:
         """Return the new and kept alerts to send now. `status` is None if the poll failed."""
         send = [alert for alert in alerts if alert.local or self._everywhere]
         self._kept.extend((now_ms, alert) for alert in alerts if alert not in send)
         if status is None:
             return send
-        sender = self._who(status, now_ms)
+        sender = self._choose_sender(status, now_ms)
         if sender == status.node:
             send += [alert for _, alert in self._kept]
             self._kept.clear()
         elif sender and sender != self._sender:
-            self._kept = deque(((now_ms, alert) for _, alert in self._kept), HELD_MAX)
+            self._kept = deque(((now_ms, alert) for _, alert in self._kept), KEPT_ALERTS_MAX)
         elif sender:
             while self._kept and now_ms - self._kept[0][0] >= self._keep_ms:
                 self._kept.popleft()
         self._sender = sender or self._sender
         return send
 
-    def _who(self, status: ClusterStatus, now_ms: int) -> str:
+    def _choose_sender(self, status: ClusterStatus, now_ms: int) -> str:
         if status.writer:
-            self._none_ms = None
+            self._no_writer_since_ms = None
             return status.writer
-        if self._none_ms is None:
-            self._none_ms = now_ms
-        if now_ms - self._none_ms < NO_WRITER_MS:
+        if self._no_writer_since_ms is None:
+            self._no_writer_since_ms = now_ms
+        if now_ms - self._no_writer_since_ms < NO_WRITER_MS:
             return ""
         return min([node.name for node in status.nodes if node.alive], default=status.node)

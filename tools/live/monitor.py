@@ -15,21 +15,21 @@ from typing import Final, NoReturn
 from mdcluster.control.arrays import MdstatData
 from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
-from mdcluster.control.mdstat import mdstat
+from mdcluster.control.mdstat_text import mdstat
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import NoArgs, Verb
-from mdcluster.gate import boottime_ms
-from mdcluster.tools import mdadmconf
 from mdcluster.tools.cli.command import Command
-from mdcluster.tools.live.alerts import Alert, Look, Outbox, Tracker, Wanted
-from mdcluster.tools.live.messenger import Messenger, Ways, host_name
-from mdcluster.tools.live.stream import Stream
+from mdcluster.tools.live.alerts import Alert, AlertDetector, ClusterPoll, MonitorOptions, Outbox
+from mdcluster.tools.live.delivery import AlertChannels, AlertSender, host_name
+from mdcluster.tools.live.stream import EventSubscription
+from mdcluster.tools.mdadm import mdadmconf
 from mdcluster.tools.output import Output
+from mdcluster.write_gate import boottime_ms
 
 DELAY_S: Final = 60
-SOON_S: Final = 2.0
+BUSY_POLL_S: Final = 2.0
 """Poll interval while an alert is pending, or while there is no writer or no daemon."""
-PAUSE_S: Final = 1.0
+MIN_POLL_S: Final = 1.0
 """Minimum pause between two polls."""
 INCREMENT_PERCENT: Final = 20
 _KINDS: Final = (
@@ -41,21 +41,21 @@ _KINDS: Final = (
 
 def run(command: Command, path: str, output: Output) -> int:
     """Monitor until terminated, or poll once with `--oneshot`. Return the exit code."""
-    conf = mdadmconf.load(command.given.get("config"))
-    ways = Ways(
-        command.given.get("program", conf.program),
-        command.given.get("mail", conf.mail),
+    conf = mdadmconf.load(command.options.get("config"))
+    channels = AlertChannels(
+        command.options.get("program", conf.program),
+        command.options.get("mail", conf.mail),
         conf.mail_from,
         command.has("syslog"),
     )
-    if command.has("scan") and not ways.any and not command.has("json"):
+    if command.has("scan") and not channels.any and not command.has("json"):
         output.error("No mail address or alert command - not monitoring.")
         return 1
     if not command.has("oneshot"):
-        signal.signal(signal.SIGTERM, lambda *_: _end(command))
+        signal.signal(signal.SIGTERM, lambda *_: _exit_now(command))
     if command.has("daemonise") and (code := _daemonise(command, output)) is not None:
         return code
-    monitor = _Monitor(command, conf, ways, path, output)
+    monitor = _Monitor(command, conf, channels, path, output)
     if command.has("oneshot"):
         return monitor.once()
     try:
@@ -68,17 +68,22 @@ def run(command: Command, path: str, output: Output) -> int:
 
 class _Monitor:
     def __init__(
-        self, command: Command, conf: mdadmconf.Conf, ways: Ways, path: str, output: Output
+        self,
+        command: Command,
+        conf: mdadmconf.MonitorConf,
+        channels: AlertChannels,
+        path: str,
+        output: Output,
     ) -> None:
-        given = command.given
+        given = command.options
         self._path = path
         self._output = output
         self._json = command.has("json")
-        self._shown = not ways.any or self._json
+        self._print_alerts = not channels.any or self._json
         self._delay_s = int(given.get("delay", conf.delay_s or DELAY_S))
-        self._tracker = Tracker(
-            Wanted(
-                frozenset(command.names),
+        self._tracker = AlertDetector(
+            MonitorOptions(
+                frozenset(command.named_devices),
                 command.has("scan"),
                 int(given.get("increment", INCREMENT_PERCENT)),
                 conf.spares,
@@ -87,55 +92,61 @@ class _Monitor:
         )
         keep_ms = 1000 * (max(self._delay_s, 30) + 30)
         self._outbox = Outbox(keep_ms, everywhere=command.has("everywhere"))
-        self._messenger = Messenger(ways, host_name(), self._mdstat, output)
-        self._client = Client(path, patience_s=0)
-        self._look: Look | None = None
+        self._messenger = AlertSender(channels, host_name(), self._mdstat, output)
+        self._client = Client(path, reconnect_timeout_s=0)
+        self._last_poll: ClusterPoll | None = None
 
     def once(self) -> int:
         """Poll once and send the alerts. Raise ControlError if the daemon cannot be queried."""
-        self._tell(self._tracker.see(self._take(), boottime_ms()))
+        self._deliver(self._tracker.on_poll(self._poll(), boottime_ms()))
         self._client.close()
         return 0
 
     def run(self) -> int:
-        stream = Stream(self._path, _KINDS, patient=True)
+        subscription = EventSubscription(self._path, _KINDS, retry_forever=True)
         while True:
             self._step()
-            quiet = self._look is not None and self._look.status.writer and not self._outbox
-            quiet = quiet and not self._tracker.is_timing
-            lines, _ = stream.step(self._delay_s if quiet else SOON_S)
-            time.sleep(PAUSE_S)  # Let related events arrive, so that one poll covers them all.
+            quiet = (
+                self._last_poll is not None and self._last_poll.status.writer and not self._outbox
+            )
+            quiet = quiet and not self._tracker.has_pending_alert
+            lines, _ = subscription.step(self._delay_s if quiet else BUSY_POLL_S)
+            time.sleep(MIN_POLL_S)  # Let related events arrive, so that one poll covers them all.
             while lines:
-                lines, _ = stream.step(0)
+                lines, _ = subscription.step(0)
 
     def _step(self) -> None:
         try:
-            alerts = self._tracker.see(self._take(), boottime_ms())
+            alerts = self._tracker.on_poll(self._poll(), boottime_ms())
         except ControlError as error:
             self._client.close()
-            self._look = None
-            alerts = self._tracker.blind(str(error), boottime_ms())
-        self._tell(alerts)
+            self._last_poll = None
+            alerts = self._tracker.on_poll_failed(str(error), boottime_ms())
+        self._deliver(alerts)
 
-    def _take(self) -> Look:
-        status = self._client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
-        arrays = self._client.ask(Verb.MDSTAT, NoArgs(), MdstatData).arrays
-        self._look = Look(status, arrays)
-        return self._look
+    def _poll(self) -> ClusterPoll:
+        status = self._client.query(Verb.STATUS, NoArgs(), ClusterStatus)
+        arrays = self._client.query(Verb.MDSTAT, NoArgs(), MdstatData).arrays
+        self._last_poll = ClusterPoll(status, arrays)
+        return self._last_poll
 
-    def _tell(self, alerts: list[Alert]) -> None:
-        if self._shown:
+    def _deliver(self, alerts: list[Alert]) -> None:
+        if self._print_alerts:
             for alert in alerts:
                 self._messenger.show(alert, json=self._json)
-        status = self._look.status if self._look is not None else None
-        for alert in self._outbox.due(alerts, status, boottime_ms()):
+        status = self._last_poll.status if self._last_poll is not None else None
+        for alert in self._outbox.take_due(alerts, status, boottime_ms()):
             self._messenger.send(alert)
 
     def _mdstat(self) -> str:
-        return mdstat(self._look.arrays) if self._look is not None else "unknown: no daemon here\n"
+        return (
+            mdstat(self._last_poll.arrays)
+            if self._last_poll is not None
+            else "unknown: no daemon here\n"
+        )
 
 
-def _end(command: Command) -> NoReturn:
+def _exit_now(command: Command) -> NoReturn:
     """Exit without raising SystemExit, which Python would discard inside a finalizer."""
     _remove_pid_file(command)
     os._exit(0)
@@ -144,12 +155,12 @@ def _end(command: Command) -> NoReturn:
 def _remove_pid_file(command: Command) -> None:
     if command.has("pid-file"):
         with suppress(OSError):
-            os.unlink(command.given["pid-file"])
+            os.unlink(command.options["pid-file"])
 
 
 def _daemonise(command: Command, output: Output) -> int | None:
     """Fork like mdadm's make_daemon(). Return an exit code in the parent, and None in the child."""
-    target = command.given.get("pid-file")
+    target = command.options.get("pid-file")
     try:
         fd = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644) if target else 1
     except OSError as error:

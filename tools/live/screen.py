@@ -15,9 +15,9 @@ from typing import Any, Final, TextIO
 from rich.console import Console
 from rich.text import Text
 
-_END: Final = (b"q", b"Q", b"\x03", b"\x04")
+_QUIT_KEYS: Final = (b"q", b"Q", b"\x03", b"\x04")
 _LOCAL_FLAGS: Final = 3
-_CHARACTERS: Final = 6
+_CONTROL_CHARS: Final = 6
 
 
 class Screen:
@@ -30,16 +30,18 @@ class Screen:
         self._console = Console(file=out, highlight=False, markup=False, emoji=False)
         self._out = out
         self._keys = keys if keys.isatty() else None
-        self._before: list[Any] = []
+        self._saved_mode: list[Any] = []
         self._shown: list[str] = []
         self._size = (0, 0)
 
     def __enter__(self) -> Screen:
         if self._keys is not None:
-            self._before = termios.tcgetattr(self._keys)
+            self._saved_mode = termios.tcgetattr(self._keys)
             mode = termios.tcgetattr(self._keys)
             mode[_LOCAL_FLAGS] &= ~(termios.ICANON | termios.ECHO)
-            mode[_CHARACTERS][termios.VSUSP] = b"\0"  # Ctrl-Z would leave the terminal unrestored.
+            mode[_CONTROL_CHARS][termios.VSUSP] = (
+                b"\0"  # Ctrl-Z would leave the terminal unrestored.
+            )
             termios.tcsetattr(self._keys, termios.TCSADRAIN, mode)
         self._console.set_alt_screen(True)
         self._console.show_cursor(False)
@@ -58,21 +60,21 @@ class Screen:
             self._out.flush()
         if self._keys is not None:
             with suppress(termios.error):
-                termios.tcsetattr(self._keys, termios.TCSADRAIN, self._before)
+                termios.tcsetattr(self._keys, termios.TCSADRAIN, self._saved_mode)
 
     @property
     def inputs(self) -> list[TextIO]:
         """Streams for select() that become readable when a key is pressed."""
         return [] if self._keys is None else [self._keys]
 
-    def ended(self) -> bool:
+    def quit_pressed(self) -> bool:
         """Return whether a quit key was pressed. Call this only when `inputs` is readable."""
         assert self._keys is not None
         try:
             pressed = os.read(self._keys.fileno(), 256)
         except OSError:
             return True
-        return not pressed or any(key in pressed for key in _END)
+        return not pressed or any(key in pressed for key in _QUIT_KEYS)
 
     def size(self) -> tuple[int, int]:
         """Return the terminal's current (columns, rows)."""
@@ -85,7 +87,7 @@ class Screen:
     def draw(self, lines: Sequence[Text], size: tuple[int, int]) -> None:
         """Draw `lines`, which must fit in `size`. A change of size redraws the whole screen."""
         columns, rows = size
-        made = [self._made(line, columns) for line in lines]
+        made = [self._render(line, columns) for line in lines]
         made += ["\x1b[K"] * (rows - len(made))
         begin = ""
         if size != self._size:
@@ -100,7 +102,7 @@ class Screen:
             self._out.write(begin + "".join(changed))
             self._out.flush()
 
-    def _made(self, line: Text, columns: int) -> str:
+    def _render(self, line: Text, columns: int) -> str:
         """Render a line and clear the rest of its row. Clearing a full row would erase a cell."""
         with self._console.capture() as capture:
             self._console.print(line, end="", no_wrap=True, overflow="ignore", crop=False)

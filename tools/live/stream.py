@@ -15,10 +15,10 @@ from typing import Final, Protocol
 from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError, NoDaemonError
 from mdcluster.control.protocol import SILENCE_MAX_S, EventLine
-from mdcluster.texts import utc
+from mdcluster.formatting import format_utc
 
-FIRST_S: Final = 0.1
-LONGEST_S: Final = 5.0
+RETRY_MIN_S: Final = 0.1
+RETRY_MAX_S: Final = 5.0
 GIVE_UP_S: Final = 600.0
 
 LOST: Final = "stream_lost"
@@ -30,7 +30,7 @@ class HasFileno(Protocol):
     def fileno(self) -> int: ...
 
 
-class Stream:
+class EventSubscription:
     """A subscription to the events in `kinds`, or to all events if `kinds` is empty.
 
     It raises ControlError if the daemon is unreachable at the start or for `GIVE_UP_S`. A `patient`
@@ -43,27 +43,27 @@ class Stream:
         kinds: tuple[str, ...] = (),
         now_s: Callable[[], float] = time.monotonic,
         *,
-        patient: bool = False,
+        retry_forever: bool = False,
     ) -> None:
         self._kinds = kinds
         self._now_s = now_s
         self._client = Client(path)
-        self._connected = not patient
-        self._give_up_s = math.inf if patient else GIVE_UP_S
-        if not patient:
+        self._connected = not retry_forever
+        self._give_up_s = math.inf if retry_forever else GIVE_UP_S
+        if not retry_forever:
             self._client.subscribe(kinds)
         self._subscribed = False
-        self._heard_s = now_s()
-        self._gap_s: float | None = None  # when the stream was lost, or None outside a gap
-        self._why = ""
-        self._pause_s = FIRST_S
-        self._next_s = 0.0
+        self._last_heard_s = now_s()
+        self._lost_since_s: float | None = None  # when the stream was lost, or None outside a gap
+        self._lost_reason = ""
+        self._backoff_s = RETRY_MIN_S
+        self._retry_at_s = 0.0
 
     def close(self) -> None:
         self._client.close()
 
     @property
-    def up(self) -> bool:
+    def is_subscribed(self) -> bool:
         """Whether the daemon has confirmed the subscription on the current connection."""
         return self._subscribed
 
@@ -74,64 +74,64 @@ class Stream:
 
         Return the events, including `BEGUN`, `LOST` and `RESUMED`, and the readable `others`.
         """
-        if not self._connected and self._now_s() >= self._next_s:
+        if not self._connected and self._now_s() >= self._retry_at_s:
             self._reconnect()
         if not self._connected:
-            left_s = max(self._next_s - self._now_s(), 0.0)
+            left_s = max(self._retry_at_s - self._now_s(), 0.0)
             return [], select.select(others, [], [], min(timeout_s, left_s))[0]
-        silent_s = max(self._heard_s + SILENCE_MAX_S - self._now_s(), 0.0)
+        silent_s = max(self._last_heard_s + SILENCE_MAX_S - self._now_s(), 0.0)
         ready = select.select([self._client, *others], [], [], min(timeout_s, silent_s))[0]
         if self._client in ready:
             ready.remove(self._client)
-            return self._take(), ready
-        if self._now_s() >= self._heard_s + SILENCE_MAX_S:
-            return self._lose(f"the daemon has been silent for {SILENCE_MAX_S:g} s"), ready
+            return self._read_events(), ready
+        if self._now_s() >= self._last_heard_s + SILENCE_MAX_S:
+            return self._on_lost(f"the daemon has been silent for {SILENCE_MAX_S:g} s"), ready
         return [], ready
 
-    def _take(self) -> list[EventLine]:
+    def _read_events(self) -> list[EventLine]:
         try:
-            answers = self._client.take()
+            answers = self._client.read_messages()
         except ControlError as error:
-            return self._lose(str(error))
-        self._heard_s = self._now_s()
+            return self._on_lost(str(error))
+        self._last_heard_s = self._now_s()
         lines = []
         for answer in answers:
             if isinstance(answer, EventLine):
                 lines.append(answer)
             elif answer.final:
-                return [*lines, *self._lose(answer.text)]
+                return [*lines, *self._on_lost(answer.text)]
             elif not self._subscribed:
-                lines.append(self._begin())
+                lines.append(self._on_subscribed())
         return lines
 
-    def _begin(self) -> EventLine:
+    def _on_subscribed(self) -> EventLine:
         self._subscribed = True
-        self._pause_s = FIRST_S
-        gap_s, self._gap_s = self._gap_s, None
+        self._backoff_s = RETRY_MIN_S
+        gap_s, self._lost_since_s = self._lost_since_s, None
         if gap_s is None:
-            return EventLine(BEGUN, {"time": utc(time.time())})
+            return EventLine(BEGUN, {"time": format_utc(time.time())})
         gap_ms = round((self._now_s() - gap_s) * 1000)
-        return EventLine(RESUMED, {"time": utc(time.time()), "gap_ms": gap_ms})
+        return EventLine(RESUMED, {"time": format_utc(time.time()), "gap_ms": gap_ms})
 
-    def _lose(self, why: str) -> list[EventLine]:
+    def _on_lost(self, why: str) -> list[EventLine]:
         """Close the connection and schedule a retry. Return a `LOST` event only once per gap."""
         self._client.close()
         self._connected = self._subscribed = False
-        self._why = why
-        self._next_s = self._now_s() + self._pause_s
-        self._pause_s = min(2 * self._pause_s, LONGEST_S)
-        if self._gap_s is not None:
+        self._lost_reason = why
+        self._retry_at_s = self._now_s() + self._backoff_s
+        self._backoff_s = min(2 * self._backoff_s, RETRY_MAX_S)
+        if self._lost_since_s is not None:
             return []
-        self._gap_s = self._now_s()
-        return [EventLine(LOST, {"time": utc(time.time()), "why": why})]
+        self._lost_since_s = self._now_s()
+        return [EventLine(LOST, {"time": format_utc(time.time()), "why": why})]
 
     def _reconnect(self) -> None:
-        if self._gap_s is not None and self._now_s() - self._gap_s >= self._give_up_s:
-            raise NoDaemonError(f"no daemon for {GIVE_UP_S:g} s: {self._why}")
+        if self._lost_since_s is not None and self._now_s() - self._lost_since_s >= self._give_up_s:
+            raise NoDaemonError(f"no daemon for {GIVE_UP_S:g} s: {self._lost_reason}")
         try:
             self._client.subscribe(self._kinds)
         except ControlError as error:
-            self._lose(str(error))
+            self._on_lost(str(error))
             return
         self._connected = True
-        self._heard_s = self._now_s()
+        self._last_heard_s = self._now_s()

@@ -16,52 +16,52 @@ from typing import Final, NamedTuple
 from rich.text import Text
 
 from mdcluster.control.arrays import (
-    ArrayWord,
+    ArrayStateName,
     Health,
     MdstatArray,
     MemberInfo,
-    MemberWord,
+    MemberStateName,
     SyncInfo,
     SyncState,
-    Waiting,
+    WaitInfo,
 )
-from mdcluster.control.kinds import details
+from mdcluster.control.event_kinds import format_fields
 from mdcluster.control.protocol import EventLine
 from mdcluster.control.status import ClusterStatus, NodeInfo
-from mdcluster.texts import human_size_brief
-from mdcluster.tools.cluster import COLOUR, link_ends, node_state, why_lines
-from mdcluster.tools.history import local_time, words
+from mdcluster.formatting import human_size_brief
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.output import device_of, one_line
+from mdcluster.tools.render.cluster import STATE_COLOURS, link_endpoints, node_state, why_lines
+from mdcluster.tools.render.history import describe_event, local_time
 
 SECTOR: Final = 512
 WIDTH_MAX: Final = 8192
 PROBLEM_LINES_MAX: Final = 3
-BAR: Final = 20
-LASTING_MS: Final = 1000
+BAR_WIDTH: Final = 20
+MIN_WAIT_SHOWN_MS: Final = 1000
 _HINT: Final = "q:quit"
-_LEFT_OUT: Final = (
+_HIDDEN_FIELDS: Final = (
     *("time", "on", "array", "array_uuid", "node", "node_uuid", "name", "by", "seq", "serial"),
 )
 """Event fields omitted from the details, because they are shown elsewhere or add nothing."""
 _MEMBER: Final = {
-    MemberWord.IN_SYNC: ("in sync", ""),
-    MemberWord.RECOVERING: ("recovering", "yellow"),
-    MemberWord.SPARE: ("spare", ""),
-    MemberWord.FAULTY: ("faulty", "red"),
+    MemberStateName.IN_SYNC: ("in sync", ""),
+    MemberStateName.RECOVERING: ("recovering", "yellow"),
+    MemberStateName.SPARE: ("spare", ""),
+    MemberStateName.FAULTY: ("faulty", "red"),
 }
 _ORDER: Final = (
-    MemberWord.FAULTY,
-    MemberWord.RECOVERING,
-    MemberWord.IN_SYNC,
-    MemberWord.SPARE,
+    MemberStateName.FAULTY,
+    MemberStateName.RECOVERING,
+    MemberStateName.IN_SYNC,
+    MemberStateName.SPARE,
 )
 
 Block = list[Text]
 """Lines that are displayed together, such as an array and its members."""
 
 
-class Scene(NamedTuple):
+class WatchState(NamedTuple):
     """The data to display. `status` is None until the daemon has answered.
 
     `running` maps an array's name to the number of nodes that run it. `events` is sorted newest
@@ -77,48 +77,48 @@ class Scene(NamedTuple):
     latencies: tuple[Latency, ...] = ()
 
 
-class Section(NamedTuple):
-    """A titled part of the display. `share` is its weight when spare lines are distributed."""
+class ScreenSection(NamedTuple):
+    """A titled part of the display. `weight` is its weight when spare lines are distributed."""
 
     title: Text
     blocks: list[Block]
-    share: int
+    weight: int
 
 
-def window(scene: Scene, width: int, height: int) -> list[Text]:
+def layout_screen(state: WatchState, width: int, height: int) -> list[Text]:
     """Lay out the scene in `width` by `height` cells, with a count of the items that do not fit."""
-    lines = list(_head(scene, width))
+    lines = list(_head(state, width))
     hint = Text(_HINT, "dim")
     if lines and lines[0].cell_len + 2 + hint.cell_len <= width:
         lines[0].append(" " * (width - lines[0].cell_len - hint.cell_len)).append(hint)
-    sections = [section for section in _sections(scene) if section.blocks]
+    sections = [section for section in _sections(state) if section.blocks]
     room = height - len(lines)
-    while sections and sum(map(_least, sections)) > room:
+    while sections and sum(map(_min_height, sections)) > room:
         sections.pop()
-    wants = [(sum(map(len, one.blocks)), _least(one) - 1, one.share) for one in sections]
-    got = allot(wants, room - len(sections))
+    wants = [(sum(map(len, one.blocks)), _min_height(one) - 1, one.weight) for one in sections]
+    got = allocate_lines(wants, room - len(sections))
     for section, count in zip(sections, got, strict=True):
-        lines += [section.title, *cut(section.blocks, count)]
+        lines += [section.title, *fit_blocks(section.blocks, count)]
     for line in lines:
         line.truncate(width)
     return lines[:height]
 
 
-def snapshot(scene: Scene) -> str:
+def snapshot(state: WatchState) -> str:
     """Format the whole scene as plain text, without a size limit."""
-    lines = list(_head(scene))
-    for section in _sections(scene):
+    lines = list(_head(state))
+    for section in _sections(state):
         if section.blocks:
             lines += [section.title, *(line for block in section.blocks for line in block)]
     return "".join(f"{line.plain}\n" for line in lines)
 
 
-def _least(section: Section) -> int:
+def _min_height(section: ScreenSection) -> int:
     """Return a section's minimum height: its title and up to two lines."""
     return 1 + min(sum(map(len, section.blocks)), 2)
 
 
-def allot(wants: Sequence[tuple[int, int, int]], room: int) -> list[int]:
+def allocate_lines(wants: Sequence[tuple[int, int, int]], room: int) -> list[int]:
     """Divide `room` lines among sections given as (wanted, minimum, share), weighted by share."""
     got = [least for _, least, _ in wants]
     while True:
@@ -129,7 +129,7 @@ def allot(wants: Sequence[tuple[int, int, int]], room: int) -> list[int]:
             return got
 
 
-def cut(blocks: Sequence[Block], room: int) -> list[Text]:
+def fit_blocks(blocks: Sequence[Block], room: int) -> list[Text]:
     """Fit whole blocks into `room` lines and count the rest. Only the first block may be cut."""
     if sum(map(len, blocks)) <= room:
         return [line for block in blocks for line in block]
@@ -147,19 +147,19 @@ def cut(blocks: Sequence[Block], room: int) -> list[Text]:
 # --- header and sections -------------------------------------------------------------------------
 
 
-def _head(scene: Scene, width: int = WIDTH_MAX) -> Iterator[Text]:
-    status = scene.status
+def _head(state: WatchState, width: int = WIDTH_MAX) -> Iterator[Text]:
+    status = state.status
     if status is not None:
         writer = one_line(status.writer)
         yield Text.assemble(
             (one_line(status.name), "bold"),
-            f" at {_clock(scene.now_s)}, seen from {one_line(status.node)}: ",
+            f" at {_clock(state.now_s)}, seen from {one_line(status.node)}: ",
             f"writer {writer}" if writer else ("no writer", "red"),
             f", term {status.term}, ",
             _quorum(status),
         )
-    if scene.problem:
-        told = textwrap.wrap(f"RECONNECTING: {one_line(scene.problem)}", width)
+    if state.problem:
+        told = textwrap.wrap(f"RECONNECTING: {one_line(state.problem)}", width)
         yield from (Text(line, "red") for line in told[:PROBLEM_LINES_MAX])
 
 
@@ -174,34 +174,34 @@ def _quorum(status: ClusterStatus) -> Text:
     return Text(f"NO QUORUM: {text}" if lost else text, "red" if lost else "")
 
 
-def _sections(scene: Scene) -> Iterator[Section]:
-    status = scene.status
+def _sections(state: WatchState) -> Iterator[ScreenSection]:
+    status = state.status
     if status is not None:
         nodes = sorted(status.nodes, key=node_state, reverse=True)  # "alive" sorts last.
         alive = sum(node.alive for node in nodes)
         title = f"Nodes: {alive} of {len(nodes)} alive"
-        yield Section(Text(title, "bold"), [[_node(n, status.node_uuid)] for n in nodes], 2)
-    arrays = sorted(scene.arrays, key=_rank)
+        yield ScreenSection(Text(title, "bold"), [[_node(n, status.node_uuid)] for n in nodes], 2)
+    arrays = sorted(state.arrays, key=_array_sort_key)
     title = f"Arrays: {len(arrays)}"
-    yield Section(Text(title, "bold"), [list(_array(one, scene)) for one in arrays], 4)
+    yield ScreenSection(Text(title, "bold"), [list(_array(one, state)) for one in arrays], 4)
     if status is not None:
-        blocks = [list(_wait(wait)) for wait in lasting(status.waiting)]
+        blocks = [list(_wait(wait)) for wait in long_waits(status.waiting)]
         told = {wait.key for wait in status.waiting}
         problems = [list(_wait(wait)) for wait in status.problems if wait.key not in told]
-        yield Section(Text(f"Problems: {len(problems)}", "bold"), problems, 2)
-        yield Section(Text(f"Waiting: {len(blocks)}", "bold"), blocks, 2)
-    yield Section(Text("Member latency by node", "bold"), _latencies(scene), 2)
-    events = [[Text(f"  {event_text(line)}")] for line in scene.events]
-    yield Section(Text("Events, newest first", "bold"), events, 1)
+        yield ScreenSection(Text(f"Problems: {len(problems)}", "bold"), problems, 2)
+        yield ScreenSection(Text(f"Waiting: {len(blocks)}", "bold"), blocks, 2)
+    yield ScreenSection(Text("Member latency by node", "bold"), _latencies(state), 2)
+    events = [[Text(f"  {event_text(line)}")] for line in state.events]
+    yield ScreenSection(Text("Events, newest first", "bold"), events, 1)
 
 
-def _latencies(scene: Scene) -> list[Block]:
+def _latencies(state: WatchState) -> list[Block]:
     """Return one row per member: members with errors first, then the slowest."""
     by_member = defaultdict(list)
-    for one in scene.latencies:
+    for one in state.latencies:
         by_member[one.member].append(one)
     rows = []
-    for array in scene.arrays:
+    for array in state.arrays:
         for member in (m for m in array.members if m.uuid in by_member):
             seen = by_member[member.uuid]
             errors, slowest_ms = sum(x.errors for x in seen), max(x.latency_ms or 0 for x in seen)
@@ -212,55 +212,55 @@ def _latencies(scene: Scene) -> list[Block]:
     return [[Text(f"  {text}", "" if fine else "yellow")] for fine, _, text in sorted(rows)]
 
 
-def lasting(waiting: Sequence[Waiting]) -> list[Waiting]:
-    """Drop waits shorter than `LASTING_MS`, which occur all the time in normal operation."""
-    return [wait for wait in waiting if wait.since_ms >= LASTING_MS]
+def long_waits(waiting: Sequence[WaitInfo]) -> list[WaitInfo]:
+    """Drop waits shorter than `MIN_WAIT_SHOWN_MS`, which occur all the time in normal operation."""
+    return [wait for wait in waiting if wait.since_ms >= MIN_WAIT_SHOWN_MS]
 
 
-def _wait(wait: Waiting) -> Iterator[Text]:
-    what, *more = why_lines([wait._replace(since_ms=_coarse(wait.since_ms))])
+def _wait(wait: WaitInfo) -> Iterator[Text]:
+    what, *more = why_lines([wait._replace(since_ms=_round_age_ms(wait.since_ms))])
     yield Text(f"  {what}", "yellow")
     yield from (Text(f"  {line}") for line in more)
 
 
-def _coarse(since_ms: int) -> int:
+def _round_age_ms(since_ms: int) -> int:
     """Round an age down to 1 s, or to 10 s once it reaches 10 s, to reduce redraws."""
     step_ms = 1000 if since_ms < 10_000 else 10_000
     return since_ms // step_ms * step_ms
 
 
-def _node(node: NodeInfo, this: str) -> Text:
+def _node(node: NodeInfo, local_uuid: str) -> Text:
     state = node_state(node)
-    name = one_line(node.name) + ("*" if node.uuid == this else "")
-    text = Text.assemble(f"  {name:<12} {node.role:<9} ", (f"{state:<7}", COLOUR[state]))
+    name = one_line(node.name) + ("*" if node.uuid == local_uuid else "")
+    text = Text.assemble(f"  {name:<12} {node.role:<9} ", (f"{state:<7}", STATE_COLOURS[state]))
     if node.links:
         down = [link for link in node.links if not link.up]
         text.append(f" links {len(node.links) - len(down)} of {len(node.links)} up")
         for link in down:
-            text.append(f", {link_ends(link)} DOWN", "yellow")
+            text.append(f", {link_endpoints(link)} DOWN", "yellow")
     text.rstrip()
     return text
 
 
-def _rank(array: MdstatArray) -> tuple[int, str]:
+def _array_sort_key(array: MdstatArray) -> tuple[int, str]:
     """Return a sort key that puts unhealthy arrays first and inactive arrays last."""
-    running = array.state is not ArrayWord.INACTIVE
-    good = in_sync(array) == array.raid_disks and array.sync is None
+    running = array.state is not ArrayStateName.INACTIVE
+    good = count_in_sync(array) == array.raid_disks and array.sync is None
     if array.health is not Health.HEALTHY:
         return (-2 if array.health is Health.BLOCKED else -1, array.name)
     return (2 if not running else 1 if good else 0, array.name)
 
 
-def in_sync(array: MdstatArray) -> int:
+def count_in_sync(array: MdstatArray) -> int:
     """Count the roles that have an in-sync member."""
-    return len({m.role for m in array.members if m.state is MemberWord.IN_SYNC})
+    return len({m.role for m in array.members if m.state is MemberStateName.IN_SYNC})
 
 
-def _array(array: MdstatArray, scene: Scene) -> Iterator[Text]:
+def _array(array: MdstatArray, state: WatchState) -> Iterator[Text]:
     name = device_of(one_line(array.name)) if array.name else one_line(array.device)
     size = human_size_brief(array.array_sectors * SECTOR, binary=True)
-    active = array.state is not ArrayWord.INACTIVE
-    good = in_sync(array)
+    active = array.state is not ArrayStateName.INACTIVE
+    good = count_in_sync(array)
     missing = active and good < array.raid_disks
     line = Text.assemble(
         f"  {name}  raid{array.level}  ",
@@ -269,8 +269,8 @@ def _array(array: MdstatArray, scene: Scene) -> Iterator[Text]:
     )
     if not active:
         line.append("  inactive", "dim")
-    elif array.name in scene.running:
-        count = scene.running[array.name]
+    elif array.name in state.running:
+        count = state.running[array.name]
         line.append(f"  on {count} node{'s' * (count != 1)}")
     if missing and not good:
         line.append("  FAILED", "red")
@@ -302,14 +302,14 @@ def progress(sync: SyncInfo) -> str:
     if sync.state is not SyncState.RUNNING:
         return f"{sync.kind}: {sync.state}"
     milli = min(sync.position_sectors * 1000 // max(sync.end_sectors, 1), 1000)
-    done = milli * BAR // 1000
-    bar = ("=" * done + ">" * (done < BAR)).ljust(BAR)
-    eta = "" if sync.eta_s is None else f"  {span(sync.eta_s)} left"
+    done = milli * BAR_WIDTH // 1000
+    bar = ("=" * done + ">" * (done < BAR_WIDTH)).ljust(BAR_WIDTH)
+    eta = "" if sync.eta_s is None else f"  {format_duration(sync.eta_s)} left"
     speed = f"  {sync.speed_kib} KiB/s" if sync.speed_kib else ""
     return f"{sync.kind} [{bar}] {milli // 10:3d}.{milli % 10}%{speed}{eta}"
 
 
-def span(seconds: int) -> str:
+def format_duration(seconds: int) -> str:
     """Format a duration as "0:07" or "3:20:00"."""
     minutes, rest = divmod(seconds, 60)
     if minutes < 60:
@@ -320,9 +320,11 @@ def span(seconds: int) -> str:
 def event_text(line: EventLine) -> str:
     """Format an event in local time, as in "14:03:07 a disconnected from c"."""
     fields = {key: str(value) for key, value in line.fields.items()}
-    rest = details({key: value for key, value in line.fields.items() if key not in _LEFT_OUT})
+    rest = format_fields(
+        {key: value for key, value in line.fields.items() if key not in _HIDDEN_FIELDS}
+    )
     about = (fields.get("array", ""), fields.get("node", ""))
-    told = words(line.event, *about, rest, fields.get("by", ""))
+    told = describe_event(line.event, *about, rest, fields.get("by", ""))
     return one_line(
         f"{local_time(fields.get('time', ''), '%H:%M:%S')} {fields.get('on', '-')} {told}"
     )

@@ -40,26 +40,26 @@ class Reporter:
         if line == self._last:
             return
         self._last = line
-        self._notifier.tell(f"STATUS={line}")
+        self._notifier.notify(f"STATUS={line}")
         if self._as_json:
             self._output.print_json_line(
                 {"array": self._array, "uri": self._uri, "state": state, "text": text}
             )
         else:
-            self._output.say(line)
+            self._output.info(line)
 
 
 def run(command: Command, path: str, output: Output) -> int:
     """Serve the array until SIGTERM, SIGINT or SIGHUP arrives."""
-    if len(command.names) != 1:
+    if len(command.named_devices) != 1:
         raise UsageError("--serve takes one array; run it once for each, with different ports")
-    address = _address(command.given.get("listen", ""))
+    address = _address(command.options.get("listen", ""))
     tls = _tls(command)
-    config = command.given.get("config", SETTINGS_FILE)
+    config = command.options.get("config", SETTINGS_FILE)
     wait_ms = load_settings(config, required=command.has("config")).policy.degraded_wait_ms
-    with Client(path, silence_s=KEEPALIVE_S + 2, patience_s=0) as daemon:
-        array = daemon.ask(Verb.DETAIL, ArrayArgs(command.names[0]), ArrayDetail)
-        check_servable(array, daemon.ask(Verb.STATUS, NoArgs(), ClusterStatus))
+    with Client(path, silence_timeout_s=KEEPALIVE_S + 2, reconnect_timeout_s=0) as daemon:
+        array = daemon.query(Verb.DETAIL, ArrayArgs(command.named_devices[0]), ArrayDetail)
+        check_servable(array, daemon.query(Verb.STATUS, NoArgs(), ClusterStatus))
         uri = f"{'nbds' if tls else 'nbd'}://{Address(address.host)}:{address.port}/{array.name}"
         report = Reporter(array.name, uri, output, as_json=command.has("json"))
         try:
@@ -67,7 +67,7 @@ def run(command: Command, path: str, output: Output) -> int:
                 listen(address).close()
                 qemu.check(tls)
                 if not tls:
-                    output.say(f"without --tls-creds, anyone who reaches {uri} can use the array")
+                    output.info(f"without --tls-creds, anyone who reaches {uri} can use the array")
                 if command.has("dry-run"):
                     report("dry_run", "would serve the array here; nothing was changed")
                     return 0
@@ -103,7 +103,7 @@ def _address(text: str) -> Address:
 def _tls(command: Command) -> list[str]:
     if not command.has("tls-creds"):
         return []
-    directory = command.given["tls-creds"]
+    directory = command.options["tls-creds"]
     if not os.path.isdir(directory):
         raise UsageError(
             f"--tls-creds: {directory!r} is not a directory; give the one that has keys.psk, or "

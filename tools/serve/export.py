@@ -20,19 +20,19 @@ from mdcluster.control.protocol import Reply
 from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.control.verbs import ActivateArgs, ArrayArgs, ExclusiveArgs, NoArgs, Verb
 from mdcluster.errors import MdclusterError
-from mdcluster.gate import boottime_ms
-from mdcluster.tools.actions import proposal
-from mdcluster.tools.readiness import local_device
+from mdcluster.tools.commands.changes import new_proposal_id
+from mdcluster.tools.commands.readiness import local_device
 from mdcluster.tools.serve import qemu
 from mdcluster.tools.serve.device import PinnedDevice
 from mdcluster.tools.serve.relay import Relay, listen
+from mdcluster.write_gate import boottime_ms
 
 POLL_S = 0.5
 RENEW_MIN_S = 0.1
 RETRY_S = 1.5
 """Pause after an error, longer than QEMU's first reconnect delay so that QEMU switches nodes."""
-RELEASE_S = 60
-PAUSE_MAX_MS = 5000
+DEACTIVATE_TIMEOUT_S = 60
+LEASE_GRACE_MS = 5000
 """How long a connection survives without an I/O lease. This is enough for an election."""
 
 
@@ -81,11 +81,11 @@ class Export:
         finally:
             self._stop_listening()
             self._daemon.close()  # An interrupted request may have left its reply unread.
-            self._release()
+            self._deactivate_on_exit()
 
-    def _release(self) -> None:
+    def _deactivate_on_exit(self) -> None:
         """Deactivate the array before exiting, or no other node could activate it."""
-        deadline_s = time.monotonic() + RELEASE_S
+        deadline_s = time.monotonic() + DEACTIVATE_TIMEOUT_S
         while self._activated:
             try:
                 self._deactivate()
@@ -152,7 +152,7 @@ class Export:
                 if embedded:  # Only a kernel array keeps working while its daemon restarts.
                     raise
             left_ms = self._lease_until_ms - boottime_ms()
-            if left_ms < -PAUSE_MAX_MS:
+            if left_ms < -LEASE_GRACE_MS:
                 raise ControlError(f"disconnected {client}: this node has no I/O lease")
             if left_ms > 0:
                 self._report("serving", client)
@@ -162,7 +162,7 @@ class Export:
 
     def _activate(self) -> None:
         def activate(*, degraded: bool, dry_run: bool = False) -> None:
-            args = ActivateArgs(proposal(), self._name, run=degraded)
+            args = ActivateArgs(new_proposal_id(), self._name, run=degraded)
             self._daemon.call(Verb.ACTIVATE, args, self._progress, dry_run=dry_run)
 
         since_ms, self._degraded_since_ms = self._degraded_since_ms, None
@@ -177,7 +177,9 @@ class Export:
             raise
 
     def _deactivate(self) -> None:
-        self._daemon.call(Verb.DEACTIVATE, ExclusiveArgs(proposal(), self._name), self._progress)
+        self._daemon.call(
+            Verb.DEACTIVATE, ExclusiveArgs(new_proposal_id(), self._name), self._progress
+        )
         self._activated = False
 
     def _progress(self, reply: Reply) -> None:
@@ -186,7 +188,7 @@ class Export:
 
     def _renew_lease(self) -> ClusterStatus:
         asked_ms = boottime_ms()  # Read the clock first, so a late reply cannot extend the lease.
-        status = self._daemon.ask(Verb.STATUS, NoArgs(), ClusterStatus)
+        status = self._daemon.query(Verb.STATUS, NoArgs(), ClusterStatus)
         if status.io_lease_ms_left:
             self._lease_until_ms = asked_ms + status.io_lease_ms_left
         else:
@@ -194,7 +196,7 @@ class Export:
         return status
 
     def _detail(self) -> ArrayDetail:
-        return self._daemon.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
+        return self._daemon.query(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
 
     def _stand_by(self, reason: str, wait_s: float = POLL_S) -> None:
         self._stop_listening()

@@ -14,9 +14,9 @@ from urllib.parse import parse_qs, urlsplit
 from mdcluster.errors import MdclusterError
 
 PROGRAM = "qemu-nbd"
-START_S = 60.0
-EXIT_S = 1.0
-RECONNECT_S = 86_400
+START_TIMEOUT_S = 60.0
+EXIT_TIMEOUT_S = 1.0
+RECONNECT_DELAY_S = 86_400
 """How long qemu-nbd holds requests after an embedded array's daemon dies.
 
 The client would not retry an I/O error, so requests wait until qemu-nbd is killed (`device.py`)."""
@@ -38,7 +38,9 @@ def image_options(name: str, device: str, *, readonly: bool) -> list[str]:
     """Return options that export a block device or an NBD URI without probing its image format."""
     if device.startswith("nbd+unix:"):
         path = _escaped(parse_qs(urlsplit(device).query)["socket"][0])
-        image = f"driver=nbd,server.type=unix,server.path={path},reconnect-delay={RECONNECT_S}"
+        image = (
+            f"driver=nbd,server.type=unix,server.path={path},reconnect-delay={RECONNECT_DELAY_S}"
+        )
     else:
         image = f"driver=host_device,filename={_escaped(device)}"
     access = ["--read-only"] if readonly else []
@@ -48,7 +50,7 @@ def image_options(name: str, device: str, *, readonly: bool) -> list[str]:
 def check(tls: list[str]) -> None:
     """Raise StartError unless qemu-nbd is installed and accepts the credentials."""
     with server([*tls, "--image-opts", "driver=null-co"], capture=True) as connection:
-        connection.settimeout(START_S)
+        connection.settimeout(START_TIMEOUT_S)
         connection.recv(1)
 
 
@@ -80,13 +82,13 @@ def server(
                 f"cannot run {PROGRAM}: {error.strerror}; install it (Debian: qemu-utils)"
             ) from None
         try:
-            deadline_s = time.monotonic() + START_S
+            deadline_s = time.monotonic() + START_TIMEOUT_S
             while connection.connect_ex(path):
                 if process.poll() is not None:
                     said = process.communicate()[1] or f"exit code {process.returncode}"
                     raise StartError(f"{PROGRAM} did not start: {said}")
                 if time.monotonic() > deadline_s:
-                    raise StartError(f"{PROGRAM} did not start within {START_S:g} s")
+                    raise StartError(f"{PROGRAM} did not start within {START_TIMEOUT_S:g} s")
                 time.sleep(0.02)
             yield connection
         finally:
@@ -94,7 +96,7 @@ def server(
             # writes, the process lingers with the array open, which keeps the array on this node.
             process.kill()
             with suppress(subprocess.TimeoutExpired):
-                process.communicate(timeout=EXIT_S)
+                process.communicate(timeout=EXIT_TIMEOUT_S)
 
 
 def _kill_with_parent() -> Callable[[], None]:

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from mdcluster.config.checks import cluster_findings
 from mdcluster.config.clusterips import NodeLine
 from mdcluster.config.settings import Settings
-from mdcluster.control.provision import Disk, SetupError
+from mdcluster.control.provision import DiskInfo, SetupError
 from mdcluster.tools.setup.request import Table
 
 WATCHDOG: Final = "/dev/watchdog"
@@ -18,12 +18,12 @@ _KERNEL_NAME: Final = re.compile(r"/dev/(sd|vd|xvd|nvme|dm-|loop)[^/]*")
 
 
 class SharedDisk(NamedTuple):
-    """A disk that all hosts see. `obstacle` says why it cannot be a member, or is '' if it can."""
+    """A disk that all hosts see. `unusable_reason` says why it cannot be a member, or is '' if it can."""
 
     path: str
     size_bytes: int
     reservable: bool
-    obstacle: str = ""
+    unusable_reason: str = ""
 
 
 def pick_address(host: str, own: Sequence[str], resolved: Sequence[str], peers: list[str]) -> str:
@@ -31,7 +31,7 @@ def pick_address(host: str, own: Sequence[str], resolved: Sequence[str], peers: 
     address that shares the longest prefix with a peer's. Raise SetupError on a tie."""
     usable = [one for one in resolved if one in own] or list(own)
     usable = [one for one in usable if ":" not in one] or usable
-    ranked = sorted((_distance(one, peers), one) for one in usable)
+    ranked = sorted((_prefix_distance(one, peers), one) for one in usable)
     if not ranked or (len(ranked) > 1 and ranked[0][0] == ranked[1][0]):
         raise SetupError(
             f"{host} has the addresses {', '.join(own) or '(none)'}; name the one for the cluster: "
@@ -40,7 +40,7 @@ def pick_address(host: str, own: Sequence[str], resolved: Sequence[str], peers: 
     return f"[{ranked[0][1]}]" if ":" in ranked[0][1] else ranked[0][1]
 
 
-def _distance(address: str, peers: list[str]) -> int:
+def _prefix_distance(address: str, peers: list[str]) -> int:
     """Return the number of bits after the longest prefix that `address` shares with any peer."""
     own, found = ipaddress.ip_address(address), [129]
     for peer in peers:
@@ -53,11 +53,11 @@ def _distance(address: str, peers: list[str]) -> int:
     return min(found)
 
 
-def is_stable(path: str) -> bool:
+def is_stable_path(path: str) -> bool:
     return not _KERNEL_NAME.fullmatch(path)
 
 
-def shared_disks(seen: Sequence[Sequence[Disk]]) -> list[SharedDisk]:
+def shared_disks(seen: Sequence[Sequence[DiskInfo]]) -> list[SharedDisk]:
     """Return the disks in every host's list in `seen`, matched by serial number and size."""
     found = []
     for serial, size_bytes in dict.fromkeys((x.serial, x.size_bytes) for x in seen[0] if x.serial):
@@ -68,7 +68,7 @@ def shared_disks(seen: Sequence[Sequence[Disk]]) -> list[SharedDisk]:
         obstacle = next((f"holds {view.contents}" for view in every if view.contents), "")
         if len(every) > len(views):
             obstacle = "has several paths; set up multipath"
-        named = len({view.path for view in every}) == 1 and is_stable(every[0].path)
+        named = len({view.path for view in every}) == 1 and is_stable_path(every[0].path)
         reservable = named and all(view.reservable for view in every)
         found.append(SharedDisk(every[0].path, size_bytes, reservable, obstacle))
     return found
@@ -83,7 +83,7 @@ def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> Table:
     fence = settings.fence
     if fence.reservations or fence.watchdog or fence.order or settings.driver.kind != "kernel":
         return {}
-    free = [disk for disk in disks if not disk.obstacle]
+    free = [disk for disk in disks if not disk.unusable_reason]
     if len(free) > 1 and all(disk.reservable for disk in free):
         return {"fence": {"reservations": sorted(disk.path for disk in free)}}
     if fence.agent is not None and not settings.sites.devices:

@@ -4,16 +4,16 @@ import json
 import sys
 from typing import Any
 
+from mdcluster.control.json_records import from_json
 from mdcluster.control.provision import SetupError
-from mdcluster.control.shape import build
-from mdcluster.tools import doctor
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.commands import doctor
 from mdcluster.tools.output import Output, one_line
-from mdcluster.tools.setup import create, membership
+from mdcluster.tools.setup import create, node_changes
 from mdcluster.tools.setup.hosts import Sessions
 from mdcluster.tools.setup.request import parse_hosts, requested_settings
-from mdcluster.tools.setup.steps import Plan
+from mdcluster.tools.setup.steps import SetupPlan
 
 
 def run(command: Command, output: Output) -> int:
@@ -30,7 +30,7 @@ def run(command: Command, output: Output) -> int:
                 report["state"] = "planned"
             else:
                 _confirm(command, output)
-                _carry_out(plan, report, command, output)
+                _execute(plan, report, command, output)
     except SetupError as error:
         report["text"] = str(error)
         for line in str(error).splitlines():
@@ -43,17 +43,17 @@ def run(command: Command, output: Output) -> int:
     return int(report["state"] == "failed")
 
 
-def _plan(command: Command, sessions: Sessions, output: Output) -> Plan:
-    specs, force = parse_hosts(command.names), command.has("force")
-    requested = requested_settings(command.given)
-    if command.action == "remove-node" and specs[0].target != command.names[0]:
+def _plan(command: Command, sessions: Sessions, output: Output) -> SetupPlan:
+    specs, force = parse_hosts(command.named_devices), command.has("force")
+    requested = requested_settings(command.options)
+    if command.action == "remove-node" and specs[0].target != command.named_devices[0]:
         raise UsageError("--remove-node takes only the node's name")
-    output.say("examining the hosts")
+    output.info("examining the hosts")
     if command.action == "setup":
         return create.plan(sessions, specs, requested, force=force)
     if command.action == "add-node":
-        return membership.plan_add(sessions, specs[0], force=force)
-    return membership.plan_remove(sessions, specs[0].target)
+        return node_changes.plan_add(sessions, specs[0], force=force)
+    return node_changes.plan_remove(sessions, specs[0].target)
 
 
 def _text(sections: dict[str, list[str]], steps: list[str]) -> str:
@@ -73,16 +73,16 @@ def _confirm(command: Command, output: Output) -> None:
         raise SetupError("nothing was changed")
 
 
-def _carry_out(plan: Plan, report: dict[str, Any], command: Command, output: Output) -> None:
+def _execute(plan: SetupPlan, report: dict[str, Any], command: Command, output: Output) -> None:
     for step in plan.steps:
-        output.say(f"[{report['done'] + 1}/{len(plan.steps)}] {step.text}")
+        output.info(f"[{report['done'] + 1}/{len(plan.steps)}] {step.text}")
         step.run()
         report["done"] += 1
-    output.say("running the doctor")
-    answer = json.loads(plan.doctor.mdcadm("--doctor", "--json", codes=(0, 1, 2)))
-    report["doctor"] = found = build(doctor.Diagnosis, answer, "the doctor")
+    output.info("running the doctor")
+    answer = json.loads(plan.doctor_host.mdcadm("--doctor", "--json", codes=(0, 1, 2)))
+    report["doctor"] = found = from_json(doctor.Diagnosis, answer, "the doctor")
     if not command.has("json"):
-        output.print(doctor.text(found))
+        output.print(doctor.diagnosis_text(found))
         output.out.flush()
     if found.exit_code > 1:
         raise SetupError("all steps are done, but fix the doctor's errors before you store data")

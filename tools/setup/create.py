@@ -9,19 +9,21 @@ from dataclasses import replace
 
 from mdcluster.config.clusterips import NodeLine, render_line
 from mdcluster.config.settings import Settings
-from mdcluster.control.provision import Disk, File, Op, SetupError
+from mdcluster.control.provision import ConfigFile, DiskInfo, Op, SetupError
 from mdcluster.tools.setup import choices, files, steps
 from mdcluster.tools.setup.choices import SharedDisk
-from mdcluster.tools.setup.hosts import Host, Sessions, each
+from mdcluster.tools.setup.hosts import HostSession, Sessions, run_on_all
 from mdcluster.tools.setup.request import HostSpec, Table
-from mdcluster.tools.setup.steps import Plan, Step
+from mdcluster.tools.setup.steps import SetupPlan, SetupStep
 
 _HEADER = "# The nodes of the cluster; see clusterips(5). Keep this file the same on all of them.\n"
 
 
-def plan(sessions: Sessions, specs: Sequence[HostSpec], requested: Table, *, force: bool) -> Plan:
+def plan(
+    sessions: Sessions, specs: Sequence[HostSpec], requested: Table, *, force: bool
+) -> SetupPlan:
     hosts = [sessions.open(spec.target) for spec in specs]
-    lines = steps.new_lines(specs, hosts)
+    lines = steps.new_node_lines(specs, hosts)
     for host in hosts:
         _check_clusterips(host, _with_keys(lines, [one.survey.key for one in hosts]), force=force)
     is_new = not any(host.survey.has_state for host in hosts)
@@ -30,63 +32,68 @@ def plan(sessions: Sessions, specs: Sequence[HostSpec], requested: Table, *, for
     if ("driver", "kind") not in files.values_of(text) and is_new:
         text = files.with_settings(text, {"driver": {"kind": "kernel"}})
     witness = None
-    if path := requested.get("quorum", {}).get("disk") or files.checked(text).quorum.disk:
+    if (
+        path := requested.get("quorum", {}).get("disk")
+        or files.parse_planned_settings(text).quorum.disk
+    ):
         witness = _witness_disk(hosts, path, is_new=is_new)
         requested = requested | (
             {"quorum": {"disk": witness.path}} if "quorum" in requested else {}
         )
     text = files.with_settings(text, requested)
     text = files.with_settings(text, steps.fence_options(specs, hosts))
-    disks = _shared_disks(hosts, files.checked(text), witness) if is_new else []
+    disks = _shared_disks(hosts, files.parse_planned_settings(text), witness) if is_new else []
     if is_new:
-        text = files.with_settings(text, choices.pick_fencing(files.checked(text), disks))
-    settings = files.checked(text)
+        text = files.with_settings(
+            text, choices.pick_fencing(files.parse_planned_settings(text), disks)
+        )
+    settings = files.parse_planned_settings(text)
     voters = [line.name for line in lines if not line.spectator]
     choices.check_cluster(settings, lines)
     for host in hosts:
         _check_settings(host, text, force=force)
 
-    made = Plan(hosts[0], list(_steps(hosts, lines, text, witness)))
+    made = SetupPlan(hosts[0], list(_steps(hosts, lines, text, witness)))
     made.sections["Nodes"] = [render_line(line) for line in lines]
     if is_new:
         made.sections["Disks that all hosts see"] = list(map(_disk_row, disks)) or ["none"]
-    made.sections["Settings"] = files.shown(text)
+    made.sections["Settings"] = files.display_lines(text)
     virtual = {host.name: host.survey.virtual for host in hosts}
     made.sections["Warnings"] = list(choices.risks(settings, len(voters), virtual))
     return made
 
 
 def _steps(
-    hosts: list[Host], lines: list[NodeLine], text: str, witness: Disk | None
-) -> Iterator[Step]:
-    settings = files.checked(text)
+    hosts: list[HostSession], lines: list[NodeLine], text: str, witness: DiskInfo | None
+) -> Iterator[SetupStep]:
+    settings = files.parse_planned_settings(text)
 
     def write_clusterips() -> None:
-        nodes = _with_keys(lines, each(hosts, lambda host: host.call(Op.KEYGEN)))
+        nodes = _with_keys(lines, run_on_all(hosts, lambda host: host.call(Op.KEYGEN)))
         whole = _HEADER + "".join(f"{render_line(node)}\n" for node in nodes.values())
         if files.nodes_of(whole) != nodes:
             raise SetupError("two hosts have the same key; empty the clone's /var/lib/mdcluster")
-        stale = [x for x in hosts if files.nodes_of(x.files[File.CLUSTERIPS]) != nodes]
-        each(stale, lambda host: host.write(File.CLUSTERIPS, whole))
+        stale = [x for x in hosts if files.nodes_of(x.files[ConfigFile.CLUSTERIPS]) != nodes]
+        run_on_all(stale, lambda host: host.write(ConfigFile.CLUSTERIPS, whole))
 
     def write_settings() -> None:
         for host in hosts:  # Keep this order: a repeated run starts from the first host's file.
-            if files.values_of(host.files[File.SETTINGS]) != files.values_of(text):
+            if files.values_of(host.files[ConfigFile.SETTINGS]) != files.values_of(text):
                 steps.write_settings(host, text)
 
     def start() -> None:
-        each(hosts, lambda host: host.call(Op.CHECK))
-        each(hosts, lambda host: host.call(Op.START))
-        each([host for host in hosts if host.survey.running], lambda x: x.mdcadm("--reload"))
+        run_on_all(hosts, lambda host: host.call(Op.CHECK))
+        run_on_all(hosts, lambda host: host.call(Op.START))
+        run_on_all([host for host in hosts if host.survey.running], lambda x: x.mdcadm("--reload"))
 
     yield from steps.host_tests(settings, list(zip(hosts, lines, strict=True)), hosts)
     if witness is not None and not witness.witness:
         text_ = f"format {witness.path} as the quorum disk"
-        yield Step(text_, lambda: _format_witness(hosts, witness.path))
+        yield SetupStep(text_, lambda: _format_witness(hosts, witness.path))
     yield from steps.prepare_watchdog(settings, hosts)
-    yield Step("write /etc/mdcluster.toml", write_settings)
-    yield Step("make the keys and write /etc/clusterips", write_clusterips)
-    yield Step("check the files, then enable and start the services", start)
+    yield SetupStep("write /etc/mdcluster.toml", write_settings)
+    yield SetupStep("make the keys and write /etc/clusterips", write_clusterips)
+    yield SetupStep("check the files, then enable and start the services", start)
     yield steps.wait_joined(hosts, settings)
 
 
@@ -94,8 +101,8 @@ def _with_keys(lines: Sequence[NodeLine], keys: Sequence[str]) -> dict[str, Node
     return {x.name: replace(x, keys=(key,)) for x, key in zip(lines, keys, strict=True)}
 
 
-def _check_clusterips(host: Host, planned: dict[str, NodeLine], *, force: bool) -> None:
-    present = files.nodes_of(host.files[File.CLUSTERIPS])
+def _check_clusterips(host: HostSession, planned: dict[str, NodeLine], *, force: bool) -> None:
+    present = files.nodes_of(host.files[ConfigFile.CLUSTERIPS])
     if present == planned:
         return
     if host.survey.has_state:
@@ -108,15 +115,15 @@ def _check_clusterips(host: Host, planned: dict[str, NodeLine], *, force: bool) 
         raise SetupError(f"{host.name} has another /etc/clusterips; --force replaces it")
 
 
-def _base_settings(hosts: Sequence[Host]) -> str:
+def _base_settings(hosts: Sequence[HostSession]) -> str:
     """Return the settings file that includes all other hosts' settings, else the first host's."""
-    texts = [host.files[File.SETTINGS] for host in hosts]
+    texts = [host.files[ConfigFile.SETTINGS] for host in hosts]
     complete = (new for new in texts if not any(files.lost_keys(old, new) for old in texts))
     return next(complete, texts[0])
 
 
-def _check_settings(host: Host, text: str, *, force: bool) -> None:
-    old = host.files[File.SETTINGS]
+def _check_settings(host: HostSession, text: str, *, force: bool) -> None:
+    old = host.files[ConfigFile.SETTINGS]
     changed = files.lost_keys(old, text) or (host.survey.has_state and files.lost_keys(text, old))
     if changed and not force:
         raise SetupError(
@@ -125,17 +132,17 @@ def _check_settings(host: Host, text: str, *, force: bool) -> None:
         )
 
 
-def _witness_disk(hosts: Sequence[Host], path: str, *, is_new: bool) -> Disk:
+def _witness_disk(hosts: Sequence[HostSession], path: str, *, is_new: bool) -> DiskInfo:
     """Check that all hosts share a usable quorum disk, which is at `path` on the first host."""
     disk = _one_disk(hosts[0], path)
-    if not choices.is_stable(disk.path):
+    if not choices.is_stable_path(disk.path):
         raise SetupError(f"{path} can change at a reboot; name the witness by /dev/disk/by-id")
     if is_new and disk.witness_used:
         raise SetupError(
             f"{path} is another cluster's quorum disk; if that cluster is gone, run mdcadm "
             "--init-quorum-disk --force on it"
         )
-    views = each(hosts, lambda host: _one_disk(host, disk.path))
+    views = run_on_all(hosts, lambda host: _one_disk(host, disk.path))
     for host, view in zip(hosts, views, strict=True):
         if (view.serial, view.size_bytes, view.witness) != (
             disk.serial,
@@ -149,22 +156,24 @@ def _witness_disk(hosts: Sequence[Host], path: str, *, is_new: bool) -> Disk:
     return disk
 
 
-def _one_disk(host: Host, path: str) -> Disk:
+def _one_disk(host: HostSession, path: str) -> DiskInfo:
     if len(found := host.disks(path)) != 1:
         raise SetupError(f"{host.name} has no disk {path}; map the witness to every host")
     return found[0]
 
 
-def _format_witness(hosts: Sequence[Host], path: str) -> None:
+def _format_witness(hosts: Sequence[HostSession], path: str) -> None:
     hosts[0].call(Op.INIT_WITNESS, path=path)
     _witness_disk(hosts, path, is_new=False)  # Every host must now see the new witness ID.
 
 
-def _shared_disks(hosts: list[Host], settings: Settings, witness: Disk | None) -> list[SharedDisk]:
-    seen = each(hosts, lambda host: host.disks(*settings.driver.members))
+def _shared_disks(
+    hosts: list[HostSession], settings: Settings, witness: DiskInfo | None
+) -> list[SharedDisk]:
+    seen = run_on_all(hosts, lambda host: host.disks(*settings.driver.members))
     return [x for x in choices.shared_disks(seen) if witness is None or x.path != witness.path]
 
 
 def _disk_row(disk: SharedDisk) -> str:
-    state = disk.obstacle or f"blank, {'supports' if disk.reservable else 'no'} reservations"
+    state = disk.unusable_reason or f"blank, {'supports' if disk.reservable else 'no'} reservations"
     return f"{disk.path}  {disk.size_bytes / 2**30:.2f} GiB  {state}"

@@ -10,7 +10,7 @@ from mdcluster.config.clusterips import NodeLine, parse_cluster_file, render_lin
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings, parse_settings
 from mdcluster.control.provision import SetupError
-from mdcluster.fence.checks import SECRET
+from mdcluster.fence.checks import SECRET_OPTION_PATTERN
 from mdcluster.tools.setup.request import Table
 
 Key = tuple[str, ...]
@@ -62,7 +62,7 @@ def with_settings(text: str, changes: Table) -> str:
         return text
     document = tomlkit.parse(text)
     _merge(document, changes)
-    return _verified(tomlkit.dumps(document), wanted)
+    return _verify_or_rebuild(tomlkit.dumps(document), wanted)
 
 
 def _merge(table: MutableMapping[str, Any], changes: Table) -> None:
@@ -84,10 +84,10 @@ def without_fence_options(text: str, name: str) -> str:
     document: Any = tomlkit.parse(text)
     del document["fence"]["agent"]["nodes"][name]
     wanted = {key: value for key, value in values_of(text).items() if key[:4] != own}
-    return _verified(tomlkit.dumps(document), wanted)
+    return _verify_or_rebuild(tomlkit.dumps(document), wanted)
 
 
-def _verified(text: str, wanted: dict[Key, Any]) -> str:
+def _verify_or_rebuild(text: str, wanted: dict[Key, Any]) -> str:
     """Return `text` if its values equal `wanted`, else rebuild it without comments. tomlkit
     misplaces keys in some layouts."""
     try:
@@ -104,7 +104,7 @@ def _verified(text: str, wanted: dict[Key, Any]) -> str:
     return tomlkit.dumps(document)
 
 
-def checked(text: str) -> Settings:
+def parse_planned_settings(text: str) -> Settings:
     try:
         return parse_settings(text, "the planned mdcluster.toml")
     except ConfigError as error:
@@ -112,14 +112,14 @@ def checked(text: str) -> Settings:
 
 
 def has_secrets(text: str) -> bool:
-    return any(SECRET.search(key[-1]) for key in values_of(text))
+    return any(SECRET_OPTION_PATTERN.search(key[-1]) for key in values_of(text))
 
 
-def shown(text: str) -> list[str]:
+def display_lines(text: str) -> list[str]:
     """Format one line per setting, with passwords hidden."""
     values = values_of(text).items()
     return [
         f"{'.'.join(key)} = "
-        + ("(hidden)" if SECRET.search(key[-1]) else tomlkit.item(value).as_string())
+        + ("(hidden)" if SECRET_OPTION_PATTERN.search(key[-1]) else tomlkit.item(value).as_string())
         for key, value in values
     ]

@@ -12,13 +12,21 @@ from contextlib import ExitStack, suppress
 from typing import Any, Final, TypeVar
 
 from mdcluster.config.localhost import local_addresses
-from mdcluster.control.provision import GREETING, Completed, Disk, File, Op, SetupError, Survey
-from mdcluster.control.shape import build
+from mdcluster.control.json_records import from_json
+from mdcluster.control.provision import (
+    GREETING,
+    CommandResult,
+    ConfigFile,
+    DiskInfo,
+    HostSurvey,
+    Op,
+    SetupError,
+)
 from mdcluster.control.status import ClusterStatus
 from mdcluster.version import VERSION
 
 SSH: Final = ("ssh", "-T", "-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=20", "--")
-HELPER: Final = (
+HELPER_COMMAND: Final = (
     # Resolve the program's path first, because sudo's search path may lack /usr/local/bin.
     "sh -c 'test $(id -u) = 0 && exec mdclusterd --provision; "
     'exec sudo -n "$(command -v mdclusterd || echo mdclusterd)" --provision\''
@@ -32,7 +40,7 @@ class UnreachableError(SetupError):
     """ssh cannot log in to the host."""
 
 
-class Host:
+class HostSession:
     """A session with the ssh destination `target`, or with this host if `target` is empty.
     `files` caches the host's configuration files, and `write` keeps the cache current."""
 
@@ -40,20 +48,20 @@ class Host:
         self.target = target
         self.name = target or socket.gethostname()
         local = not target or target.lower() in local_addresses()
-        command = ["sh", "-c", HELPER] if local else [*SSH, target, HELPER]
+        command = ["sh", "-c", HELPER_COMMAND] if local else [*SSH, target, HELPER_COMMAND]
         try:
             self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         except OSError as error:
             raise SetupError(f"cannot run ssh ({error.strerror}); install OpenSSH") from None
-        self.survey = Survey(self.name)
-        self.files: dict[File, str] = {}
+        self.survey = HostSurvey(self.name)
+        self.files: dict[ConfigFile, str] = {}
 
     def open(self) -> None:
-        self._greet()
-        self.survey = build(Survey, self.call(Op.SURVEY), self.name)
-        self.files = {file: self.call(Op.READ, file=file) for file in File}
+        self._read_greeting()
+        self.survey = from_json(HostSurvey, self.call(Op.SURVEY), self.name)
+        self.files = {file: self.call(Op.READ, file=file) for file in ConfigFile}
 
-    def _greet(self) -> None:
+    def _read_greeting(self) -> None:
         assert self._process.stdout is not None
         for line in self._process.stdout:  # A login script may print lines before the greeting.
             _, found, version = line.decode(errors="replace").strip().partition(GREETING)
@@ -88,20 +96,22 @@ class Host:
             raise SetupError(f"{self.name}: {reply['error']}")
         return reply["result"]
 
-    def write(self, file: File, text: str, *, private: bool = False) -> None:
+    def write(self, file: ConfigFile, text: str, *, private: bool = False) -> None:
         if text != self.files[file]:
             self.call(Op.WRITE, file=file, text=text, expected=self.files[file], private=private)
             self.files[file] = text
 
-    def disks(self, *patterns: str) -> list[Disk]:
-        return [build(Disk, one, self.name) for one in self.call(Op.DISKS, patterns=patterns)]
+    def disks(self, *patterns: str) -> list[DiskInfo]:
+        return [
+            from_json(DiskInfo, one, self.name) for one in self.call(Op.DISKS, patterns=patterns)
+        ]
 
     def status(self) -> ClusterStatus | None:
         raw = self.call(Op.STATUS)
-        return raw and build(ClusterStatus, raw, self.name, strict=False)
+        return raw and from_json(ClusterStatus, raw, self.name, strict=False)
 
     def mdcadm(self, *words: str, codes: Sequence[int] = (0,)) -> str:
-        done = Completed(**self.call(Op.MDCADM, words=words))
+        done = CommandResult(**self.call(Op.MDCADM, words=words))
         if done.code not in codes:
             raise SetupError(f"{self.name}: {done.err.strip().removeprefix('mdcadm: ')}")
         return done.out
@@ -110,8 +120,8 @@ class Host:
 class Sessions(ExitStack):
     """Opens one host at a time, because ssh may prompt for a password or a host key."""
 
-    def open(self, target: str) -> Host:
-        host = Host(target)
+    def open(self, target: str) -> HostSession:
+        host = HostSession(target)
         self.callback(host.close)
         host.open()
         return host
@@ -130,7 +140,7 @@ def resolve(target: str) -> list[str]:
     return list(dict.fromkeys(str(entry[4][0]) for entry in found))
 
 
-def each(hosts: Sequence[Host], work: Callable[[Host], T]) -> list[T]:
+def run_on_all(hosts: Sequence[HostSession], work: Callable[[HostSession], T]) -> list[T]:
     """Run `work` on all hosts in parallel. Raise one SetupError that lists every failed host."""
     pool = ThreadPoolExecutor(max(len(hosts), 1))
     futures = [pool.submit(work, host) for host in hosts]

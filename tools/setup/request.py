@@ -10,7 +10,7 @@ from mdcluster.tools.cli.values import UsageError
 
 AGENTS_DIR: Final = "/usr/sbin"
 _TARGET: Final = re.compile(r"(\w[\w.@\\-]*@)?[\w:][\w.:%-]*", re.ASCII)
-_VALUED: Final = ("name", "address", "site", "priority")
+_OPTIONS_WITH_VALUE: Final = ("name", "address", "site", "priority")
 _FLAGS: Final = ("preferred", "spectator")
 _BOOLEANS: Final = {"true": True, "false": False}
 
@@ -47,8 +47,10 @@ def _host(word: str) -> HostSpec:
         key, _, value = option.partition("=")
         if key.startswith("fence.") and value:
             spec.fence[key.removeprefix("fence.")] = _BOOLEANS.get(value, value)
-        elif option not in _FLAGS and not (key in _VALUED and re.fullmatch(r"[^\s#]+", value)):
-            known = (*(f"{name}=" for name in _VALUED), *_FLAGS, "fence.KEY=")
+        elif option not in _FLAGS and not (
+            key in _OPTIONS_WITH_VALUE and re.fullmatch(r"[^\s#]+", value)
+        ):
+            known = (*(f"{name}=" for name in _OPTIONS_WITH_VALUE), *_FLAGS, "fence.KEY=")
             raise UsageError(
                 f"{target}: bad option {key!r}{did_you_mean(key, known)}; a host takes "
                 f"{', '.join(known)}, and hosts are separated by spaces"

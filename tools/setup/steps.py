@@ -1,4 +1,4 @@
-"""The `Plan` type, and the steps shared by `--setup`, `--add-node` and `--remove-node`."""
+"""The `SetupPlan` type, and the steps shared by `--setup`, `--add-node` and `--remove-node`."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -8,18 +8,18 @@ from typing import Final, NamedTuple
 from mdcluster.config.clusterips import NodeLine, parse_cluster_file
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
-from mdcluster.control.provision import File, Op, SetupError
+from mdcluster.control.provision import ConfigFile, Op, SetupError
 from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.tools.setup import files
 from mdcluster.tools.setup.choices import pick_address
-from mdcluster.tools.setup.hosts import Host, each, resolve
+from mdcluster.tools.setup.hosts import HostSession, resolve, run_on_all
 from mdcluster.tools.setup.request import HostSpec
 
-WAIT_LIMIT_S: Final = 180
+WAIT_TIMEOUT_S: Final = 180
 POLL_S: Final = 0.25
 
 
-class Step(NamedTuple):
+class SetupStep(NamedTuple):
     """One step of a plan. Every step must be safe to repeat."""
 
     text: str
@@ -27,23 +27,23 @@ class Step(NamedTuple):
 
 
 @dataclass
-class Plan:
+class SetupPlan:
     """The steps of a set-up command. `sections` is the summary that is printed before the steps,
-    and `doctor` is the host that runs `mdcadm --doctor` at the end."""
+    and `doctor_host` is the host that runs `mdcadm --doctor` at the end."""
 
-    doctor: Host
-    steps: list[Step] = field(default_factory=list)
+    doctor_host: HostSession
+    steps: list[SetupStep] = field(default_factory=list)
     sections: dict[str, list[str]] = field(default_factory=dict)
 
 
-def on_each(text: str, hosts: Sequence[Host], op: Op, **args: object) -> Step:
-    return Step(text, lambda: each(hosts, lambda host: host.call(op, **args)))
+def step_on_all(text: str, hosts: Sequence[HostSession], op: Op, **args: object) -> SetupStep:
+    return SetupStep(text, lambda: run_on_all(hosts, lambda host: host.call(op, **args)))
 
 
-def new_lines(
-    specs: Sequence[HostSpec], hosts: Sequence[Host], others: Sequence[NodeLine] = ()
+def new_node_lines(
+    specs: Sequence[HostSpec], hosts: Sequence[HostSession], others: Sequence[NodeLine] = ()
 ) -> list[NodeLine]:
-    """Return the hosts' clusterips lines, without keys, and set each `Host.name`."""
+    """Return the hosts' clusterips lines, without keys, and set each `HostSession.name`."""
     resolved = [[] if spec.addresses else resolve(spec.target) for spec in specs]
     peers = [node.addresses[0].host for node in others]
     peers += [
@@ -64,14 +64,14 @@ def new_lines(
     return list(nodes[: len(rows)])
 
 
-def fence_options(specs: Sequence[HostSpec], hosts: Sequence[Host]) -> dict[str, object]:
+def fence_options(specs: Sequence[HostSpec], hosts: Sequence[HostSession]) -> dict[str, object]:
     nodes = {host.name: spec.fence for spec, host in zip(specs, hosts, strict=True) if spec.fence}
     return {"fence": {"agent": {"nodes": nodes}}} if nodes else {}
 
 
 def host_tests(
-    settings: Settings, new: Sequence[tuple[Host, NodeLine]], everyone: Sequence[Host]
-) -> Iterator[Step]:
+    settings: Settings, new: Sequence[tuple[HostSession, NodeLine]], everyone: Sequence[HostSession]
+) -> Iterator[SetupStep]:
     """Yield the network test and the kernel self-test for hosts whose daemon is not running yet."""
     idle = [(host, line) for host, line in new if not host.survey.running]
 
@@ -79,15 +79,17 @@ def host_tests(
         for host, line in idle:
             address = {"host": line.addresses[0].host, "port": line.addresses[0].port}
             host.call(Op.LISTEN, **address)
-            on_each("", [one for one in everyone if one is not host], Op.CONNECT, **address).run()
+            step_on_all(
+                "", [one for one in everyone if one is not host], Op.CONNECT, **address
+            ).run()
 
     if idle:
-        yield Step("test the network", try_network)
+        yield SetupStep("test the network", try_network)
     if idle and settings.driver.kind == "kernel":
-        yield on_each("run the kernel self-test", [host for host, _ in idle], Op.SELF_TEST)
+        yield step_on_all("run the kernel self-test", [host for host, _ in idle], Op.SELF_TEST)
 
 
-def prepare_watchdog(settings: Settings, hosts: Sequence[Host]) -> Iterator[Step]:
+def prepare_watchdog(settings: Settings, hosts: Sequence[HostSession]) -> Iterator[SetupStep]:
     if device := settings.fence.watchdog:
         for host in (one for one in hosts if not one.survey.running):
             for taken, program in host.survey.watchdog_users:
@@ -98,34 +100,38 @@ def prepare_watchdog(settings: Settings, hosts: Sequence[Host]) -> Iterator[Step
                         "give mdcluster a fence agent or another watchdog"
                     )
         text = f"prepare {device}: load softdog if needed, turn off RebootWatchdogSec and sleep"
-        yield on_each(text, hosts, Op.PREPARE_WATCHDOG, device=str(device))
+        yield step_on_all(text, hosts, Op.PREPARE_WATCHDOG, device=str(device))
 
 
-def write_settings(host: Host, text: str) -> None:
-    host.write(File.SETTINGS, text, private=files.has_secrets(text))
+def write_settings(host: HostSession, text: str) -> None:
+    host.write(ConfigFile.SETTINGS, text, private=files.has_secrets(text))
 
 
-def reload_all(hosts: Sequence[Host]) -> None:
+def reload_all(hosts: Sequence[HostSession]) -> None:
     """Reload all hosts, the writer last, so that all know the new nodes when the voters change."""
     status = hosts[0].status()
     writer = status.writer if status else ""
     for group in (False, True):
-        each([x for x in hosts if (x.name == writer) == group], lambda x: x.mdcadm("--reload"))
+        run_on_all(
+            [x for x in hosts if (x.name == writer) == group], lambda x: x.mdcadm("--reload")
+        )
 
 
-def wait_until(hosts: Sequence[Host], reached: Callable[[ClusterStatus], bool], what: str) -> None:
-    end_s = time.monotonic() + WAIT_LIMIT_S
+def wait_until(
+    hosts: Sequence[HostSession], reached: Callable[[ClusterStatus], bool], what: str
+) -> None:
+    end_s = time.monotonic() + WAIT_TIMEOUT_S
     for host in hosts:
         while not ((status := host.status()) and status.writer and reached(status)):
             if time.monotonic() > end_s:
                 raise SetupError(
-                    f"{host.name} has waited {WAIT_LIMIT_S} s {what}; see mdcadm --why and "
+                    f"{host.name} has waited {WAIT_TIMEOUT_S} s {what}; see mdcadm --why and "
                     "journalctl -u mdclusterd there, then run this command again"
                 )
             time.sleep(POLL_S)
 
 
-def wait_joined(hosts: Sequence[Host], settings: Settings) -> Step:
+def wait_joined(hosts: Sequence[HostSession], settings: Settings) -> SetupStep:
     """Return a step that waits until all hosts see each other and all votes are available."""
 
     def joined(status: ClusterStatus) -> bool:
@@ -138,4 +144,6 @@ def wait_joined(hosts: Sequence[Host], settings: Settings) -> Step:
             and (has_witness or not settings.quorum.location)
         )
 
-    return Step("wait for all nodes", lambda: wait_until(hosts, joined, "for all nodes to join"))
+    return SetupStep(
+        "wait for all nodes", lambda: wait_until(hosts, joined, "for all nodes to join")
+    )

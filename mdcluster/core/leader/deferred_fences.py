@@ -17,29 +17,31 @@ lost member must do no harm (docs/adr/0027-site-loss.md).
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from mdcluster.core.cures import Hint, mdcadm
-from mdcluster.core.events import Fenced, FenceWaits
-from mdcluster.core.leader.tracks import Track
-from mdcluster.core.model import ZERO, ArrayState, DeferFence, DeviceId, Life, SettleFence
-from mdcluster.core.reservations import members_at_risk
+from mdcluster.core.events import Fenced, FencePending
+from mdcluster.core.leader.commit.pipeline import Pipeline
+from mdcluster.core.liveness.reservations import members_at_risk
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import CompleteFence, DeferFence
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.ids import ZERO_VERSION, DeviceId, Incarnation
+from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.re_add import SITES_LEVEL
-from mdcluster.core.rules.site_loss import deferred_for
-from mdcluster.core.waits import Cause, Wait
+from mdcluster.core.rules.site_loss import deferred_devices
 
 if TYPE_CHECKING:
     from mdcluster.core.node import Node
 
-TIMING_MS = 500
+OUTAGE_POLL_MS = 500
 """Interval between fence attempts while the writer measures the length of a member's outage."""
 
 
 @dataclass(slots=True)
-class _Progress:
+class _FenceProgress:
     """The fence providers' latest result. It is valid until the node is heard from again."""
 
-    answer: FenceWaits
-    unreachable_ms: dict[DeviceId, int]  # when each member's continuous outage began
+    answer: FencePending
+    unreachable_since_ms: dict[DeviceId, int]  # when each member's continuous outage began
 
 
 class DeferredFences:
@@ -47,134 +49,166 @@ class DeferredFences:
 
     def __init__(self, node: "Node") -> None:
         self._node = node
-        self._progress: dict[Life, _Progress] = {}
-        self._confirmed: set[Life] = set()
-        self._asked: dict[Life, tuple[int, str]] = {}  # next attempt's time, and the last result
+        self._progress: dict[Incarnation, _FenceProgress] = {}
+        self._confirmed: set[Incarnation] = set()
+        self._attempts: dict[
+            Incarnation, tuple[int, str]
+        ] = {}  # next attempt's time, and the last result
 
     def end_term(self) -> None:
-        self._progress, self._confirmed, self._asked = {}, set(), {}
+        self._progress, self._confirmed, self._attempts = {}, set(), {}
 
     # --- deferring a fence -------------------------------------------------------------------
 
-    def on_waits(self, ev: FenceWaits) -> None:
+    def on_fence_pending(self, ev: FencePending) -> None:
         node = self._node
-        if ev.life in self._asked:
-            self._asked[ev.life] = self._asked[ev.life][0], ev.why
-        if not self._is_current(ev) or node.ledger.cluster.level < SITES_LEVEL:
+        if ev.incarnation in self._attempts:
+            self._attempts[ev.incarnation] = self._attempts[ev.incarnation][0], ev.why
+        if not self._is_current(ev) or node.stable_state.cluster.level < SITES_LEVEL:
             return
-        node.rounds.skip_in_probes(ev.life)
-        known = self._progress_of(ev.life)
-        before = known.unreachable_ms if known else {}
-        unreachable = () if ev.host_up or node.membership.has_closed(ev.life) else ev.unreachable
+        node.rounds.skip_in_probes(ev.incarnation)
+        known = self._progress_of(ev.incarnation)
+        before = known.unreachable_since_ms if known else {}
+        unreachable = (
+            ()
+            if ev.host_up or node.membership.has_daemon_exited(ev.incarnation)
+            else ev.unreachable
+        )
         since_ms = {device: before.get(device, node.env.now_ms) for device in unreachable}
-        progress = self._progress[ev.life] = _Progress(ev, since_ms)
-        for track, state in self._arrays():
-            if ev.life in state.running:
-                self._defer(track, state, progress)
+        progress = self._progress[ev.incarnation] = _FenceProgress(ev, since_ms)
+        for pipeline, state in self._arrays():
+            if ev.incarnation in state.running:
+                self._defer(pipeline, state, progress)
 
-    def _is_current(self, answer: FenceWaits) -> bool:
+    def _is_current(self, answer: FencePending) -> bool:
         membership = self._node.membership
-        fencing = answer.life in membership.fencing
-        return fencing and answer.heard_ms == membership.heard_ms(answer.life)
+        fencing = answer.incarnation in membership.fencing
+        return fencing and answer.last_request_ms == membership.last_request_ms(answer.incarnation)
 
-    def _progress_of(self, life: Life) -> _Progress | None:
-        if life in self._progress and not self._is_current(self._progress[life].answer):
-            del self._progress[life]
-        return self._progress.get(life)
+    def _progress_of(self, incarnation: Incarnation) -> _FenceProgress | None:
+        if incarnation in self._progress and not self._is_current(
+            self._progress[incarnation].answer
+        ):
+            del self._progress[incarnation]
+        return self._progress.get(incarnation)
 
-    def _defer(self, track: Track, state: ArrayState, progress: _Progress) -> None:
-        node, life = self._node, progress.answer.life
-        at_risk = members_at_risk(node, state) - deferred_for(state, life)
-        lost = at_risk & progress.unreachable_ms.keys()
+    def _defer(self, pipeline: Pipeline, state: ArrayState, progress: _FenceProgress) -> None:
+        node, incarnation = self._node, progress.answer.incarnation
+        at_risk = members_at_risk(node, state) - deferred_devices(state, incarnation)
+        lost = at_risk & progress.unreachable_since_ms.keys()
         if lost and survives_without(state, *lost):
-            if all(self._has_lasted(state, one, progress.unreachable_ms[one]) for one in lost):
-                node.commits.own(DeferFence(state.uuid, life, tuple(sorted(lost))))
-                node.rounds.give_way(state.uuid)
+            if all(
+                self._outage_has_lasted(state, one, progress.unreachable_since_ms[one])
+                for one in lost
+            ):
+                node.commits.propose_internal(
+                    DeferFence(state.uuid, incarnation, tuple(sorted(lost)))
+                )
+                node.rounds.interrupt_for_failure(state.uuid)
             else:
-                node.membership.ask_again_in(life, TIMING_MS)
-        elif self._cannot_write(state, progress) and (dropped := self._undeferred(state, life)):
-            node.commits.own(DeferFence(state.uuid, life, tuple(sorted(dropped))))
-        node.commits.unblock_early(track)
+                node.membership.retry_fence_in(incarnation, OUTAGE_POLL_MS)
+        elif self._cannot_write(state, progress) and (
+            dropped := self._undeferred(state, incarnation)
+        ):
+            node.commits.propose_internal(
+                DeferFence(state.uuid, incarnation, tuple(sorted(dropped)))
+            )
+        node.commits.unblock_early(pipeline)
 
-    def _has_lasted(self, state: ArrayState, device: DeviceId, since_ms: int) -> bool:
+    def _outage_has_lasted(self, state: ArrayState, device: DeviceId, since_ms: int) -> bool:
         member = state.member(device)
         if member is not None and member.io_error:
             return True  # the node that reported the I/O error has already waited out the outage
         return self._node.env.now_ms - since_ms >= (self._node.commits.outages.retry_ms or 0)
 
-    def _undeferred(self, state: ArrayState, life: Life) -> set[DeviceId]:
+    def _undeferred(self, state: ArrayState, incarnation: Incarnation) -> set[DeviceId]:
         """Return the failed members that the node may still write to and that have no deferral."""
         in_use = {member.device for member in state.writable}
-        return members_at_risk(self._node, state) - in_use - deferred_for(state, life)
+        return members_at_risk(self._node, state) - in_use - deferred_devices(state, incarnation)
 
     @staticmethod
-    def _cannot_write(state: ArrayState, progress: _Progress) -> bool:
+    def _cannot_write(state: ArrayState, progress: _FenceProgress) -> bool:
         locked_out = {m.device for m in state.writable} <= set(progress.answer.locked_out)
         return progress.answer.stopped or locked_out
 
-    def is_harmless(self, state: ArrayState, life: Life) -> bool:
+    def is_unable_to_write(self, state: ArrayState, incarnation: Incarnation) -> bool:
         """Return whether writes may be unblocked before this incarnation applies `state`."""
-        progress = self._progress_of(life)
-        if progress is None or not deferred_for(state, life) or self._undeferred(state, life):
+        progress = self._progress_of(incarnation)
+        if (
+            progress is None
+            or not deferred_devices(state, incarnation)
+            or self._undeferred(state, incarnation)
+        ):
             return False
         return self._cannot_write(state, progress)
 
     def on_deferred(self, state: ArrayState) -> None:
         """Retry fencing at once, because a committed deferral leaves fewer members to fence."""
-        for life in sorted({life for life, _ in state.unfenced}):
-            self._node.membership.ask_again_in(life, 0)
+        for incarnation in sorted({incarnation for incarnation, _ in state.deferred_fences}):
+            self._node.membership.retry_fence_in(incarnation, 0)
 
     # --- completing a deferred fence ---------------------------------------------------------
 
     def on_confirmed(self, ev: Fenced) -> None:
-        if ev.deferred and ev.heard_ms == self._node.membership.heard_ms(ev.life):
-            self.confirm(ev.life)
+        if ev.deferred and ev.last_request_ms == self._node.membership.last_request_ms(
+            ev.incarnation
+        ):
+            self.confirm(ev.incarnation)
 
-    def confirm(self, life: Life) -> None:
+    def confirm(self, incarnation: Incarnation) -> None:
         """Record that no write of this incarnation can reach any member."""
-        if self._node.election.is_writer and life in self._node.ledger.unfenced:
-            self._confirmed.add(life)
+        if self._node.election.is_writer and incarnation in self._node.stable_state.unfenced:
+            self._confirmed.add(incarnation)
 
-    def tend(self) -> None:
+    def reconcile(self) -> None:
         node = self._node
-        unfenced = node.ledger.unfenced
+        unfenced = node.stable_state.unfenced
         self._confirmed &= unfenced
-        self._asked = {life: asked for life, asked in self._asked.items() if life in unfenced}
-        for track, state in self._arrays() if unfenced else ():
-            for life in sorted({life for life, _ in state.unfenced}):
-                if life in self._confirmed or self._has_applied(track, life):
-                    node.commits.own(SettleFence(state.uuid, life))
-                elif life not in node.membership.listed() and life != node.me:
-                    self._ask_providers(life)
+        self._attempts = {
+            incarnation: asked
+            for incarnation, asked in self._attempts.items()
+            if incarnation in unfenced
+        }
+        for pipeline, state in self._arrays() if unfenced else ():
+            for incarnation in sorted({incarnation for incarnation, _ in state.deferred_fences}):
+                if incarnation in self._confirmed or self._has_applied(pipeline, incarnation):
+                    node.commits.propose_internal(CompleteFence(state.uuid, incarnation))
+                elif (
+                    incarnation not in node.membership.running_incarnations()
+                    and incarnation != node.me
+                ):
+                    self._request_fence(incarnation)
 
-    def _has_applied(self, track: Track, life: Life) -> bool:
-        assert track.committed is not None
-        applied = track.applied_by.get(life, ZERO) >= track.committed.stamp
-        return applied and self._node.membership.answered(life)
+    def _has_applied(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
+        assert pipeline.committed is not None
+        applied = pipeline.applied_by.get(incarnation, ZERO_VERSION) >= pipeline.committed.version
+        return applied and self._node.membership.has_reported(incarnation)
 
-    def _ask_providers(self, life: Life) -> None:
+    def _request_fence(self, incarnation: Incarnation) -> None:
         env = self._node.env
-        due_ms, why = self._asked.get(life, (0, "a fence provider"))
+        due_ms, why = self._attempts.get(incarnation, (0, "a fence provider"))
         if env.now_ms >= due_ms:
-            self._asked[life] = env.now_ms + env.timing.retry_max_ms, why
-            env.emit(self._node.membership.request_for(life, deferred=True))
+            self._attempts[incarnation] = env.now_ms + env.timing.retry_max_ms, why
+            env.emit(self._node.membership.fence_request(incarnation, deferred=True))
 
-    def _arrays(self) -> list[tuple[Track, ArrayState]]:
-        tracks = self._node.commits.tracks.values()
-        states = ((track, track.committed.state) for track in tracks if track.committed)
-        return [(track, state) for track, state in states if isinstance(state, ArrayState)]
+    def _arrays(self) -> list[tuple[Pipeline, ArrayState]]:
+        pipelines = self._node.commits.pipelines.values()
+        states = (
+            (pipeline, pipeline.committed.state) for pipeline in pipelines if pipeline.committed
+        )
+        return [(pipeline, state) for pipeline, state in states if isinstance(state, ArrayState)]
 
     def waiting(self) -> list[Wait]:
         waits = []
-        for _, state in self._arrays() if self._asked else ():
-            for life, (_, why) in sorted(self._asked.items()):
-                if devices := sorted(deferred_for(state, life)):
-                    name = self._node.env.name_of(life.node)
+        for _, state in self._arrays() if self._attempts else ():
+            for incarnation, (_, why) in sorted(self._attempts.items()):
+                if devices := sorted(deferred_devices(state, incarnation)):
+                    name = self._node.env.name_of(incarnation.node)
                     text = f"{', '.join(devices)} cannot return while {name} may write to it: {why}"
                     ends = Hint(
                         f"the member is reachable, or {name} has rebooted; only if its host is "
                         "powered off: ",
                         mdcadm("--fence-ack", name, risky=True),
                     )
-                    waits.append(Wait(state.uuid, Cause.FENCING, text, (name, *devices), ends))
+                    waits.append(Wait(state.uuid, WaitCause.FENCING, text, (name, *devices), ends))
         return waits

@@ -13,21 +13,21 @@ reused. These rules keep late writes away from such disks:
 * A silent former writer is fenced only when a change waits for it.
 """
 
-from mdcluster.core.cures import NODE, Hint, mdcadm
 from mdcluster.core.effects import NEVER
 from mdcluster.core.env import Env
-from mdcluster.core.ledger import Ledger
-from mdcluster.core.membership import Membership
-from mdcluster.core.model import (
+from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.model.changes import (
     AddMember,
     AdoptArray,
     Change,
     CreateArray,
     EraseDevice,
     ForgetWriter,
-    Life,
     ReleaseArray,
 )
+from mdcluster.core.model.cures import NODE, Hint, mdcadm
+from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.quorum.stable_state import StableState
 
 
 class FormerWriters:
@@ -36,53 +36,79 @@ class FormerWriters:
     `outlives` means that an incarnation is a boot, whose last writes may still be in the fabric.
     """
 
-    def __init__(self, env: Env, ledger: Ledger, membership: Membership, *, outlives: bool) -> None:
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        membership: Membership,
+        *,
+        arrays_outlive_daemon: bool,
+    ) -> None:
         self._env = env
-        self._ledger = ledger
+        self._stable_state = stable_state
         self._membership = membership
-        self._outlives = outlives
-        self._finished: set[Life] = set()
-        self._writing: set[Life] = set()  # former writers that reported a write in flight
+        self._arrays_outlive_daemon = arrays_outlive_daemon
+        self._finished: set[Incarnation] = set()
+        self._writing: set[Incarnation] = set()  # former writers that reported a write in flight
 
     def end_term(self) -> None:
         self._finished, self._writing = set(), set()
 
-    def on_heartbeat(self, life: Life, *, writing: bool) -> None:
+    def on_heartbeat(self, incarnation: Incarnation, *, writing: bool) -> None:
         """Record a heartbeat reply, which proves that the sender has closed its write gate."""
-        if life in self._ledger.cluster.writers:
-            (self._writing if writing else self._finished).add(life)
+        if incarnation in self._stable_state.cluster.writers:
+            (self._writing if writing else self._finished).add(incarnation)
 
-    def on_confirmed_dead(self, life: Life) -> None:
-        self.on_heartbeat(life, writing=False)
+    def on_confirmed_dead(self, incarnation: Incarnation) -> None:
+        self.on_heartbeat(incarnation, writing=False)
 
     def next_step(self) -> ForgetWriter | None:
-        return next((ForgetWriter(life) for life in self._listed if self._has_finished(life)), None)
+        return next(
+            (
+                ForgetWriter(incarnation)
+                for incarnation in self._listed
+                if self._has_finished(incarnation)
+            ),
+            None,
+        )
 
     @property
-    def unfinished(self) -> list[Life]:
-        return [life for life in self._listed if not self._has_finished(life)]
+    def unfinished(self) -> list[Incarnation]:
+        return [incarnation for incarnation in self._listed if not self._has_finished(incarnation)]
 
     @property
-    def answering(self) -> set[Life]:
-        lives = self._writing.intersection(self.unfinished)
-        return {life for life in lives if not self._membership.is_silent(life)}
+    def answering(self) -> set[Incarnation]:
+        incarnations = self._writing.intersection(self.unfinished)
+        return {
+            incarnation
+            for incarnation in incarnations
+            if not self._membership.is_silent(incarnation)
+        }
 
-    def wait_before(self, change: Change) -> str:
+    def wait_reason(self, change: Change) -> str:
         """Return why the change must wait for a former writer, or ''."""
         if isinstance(change, ReleaseArray | EraseDevice):
-            return self.wait_for(self.unfinished)
+            return self.fence_and_wait(self.unfinished)
         if isinstance(change, CreateArray | AdoptArray | AddMember):
-            return self.wait_for([life for life in self.unfinished if life not in self.answering])
+            return self.fence_and_wait(
+                [
+                    incarnation
+                    for incarnation in self.unfinished
+                    if incarnation not in self.answering
+                ]
+            )
         return ""
 
-    def wait_for(self, lives: list[Life]) -> str:
-        """Fence the silent incarnations in `lives`. Return the reason to wait, or '' if empty."""
-        for life in lives:
-            if self._membership.died_unlisted(life):
-                self._membership.evict(life)
-        if not lives:
+    def fence_and_wait(self, incarnations: list[Incarnation]) -> str:
+        """Fence the silent incarnations in `incarnations`. Return the reason to wait, or '' if empty."""
+        for incarnation in incarnations:
+            if self._membership.died_after_leaving(incarnation):
+                self._membership.evict(incarnation)
+        if not incarnations:
             return ""
-        names = " and ".join(sorted({self._env.name_of(life.node) for life in lives}))
+        names = " and ".join(
+            sorted({self._env.name_of(incarnation.node) for incarnation in incarnations})
+        )
         return Hint(
             f"the former writer {names} may still write to the disks; waiting until it answers or "
             "is fenced (only if its host is powered off: ",
@@ -91,13 +117,17 @@ class FormerWriters:
         )
 
     @property
-    def _listed(self) -> list[Life]:
-        return [life for life in self._ledger.cluster.writers if life != self._env.me]
+    def _listed(self) -> list[Incarnation]:
+        return [
+            incarnation
+            for incarnation in self._stable_state.cluster.writers
+            if incarnation != self._env.me
+        ]
 
-    def _has_finished(self, life: Life) -> bool:
-        if life in self._finished or life in self._membership.fenced:
+    def _has_finished(self, incarnation: Incarnation) -> bool:
+        if incarnation in self._finished or incarnation in self._membership.fenced:
             return True
-        if (succeeded_ms := self._membership.succeeded_ms(life)) != NEVER:
-            landed_ms = self._env.timing.landed_ms if self._outlives else 0
+        if (succeeded_ms := self._membership.successor_seen_ms(incarnation)) != NEVER:
+            landed_ms = self._env.timing.write_settle_ms if self._arrays_outlive_daemon else 0
             return self._env.now_ms >= succeeded_ms + landed_ms
-        return self._ledger.cluster.voter(life.node) is None
+        return self._stable_state.cluster.voter(incarnation.node) is None

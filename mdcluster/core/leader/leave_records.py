@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.effects import ReadLeaveRecords
 from mdcluster.core.events import LeaveRecordsRead
-from mdcluster.core.leader.evaluation import state_of
-from mdcluster.core.model import ArrayState, EndLife, LeaveRecord, LeaveRunner, Life
+from mdcluster.core.leader.commit.evaluation import committed_state
+from mdcluster.core.model.array import ArrayState, LeaveRecord
+from mdcluster.core.model.changes import EndIncarnation, RemoveRunningNode
+from mdcluster.core.model.ids import Incarnation
 
 if TYPE_CHECKING:
     from mdcluster.core.node import Node
@@ -23,39 +25,48 @@ READ_AGAIN_MS = 2000
 class LeaveRecords:
     def __init__(self, node: "Node") -> None:
         self._node = node
-        self._next_read_ms: dict[Life, int] = {}
-        self._departed: set[Life] = set()
+        self._next_read_ms: dict[Incarnation, int] = {}
+        self._departed: set[Incarnation] = set()
 
     def end_term(self) -> None:
         self._next_read_ms, self._departed = {}, set()
 
-    def tend(self) -> None:
+    def reconcile(self) -> None:
         env, membership = self._node.env, self._node.membership
-        if self._node.ledger.cluster.level < LeaveRecord.SINCE:
+        if self._node.stable_state.cluster.level < LeaveRecord.SINCE:
             return
-        absent = sorted(filter(self._is_absent, membership.listed()))
-        self._next_read_ms = {life: self._next_read_ms.get(life, 0) for life in absent}
-        for life in absent:
-            if env.now_ms >= self._next_read_ms[life]:
-                self._next_read_ms[life] = env.now_ms + READ_AGAIN_MS
-                env.emit(ReadLeaveRecords(life))
-        for life in sorted(self._departed - membership.listed()):
-            self._departed.discard(life)
-            membership.cancel_fencing(life)
+        absent = sorted(filter(self._is_absent, membership.running_incarnations()))
+        self._next_read_ms = {
+            incarnation: self._next_read_ms.get(incarnation, 0) for incarnation in absent
+        }
+        for incarnation in absent:
+            if env.now_ms >= self._next_read_ms[incarnation]:
+                self._next_read_ms[incarnation] = env.now_ms + READ_AGAIN_MS
+                env.emit(ReadLeaveRecords(incarnation))
+        for incarnation in sorted(self._departed - membership.running_incarnations()):
+            self._departed.discard(incarnation)
+            membership.cancel_fencing(incarnation)
 
-    def _is_absent(self, life: Life) -> bool:
+    def _is_absent(self, incarnation: Incarnation) -> bool:
         membership = self._node.membership
-        connected = life.node in membership.up and membership.lives[life.node] == life
-        return not (connected or life == self._node.me or life in membership.fenced)
+        connected = (
+            incarnation.node in membership.up
+            and membership.incarnations[incarnation.node] == incarnation
+        )
+        return not (connected or incarnation == self._node.me or incarnation in membership.fenced)
 
     def on_read(self, ev: LeaveRecordsRead) -> None:
         commits = self._node.commits
         for record in ev.records if self._node.election.ready else ():
-            track = commits.tracks.get(record.array)
-            state = state_of(track) if track is not None else None
-            if track is None or not isinstance(state, ArrayState) or not record.is_about(state):
+            pipeline = commits.pipelines.get(record.array)
+            state = committed_state(pipeline) if pipeline is not None else None
+            if (
+                pipeline is None
+                or not isinstance(state, ArrayState)
+                or not record.applies_to(state)
+            ):
                 continue
-            self._departed.add(record.life)
-            commits.excuse(track, record)
-            change = LeaveRunner if record.clean else EndLife
-            commits.own(change(record.array, record.life, record.stay))
+            self._departed.add(record.incarnation)
+            commits.note_leave_record(pipeline, record)
+            change = RemoveRunningNode if record.clean else EndIncarnation
+            commits.propose_internal(change(record.array, record.incarnation, record.join_epoch))

@@ -11,35 +11,54 @@ announcement only after it has restored the usual timeout and fed the watchdog u
 
 from mdcluster.core.effects import ExtendWatchdog
 from mdcluster.core.env import Env
-from mdcluster.core.events import RestartAsked
-from mdcluster.core.ledger import Ledger
-from mdcluster.core.local.asks import Asks
-from mdcluster.core.model import Restart, SetRestart
+from mdcluster.core.events import RestartRequested
+from mdcluster.core.local.proposer import Proposer
+from mdcluster.core.model.changes import SetRestart
+from mdcluster.core.model.cluster import Restart
+from mdcluster.core.quorum.stable_state import StableState
 
 
 class Restarts:
     """Announces this daemon's restart, and withdraws the announcement of an earlier daemon."""
 
-    def __init__(self, env: Env, ledger: Ledger, asks: Asks, start: int, *, outlives: bool) -> None:
-        self._outlives = outlives
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        proposer: Proposer,
+        start_number: int,
+        *,
+        arrays_outlive_daemon: bool,
+    ) -> None:
+        self._arrays_outlive_daemon = arrays_outlive_daemon
         self._env = env
-        self._ledger = ledger
-        self._asks = asks
-        self._start = start
+        self._stable_state = stable_state
+        self._proposer = proposer
+        self._start_number = start_number
         self._has_announced = False
 
-    def announce(self, ev: RestartAsked) -> None:
+    def announce(self, ev: RestartRequested) -> None:
         def on_outcome(state: str, _: str) -> None:
             if state == "done":
                 self._env.emit(ExtendWatchdog(ev.window_ms))
 
-        leaves_arrays = self._outlives and self._env.me in self._ledger.runners
-        if leaves_arrays and self._ledger.cluster.level >= SetRestart.SINCE:
+        leaves_arrays = (
+            self._arrays_outlive_daemon and self._env.me in self._stable_state.running_incarnations
+        )
+        if leaves_arrays and self._stable_state.cluster.level >= SetRestart.SINCE:
             self._has_announced = True
-            self._asks.own(SetRestart(Restart(self._env.me, self._start, ev.window_ms)), on_outcome)
+            self._proposer.propose_internal(
+                SetRestart(Restart(self._env.me, self._start_number, ev.window_ms)), on_outcome
+            )
 
     def withdraw(self) -> None:
         """Withdraw an earlier daemon's announcement. Call this only after a feed under a lease."""
-        restart = self._ledger.cluster.restart_of(self._env.me)
-        if restart is not None and restart.start < self._start and not self._has_announced:
-            self._asks.own(SetRestart(Restart(self._env.me, self._start, 0)), lambda *_: None)
+        restart = self._stable_state.cluster.restart_of(self._env.me)
+        if (
+            restart is not None
+            and restart.start_number < self._start_number
+            and not self._has_announced
+        ):
+            self._proposer.propose_internal(
+                SetRestart(Restart(self._env.me, self._start_number, 0)), lambda *_: None
+            )

@@ -7,7 +7,7 @@ IDLE_AFTER_MS = 5_000
 """This must outlast a resync window, since a write is not counted while it is suspended."""
 
 
-class Activity:
+class WriteActivity:
     """Tracks whether this node has recently written to one array."""
 
     def __init__(self) -> None:

@@ -4,29 +4,32 @@ md takes the largest size among the members that it sees at the start. Once that
 node starts the array with it, whichever members are left.
 """
 
-from mdcluster.core.features import required_level
-from mdcluster.core.ledger import Ledger
-from mdcluster.core.local.asks import Asks
-from mdcluster.core.model import ArrayId, Life, RaiseBlockSize
+from mdcluster.core.local.proposer import Proposer
+from mdcluster.core.model.changes import RaiseBlockSize
+from mdcluster.core.model.features import required_level
+from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.quorum.stable_state import StableState
 
 
 class BlockSizes:
     """Proposes a block size that exceeds the committed size, once the feature level allows it."""
 
-    def __init__(self, me: Life, ledger: Ledger, asks: Asks) -> None:
-        self._me, self._ledger, self._asks = me, ledger, asks
+    def __init__(self, me: Incarnation, stable_state: StableState, proposer: Proposer) -> None:
+        self._me, self._stable_state, self._proposer = me, stable_state, proposer
         self._waiting: dict[ArrayId, RaiseBlockSize] = {}
 
     def on_applied(self, key: str, block_bytes: int) -> None:
         """Check md's block size after an apply. `block_bytes` is 0 if the array is not running."""
         self._waiting.pop(ArrayId(key), None)
-        state = self._ledger.array(key)
+        state = self._stable_state.array(key)
         if state is not None and self._me in state.running and block_bytes > state.block_bytes:
             self._waiting[state.uuid] = RaiseBlockSize(state.uuid, block_bytes)
         self.propose()
 
     def propose(self) -> None:
         for change in list(self._waiting.values()):
-            if required_level(change) <= self._ledger.cluster.level:
+            if required_level(change) <= self._stable_state.cluster.level:
                 del self._waiting[change.array]
-                self._asks.own(change, lambda *_: None)  # after a refusal, the next apply retries
+                self._proposer.propose_internal(
+                    change, lambda *_: None
+                )  # after a refusal, the next apply retries

@@ -33,38 +33,28 @@ Shutdown:
 from collections.abc import Callable, Iterator
 from enum import Enum, auto
 
-from mdcluster.core.cures import DEVICE, Hint, mdcadm, to_start, to_stop
-from mdcluster.core.effects import LeaveArray, Stopped
+from mdcluster.core.effects import LeaveArray, ShutdownComplete
 from mdcluster.core.env import Env
 from mdcluster.core.events import (
-    ArrayAdopted,
-    ArrayKept,
+    AdoptedElsewhere,
+    ArrayInUse,
     ArrayLeft,
     MemberFailed,
     MembersOverwritten,
     StoppedUncleanly,
 )
-from mdcluster.core.local.asks import Asks
-from mdcluster.core.local.holds import Holds
+from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.model import (
-    ARRAYS_MAX,
-    SMALL_ARRAYS_MAX,
-    ArrayId,
-    ArrayState,
-    DeviceId,
-    Doubt,
-    EndLife,
-    FailMember,
-    LeaveRecord,
-    LeaveRunner,
-    MemberState,
-)
-from mdcluster.core.ranges import Ranges
-from mdcluster.core.reasons import Code, reason_of
+from mdcluster.core.local.suspensions import Suspensions
+from mdcluster.core.model.array import ArrayState, LeaveRecord, MemberState
+from mdcluster.core.model.changes import EndIncarnation, FailMember, FailureKind, RemoveRunningNode
+from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments, stop_arguments
+from mdcluster.core.model.ids import ARRAYS_MAX, SMALL_ARRAYS_MAX, ArrayId, DeviceId
+from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.core.model.waits import Wait, WaitCause
+from mdcluster.core.rules.data_loss import is_dispensable
 from mdcluster.core.rules.geometry import survives_without
-from mdcluster.core.rules.loss import is_dispensable
-from mdcluster.core.waits import Cause, Wait
 
 FAILED_TIMER = "failed"
 LEFT_TIMER = "left"
@@ -73,14 +63,14 @@ SHUTDOWN_TIMER = "shutdown"
 NO_VOTER = "this node is no longer a voter"
 SHUTTING_DOWN = "this node is shutting down"
 
-STOPS = "the daemon is stopping"
+DAEMON_STOPPING = "the daemon is stopping"
 
 NOT_RUNNING = "the array was not running when the daemon started"
 STOPPED_BEFORE = "the previous daemon stopped the array"
 UNCLEAN_STOP = "a write may have reached only some members, so a resync is needed"
 LAST_COPY_LOST = "a member failed on this node just as it became the last good member"
 
-REFUSAL_SHOWN_MS = 60_000
+IO_ERROR_REPORT_MS = 60_000
 
 SHUTDOWN_MS = 3_000
 """How long a clean shutdown may take before the process exits anyway."""
@@ -106,38 +96,42 @@ class Departures:
         self,
         env: Env,
         replica: Replica,
-        holds: Holds,
-        asks: Asks,
+        suspensions: Suspensions,
+        proposer: Proposer,
         *,
-        still: Callable[[], bool],
-        stay: Callable[[ArrayId], int],
-        outlives: bool,
+        quiesce: Callable[[], bool],
+        join_epoch_in: Callable[[ArrayId], int],
+        arrays_outlive_daemon: bool,
         behind: bool = False,
     ) -> None:
         """Connect the callbacks.
 
-        `still` stops all copying and returns whether it has ended. `stay` returns this node's join
-        number in an array, or 0. `outlives` means that arrays keep running without the daemon.
+        `quiesce` stops all copying and returns whether it has ended. `join_epoch_in` returns this node's join
+        number in an array, or 0. `arrays_outlive_daemon` means that arrays keep running without the daemon.
         `behind` means that an earlier daemon may have prepared an array for this incarnation.
         """
         self._env = env
-        self._still = still
-        self._stay = stay
-        self._outlives = outlives
+        self._quiesce = quiesce
+        self._join_epoch_in = join_epoch_in
+        self._arrays_outlive_daemon = arrays_outlive_daemon
         self.behind = behind
-        self.kept: dict[ArrayId, str] = {}  # arrays that keep running at shutdown, and why
+        self.kept_running: dict[ArrayId, str] = {}  # arrays that keep running at shutdown, and why
         self._replica = replica
-        self._holds = holds
-        self._asks = asks
+        self._suspensions = suspensions
+        self._proposer = proposer
         self.left: dict[ArrayId, str] = {}  # arrays that this node stays out of, and why
         self._rejoin: dict[ArrayId, Rejoin] = {}
         self._leaving: set[ArrayId] = set()  # arrays that md is stopping
-        self._unlisted: set[ArrayId] = set()  # arrays that a commit has shown without this node
+        self._departure_committed: set[ArrayId] = (
+            set()
+        )  # arrays that a commit has shown without this node
         self._adopted: set[ArrayId] = set()  # arrays being left as another cluster adopted a member
         self._prepared: dict[ArrayId, None] = {}  # arrays prepared for a join, oldest first
         self._uncommitted: dict[ArrayId, LeaveRecord] = {}
-        self.recorded: dict[ArrayId, LeaveRecord] = {}  # leave records of earlier daemons
-        self._refusals: dict[ArrayId, tuple[MemberFailed, int]] = {}  # last refused I/O, and when
+        self.leave_records: dict[ArrayId, LeaveRecord] = {}  # leave records of earlier daemons
+        self._refused_requests: dict[
+            ArrayId, tuple[MemberFailed, int]
+        ] = {}  # last refused I/O, and when
         self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # evidence of foreign writes
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # sent with `FailMember`
         self.may_record: Callable[[], bool] = lambda: False
@@ -149,9 +143,9 @@ class Departures:
     def member_failed(self, ev: MemberFailed) -> None:
         self._replica.note_failed(ev.array, ev.device)
         self._env.notify("member_failed", array=ev.array, device=ev.device, why=ev.why)
-        if ev.doubt is Doubt.REFUSED:
-            self._refusals[ev.array] = ev, self._env.now_ms
-        self.propose_failure(ev.array, ev.device, ev.why, ev.doubt)
+        if ev.kind is FailureKind.REFUSED:
+            self._refused_requests[ev.array] = ev, self._env.now_ms
+        self.propose_failure(ev.array, ev.device, ev.why, ev.kind)
 
     def members_overwritten(self, ev: MembersOverwritten) -> None:
         """Propose to fail overwritten members. The event repeats, so a refusal needs no retry."""
@@ -168,16 +162,20 @@ class Departures:
                 if device not in known:
                     self._env.notify("member_failed", array=ev.array, device=device, why=why)
                 failure = FailMember(ev.array, device, why, rewritten=True, io_error=True)
-                self._asks.own(failure, lambda *_: None)
+                self._proposer.propose_internal(failure, lambda *_: None)
 
     def propose_failure(
-        self, array: ArrayId, device: DeviceId, why: str, doubt: Doubt = Doubt.NONE
+        self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind = FailureKind.NONE
     ) -> None:
         """Propose to fail a member. If its data may be wrong, no other node can overrule that."""
         if array in self._adopted:
             return
-        seen_by = None if doubt in (Doubt.MISSED, Doubt.REWRITTEN) else self._env.me.node
-        rewritten, unreachable = doubt is Doubt.REWRITTEN, doubt is Doubt.UNREACHABLE
+        seen_by = (
+            None
+            if kind in (FailureKind.MISSED_WRITES, FailureKind.REWRITTEN)
+            else self._env.me.node
+        )
+        rewritten, unreachable = kind is FailureKind.REWRITTEN, kind is FailureKind.UNREACHABLE
         found = self.bad_sectors.pop((array, device), ())
         change = FailMember(
             array, device, why, seen_by, rewritten, True, unreachable, bad_sectors=found
@@ -185,19 +183,21 @@ class Departures:
 
         def outcome(state: str, text: str) -> None:
             if state == "refused":
-                self._on_refused(change, doubt, text)
+                self._on_refused(change, kind, text)
 
-        self._asks.own(change, outcome)
+        self._proposer.propose_internal(change, outcome)
 
-    def _on_refused(self, change: FailMember, doubt: Doubt, refusal: str) -> None:
+    def _on_refused(self, change: FailMember, kind: FailureKind, refusal: str) -> None:
         """Handle a refused member failure: leave the array, retry, or fail the blocked writes."""
         array, device = change.array, change.device
-        again = (FAILED_TIMER, array, device, change.why, doubt.value)
-        useless = doubt is Doubt.MISSED  # md has dropped the member, so no later state can apply
+        again = (FAILED_TIMER, array, device, change.why, kind.value)
+        useless = (
+            kind is FailureKind.MISSED_WRITES
+        )  # md has dropped the member, so no later state can apply
         state = self._replica.newest(array) if useless else self._replica.states.get(array)
         member = state.member(device) if state else None
         if array in self._replica.catching_up and not useless:
-            self._env.after(again, self._env.timing.retry_max_ms)
+            self._env.set_timer_in(again, self._env.timing.retry_max_ms)
             return
         if state is None or member is None or member.state is MemberState.FAULTY:
             return
@@ -206,15 +206,15 @@ class Departures:
         newest = self._replica.newest(array) or state
         # The writer may know before this node does that the member is the last copy.
         by_policy = self.local_fault == "leave" and survives_without(newest, device)
-        stays = doubt in (Doubt.UNREACHABLE, Doubt.REFUSED) and not by_policy
+        stays = kind in (FailureKind.UNREACHABLE, FailureKind.REFUSED) and not by_policy
         if reason_of(refusal).code == Code.LEAVE_ARRAY and not stays:
             self.leave(array, refusal)
         elif survives_without(state, device):
-            self._env.after(again, self._env.timing.retry_max_ms)
+            self._env.set_timer_in(again, self._env.timing.retry_max_ms)
         elif useless:
             self.leave(array, f"md on this host set the last good member faulty: {change.why}")
         else:
-            self._replica.give_up(array, device)
+            self._replica.fail_blocked_writes(array, device)
 
     def member_lost(self, array: ArrayId) -> None:
         """Leave the array if an apply needs a last copy that md has dropped. No retry can help."""
@@ -228,7 +228,7 @@ class Departures:
         if ev.array not in self.left:
             self.leave(ev.array, UNCLEAN_STOP, rejoin=Rejoin.AT_ONCE)
 
-    def array_adopted(self, ev: ArrayAdopted) -> None:
+    def array_adopted(self, ev: AdoptedElsewhere) -> None:
         state = self._replica.newest(ev.array)
         listed = state is not None and self._env.me in state.running
         if ev.array in self._replica.running or (listed and ev.array not in self.left):
@@ -240,14 +240,14 @@ class Departures:
     ) -> None:
         """Stop the array on this node, even if it never fully started, and stay out of it."""
         self.left[array], self._rejoin[array] = why, rejoin
-        self._unlisted.discard(array)
+        self._departure_committed.discard(array)
         if array not in self._leaving:
             self._env.notify("array_left", array=array, why=why)
             self._stop(array, force=force)
 
     def _stop(self, array: ArrayId, *, force: bool) -> None:
         self._leaving.add(array)
-        self._replica.leaving(array)
+        self._replica.on_stopping(array)
         self._env.emit(LeaveArray(array, force))
 
     def still_runs(self, array: ArrayId) -> bool:
@@ -264,96 +264,100 @@ class Departures:
         """Propose an unclean departure from an array that lists this node but is not running."""
         self.left[array], self._rejoin[array] = NOT_RUNNING, Rejoin.AT_ONCE
         self._env.notify("array_not_running", array=array, why=NOT_RUNNING)
-        self.propose_left(array, self._stay(array), clean=False)
+        self.propose_departure(array, self._join_epoch_in(array), clean=False)
 
     def before_apply(self, state: ArrayState) -> None:
         """Stay out if an earlier daemon's leave record matches `state`.
 
         The check at start-up misses this case if the journal has a newer, uncommitted entry.
         """
-        record = self.recorded.get(state.uuid)
-        if record is not None and record.is_about(state) and state.uuid not in self.left:
+        record = self.leave_records.get(state.uuid)
+        if record is not None and record.applies_to(state) and state.uuid not in self.left:
             self.left[state.uuid], self._rejoin[state.uuid] = STOPPED_BEFORE, Rejoin.AT_ONCE
-            self._unlisted.discard(state.uuid)
-            self.propose_left(state.uuid, record.stay, clean=record.clean)
+            self._departure_committed.discard(state.uuid)
+            self.propose_departure(state.uuid, record.join_epoch, clean=record.clean)
 
     def array_left(self, ev: ArrayLeft) -> None:
         clean = ev.clean and not self._replica.failures_pending(ev.array)
         me, applied = self._env.me, self._replica.states.get(ev.array)
         # Use the applied join number, since an uncommitted number may be given out again.
         if applied is not None and me in applied.running and (slot := applied.slot_of(me)):
-            self._uncommitted[ev.array] = LeaveRecord(ev.array, me, slot.stay, clean)
-        self._holds.left(ev.array)
+            self._uncommitted[ev.array] = LeaveRecord(ev.array, me, slot.join_epoch, clean)
+        self._suspensions.on_array_stopped(ev.array)
         self._adopted.discard(ev.array)
-        self.kept.pop(ev.array, None)
-        self._replica.left(ev.array)
+        self.kept_running.pop(ev.array, None)
+        self._replica.on_stopped(ev.array)
         self._leaving.discard(ev.array)
         # If a released array has been prepared since its release, it is being adopted again.
-        if ev.array in self._prepared or not self._replica.is_gone(ev.array):
-            self.propose_left(ev.array, self._stay(ev.array), clean=clean)
+        if ev.array in self._prepared or not self._replica.is_released(ev.array):
+            self.propose_departure(ev.array, self._join_epoch_in(ev.array), clean=clean)
 
-    def array_kept(self, ev: ArrayKept) -> None:
+    def array_in_use(self, ev: ArrayInUse) -> None:
         """Cancel the departure from an array that is in use, so that it outlives the daemon."""
         self._leaving.discard(ev.array)
         self.left.pop(ev.array, None)
-        self.kept[ev.array] = ev.why
-        self._replica.kept(ev.array)
+        self.kept_running[ev.array] = ev.why
+        self._replica.on_stop_cancelled(ev.array)
         self._env.notify("array_kept", array=ev.array, why=ev.why)
 
-    def propose_left(self, array: ArrayId, stay: int, *, clean: bool) -> None:
+    def propose_departure(self, array: ArrayId, join_epoch: int, *, clean: bool) -> None:
         """Propose this node's departure until it is committed, since other nodes wait for it.
 
-        `stay` names the join that ended, so that a late proposal cannot end a later join.
+        `join_epoch` names the join that ended, so that a late proposal cannot end a later join.
         """
 
         def outcome(state: str, text: str) -> None:
-            settled = array in self._unlisted or self._replica.is_gone(array)
+            settled = array in self._departure_committed or self._replica.is_released(array)
             if state == "refused" and not settled:
-                key = (LEFT_TIMER, array, str(stay), "clean" if clean else "dirty")
-                self._env.after(key, self._env.timing.retry_max_ms)
+                key = (LEFT_TIMER, array, str(join_epoch), "clean" if clean else "dirty")
+                self._env.set_timer_in(key, self._env.timing.retry_max_ms)
 
-        change = LeaveRunner if clean else EndLife
-        self._asks.own(change(array, self._env.me, stay), outcome)
+        change = RemoveRunningNode if clean else EndIncarnation
+        self._proposer.propose_internal(change(array, self._env.me, join_epoch), outcome)
 
     def state_applied(self, state: ArrayState) -> None:
         if self._env.me not in state.running:
-            self._unlisted.add(state.uuid)
+            self._departure_committed.add(state.uuid)
             self._overwritten.pop(state.uuid, None)
             self._uncommitted.pop(state.uuid, None)
-            self.kept.pop(state.uuid, None)
+            self.kept_running.pop(state.uuid, None)
             rejoin = self._rejoin.get(state.uuid)
             if rejoin is Rejoin.AT_ONCE or (rejoin is Rejoin.IF_NOBODY_RUNS and not state.running):
                 del self._rejoin[state.uuid]
                 self.left.pop(state.uuid, None)  # this node may now join the array again
 
-    def voter_again(self) -> None:
+    def on_vote_restored(self) -> None:
         """Allow rejoining the arrays that this node left when it lost its vote."""
         for array, why in list(self.left.items()):
-            if why == NO_VOTER and array in self._unlisted:
+            if why == NO_VOTER and array in self._departure_committed:
                 del self.left[array]
 
     def forget(self, array: ArrayId) -> None:
         """Drop all state of a released array. If the array is adopted again, it starts afresh."""
         self.left.pop(array, None)
         self._rejoin.pop(array, None)
-        self._unlisted.discard(array)
+        self._departure_committed.discard(array)
         self._uncommitted.pop(array, None)
-        self._refusals.pop(array, None)
+        self._refused_requests.pop(array, None)
         self._overwritten.pop(array, None)
         self._prepared.pop(array, None)
 
-    def assemble_asked(self, array: ArrayId) -> None:
+    def on_assemble_requested(self, array: ArrayId) -> None:
         """Allow rejoining an array, because an administrator ran --assemble on this node."""
-        if array in self._unlisted:
+        if array in self._departure_committed:
             self.left.pop(array, None)
             self._rejoin.pop(array, None)
 
     def waiting(self) -> list[Wait]:
         """Return the waits for arrays that this node has left, and for failing last copies."""
-        lately = (x for x in self._refusals.values() if self._env.now_ms < x[1] + REFUSAL_SHOWN_MS)
+        lately = (
+            x
+            for x in self._refused_requests.values()
+            if self._env.now_ms < x[1] + IO_ERROR_REPORT_MS
+        )
         return [
-            *(self._left(array, why) for array, why in self.left.items()),
-            *(self._refused(ev) for ev, _ in lately),
+            *(self._departure_wait(array, why) for array, why in self.left.items()),
+            *(self._io_error_wait(ev) for ev, _ in lately),
             *self._last_copies_overwritten(),
         ]
 
@@ -363,38 +367,42 @@ class Departures:
             for device, why in found.items():
                 if state is not None and not is_dispensable(state, device, found):
                     text = f"may return wrong data, and has no intact copy: {why}"
-                    stop, name = mdcadm(*to_stop(state.name), risky=True), state.name
+                    stop, name = mdcadm(*stop_arguments(state.name), risky=True), state.name
                     ends = Hint(
                         "you accept this member: ",
                         stop.then("--assemble", "--force", name, DEVICE),
                         "; or you go back to an older copy: ",
                         stop.then("--forget", name).then("--adopt", "--force", DEVICE),
                     )
-                    yield Wait(array, Cause.MEMBER, text, (device,), ends)
+                    yield Wait(array, WaitCause.MEMBER, text, (device,), ends)
 
-    def _refused(self, ev: MemberFailed) -> Wait:
+    def _io_error_wait(self, ev: MemberFailed) -> Wait:
         text = f"requests fail on {self._env.name}: the last copy refuses them ({ev.why})"
         ends = (
             "none has failed for a minute; check the disk for a full thin pool or write protection"
         )
-        return Wait(ev.array, Cause.IO_ERROR, text, (ev.device,), ends)
+        return Wait(ev.array, WaitCause.IO_ERROR, text, (ev.device,), ends)
 
-    def _left(self, array: ArrayId, why: str) -> Wait:
+    def _departure_wait(self, array: ArrayId, why: str) -> Wait:
         me = (self._env.name,)
         if array in self._leaving:
             ends = "all I/O to the members has finished and the array is closed on this node"
-            return Wait(array, Cause.LEAVING, f"stopping on this node: {why}", me, ends)
-        if array not in self._unlisted:
+            return Wait(array, WaitCause.LEAVING, f"stopping on this node: {why}", me, ends)
+        if array not in self._departure_committed:
             ends = "the cluster has committed the local stop"
-            return Wait(array, Cause.LEAVING, f"stopped on this node: {why}", me, ends)
+            return Wait(array, WaitCause.LEAVING, f"stopped on this node: {why}", me, ends)
         state = self._replica.newest(array)
-        start = to_start(state.name, exclusive=state.exclusive) if state else ("--assemble", array)
+        start = (
+            start_arguments(state.name, exclusive=state.exclusive)
+            if state
+            else ("--assemble", array)
+        )
         ends = Hint("you run ", mdcadm(*start, node=self._env.name), ", or its daemon restarts")
-        return Wait(array, Cause.LEFT, f"this node left the array: {why}", me, ends)
+        return Wait(array, WaitCause.LEFT, f"this node left the array: {why}", me, ends)
 
     # --- clean shutdown ---------------------------------------------------------------------
 
-    def prepares(self, array: ArrayId) -> None:
+    def note_prepared(self, array: ArrayId) -> None:
         """Note that this node has offered to run the array, so a commit may list it."""
         self._prepared.pop(array, None)
         self._prepared[array] = None
@@ -404,21 +412,27 @@ class Departures:
     def shut_down(self) -> None:
         self.shutting_down = True
         for array in self._replica.inherited:
-            self.kept[array] = "this daemon has not yet applied the array's latest state"
+            self.kept_running[array] = "this daemon has not yet applied the array's latest state"
         running = self._replica.running
-        self._env.after((SHUTDOWN_TIMER,), SHUTDOWN_MS + shutdown_extra_ms(len(running)))
+        self._env.set_timer_in((SHUTDOWN_TIMER,), SHUTDOWN_MS + shutdown_extra_ms(len(running)))
         for array in self._prepared:
             if array not in running and array not in self.left:
-                self.left[array] = STOPS
-                self._stop(array, force=not self._outlives)  # md may be starting the array now
+                self.left[array] = DAEMON_STOPPING
+                self._stop(
+                    array, force=not self._arrays_outlive_daemon
+                )  # md may be starting the array now
 
     def on_shutdown_timer(self) -> None:
         left = tuple(self._uncommitted.values()) if self.may_record() else ()
-        self._env.emit(Stopped(self._run_on(), left))
+        self._env.emit(ShutdownComplete(self._surviving_arrays(), left))
 
-    def _run_on(self) -> tuple[ArrayId, ...]:
+    def _surviving_arrays(self) -> tuple[ArrayId, ...]:
         """Return the arrays that md may keep running after this process exits."""
-        here = (*self._replica.running, *self.kept, *self._leaving) if self._outlives else ()
+        here = (
+            (*self._replica.running, *self.kept_running, *self._leaving)
+            if self._arrays_outlive_daemon
+            else ()
+        )
         return tuple(sorted(self._replica.inherited.union(here)))
 
     def try_stop(self) -> None:
@@ -428,13 +442,20 @@ class Departures:
         going = [
             state.uuid
             for key, state in self._replica.states.items()
-            if key not in self._leaving and key not in self.kept and self._replica.runs(state)
+            if key not in self._leaving
+            and key not in self.kept_running
+            and self._replica.runs(state)
         ]
         for array in going:
-            self.leave(array, STOPS, force=not self._outlives)
-        if going or self._leaving or self._asks.pending or (self.kept and not self._still()):
+            self.leave(array, DAEMON_STOPPING, force=not self._arrays_outlive_daemon)
+        if (
+            going
+            or self._leaving
+            or self._proposer.pending
+            or (self.kept_running and not self._quiesce())
+        ):
             return
-        if self._outlives and self.behind:
+        if self._arrays_outlive_daemon and self.behind:
             return
         self._env.timers.cancel((SHUTDOWN_TIMER,))
         self.on_shutdown_timer()

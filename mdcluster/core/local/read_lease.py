@@ -19,11 +19,14 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.effects import AllowReads
 from mdcluster.core.env import TimerKey
-from mdcluster.core.ledger import gone_at
-from mdcluster.core.messages import Advice, ApplyEntry, Consult
-from mdcluster.core.model import ZERO, ArrayId, ArrayState, DeviceId, Entry, MarkMembers, NodeId
+from mdcluster.core.messages import ApplyEntry, DryRun, DryRunReply
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import BumpEventCount
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, NodeId
+from mdcluster.core.model.waits import Wait, WaitCause
+from mdcluster.core.quorum.stable_state import tombstone_version
 from mdcluster.core.timing import Timing
-from mdcluster.core.waits import Cause, Wait
 
 if TYPE_CHECKING:
     from mdcluster.core.node import Node
@@ -56,21 +59,21 @@ class _Lease:
     revoked: bool = False  # an inherited or stopping array serves no reads until a commit applies
     confirmed_until_ms: dict[Source, int] = field(default_factory=dict)
     queries: dict[str, int] = field(default_factory=dict)  # the lease end that each query requests
-    asked_ms: int = -1
+    queried_ms: int = -1
     renew_ms: int = 0
     until_ms: int | None = None  # the deadline in the latest `AllowReads`
-    restore: bool = False  # reads were blocked, so the state must be applied again
-    restoring: bool = False
+    needs_reapply: bool = False  # reads were blocked, so the state must be applied again
+    reapplying: bool = False
 
 
 class ReadLeases:
     """A spectator's read leases. On a daemon that started as a voter, commits just pass through."""
 
-    def __init__(self, node: "Node", *, spectator: bool, start: int) -> None:
+    def __init__(self, node: "Node", *, spectator: bool, start_number: int) -> None:
         self._node = node
         self._env = node.env
         self._spectator = spectator
-        self._prefix = f"{node.me.boot_id}:{start}:read:"
+        self._prefix = f"{node.me.boot_id}:{start_number}:read:"
         self._serial = 0
         self._budget = QUERIES_MAX
         self._granted_term = 0
@@ -84,7 +87,7 @@ class ReadLeases:
 
     def _lease_of(self, array: ArrayId) -> _Lease:
         if not self._leases:
-            self._env.after((TIMER,), self._env.timing.heartbeat_ms)
+            self._env.set_timer_in((TIMER,), self._env.timing.heartbeat_ms)
         return self._leases.setdefault(array, _Lease())
 
     # --- commits -------------------------------------------------------------------------
@@ -97,16 +100,16 @@ class ReadLeases:
             return
         array = entry.state.uuid
         lease = self._lease_of(array)
-        if lease.entry is not None and entry.stamp <= lease.entry.stamp:
+        if lease.entry is not None and entry.version <= lease.entry.version:
             self._node.replica.on_apply(writer, msg)
             return
-        if lease.deferred is None or lease.deferred[1].entry.stamp <= entry.stamp:
+        if lease.deferred is None or lease.deferred[1].entry.version <= entry.version:
             lease.deferred, lease.renew_ms = (writer, msg), 0
-        self._admit(array)
+        self._apply_if_confirmed(array)
         if lease.deferred is not None:
             self._query(array)
 
-    def _admit(self, array: ArrayId) -> None:
+    def _apply_if_confirmed(self, array: ArrayId) -> None:
         lease = self._leases[array]
         if lease.deferred is None:
             return
@@ -124,10 +127,10 @@ class ReadLeases:
     def on_applied(self, entry: Entry) -> None:
         array = ArrayId(entry.key)
         lease = self._leases.get(array)
-        if lease is None or lease.entry is None or lease.entry.stamp != entry.stamp:
+        if lease is None or lease.entry is None or lease.entry.version != entry.version:
             return
-        lease.sources, lease.revoked, lease.restoring = sources_of(entry.state), False, False
-        lease.restore &= bool(lease.sources)
+        lease.sources, lease.revoked, lease.reapplying = sources_of(entry.state), False, False
+        lease.needs_reapply &= bool(lease.sources)
         self._update(array)
 
     # --- queries -------------------------------------------------------------------------
@@ -138,25 +141,27 @@ class ReadLeases:
 
     def _writer(self) -> NodeId | None:
         election = self._node.election
-        leased = election.has_lease or self._granted_term == self._node.ledger.term
+        leased = election.has_lease or self._granted_term == self._node.stable_state.term
         return self._node.known_writer() if leased else None
 
     def on_timer(self, _: TimerKey) -> None:
         self._budget = QUERIES_MAX
-        for array, lease in sorted(self._leases.items(), key=lambda item: item[1].asked_ms):
-            if self._is_gone(array, lease):
+        for array, lease in sorted(self._leases.items(), key=lambda item: item[1].queried_ms):
+            if self._is_released(array, lease):
                 del self._leases[array]
                 continue
             self._update(array)
             if (lease.sources or lease.deferred) and self._env.now_ms >= lease.renew_ms:
                 self._query(array)
         if self._leases:
-            self._env.after((TIMER,), self._env.timing.heartbeat_ms)
+            self._env.set_timer_in((TIMER,), self._env.timing.heartbeat_ms)
 
-    def _is_gone(self, array: ArrayId, lease: _Lease) -> bool:
+    def _is_released(self, array: ArrayId, lease: _Lease) -> bool:
         newest = lease.deferred[1].entry if lease.deferred else lease.entry
-        void = (newest.stamp if newest else ZERO) <= gone_at(self._node.ledger.cluster, array)
-        return void and self._node.replica.is_gone(array)
+        void = (newest.version if newest else ZERO_VERSION) <= tombstone_version(
+            self._node.stable_state.cluster, array
+        )
+        return void and self._node.replica.is_released(array)
 
     def _query(self, array: ArrayId) -> None:
         lease, writer = self._leases[array], self._writer()
@@ -166,32 +171,32 @@ class ReadLeases:
         self._serial += 1
         now_ms, timing = self._env.now_ms, self._env.timing
         # Leave one heartbeat to notice the end of the lease, and one for the driver to act on it.
-        usable_ms = timing.shrink(self._bound_ms) - 2 * timing.heartbeat_ms
+        usable_ms = timing.shorten_for_drift(self._bound_ms) - 2 * timing.heartbeat_ms
         query = f"{self._prefix}{self._serial}:{array}"
         lease.queries = {q: end_ms for q, end_ms in lease.queries.items() if end_ms > now_ms}
-        lease.queries[query], lease.asked_ms = now_ms + usable_ms, now_ms
-        consult = Consult(self._node.ledger.term, query, (MarkMembers(array),), False)
-        self._env.send(writer, consult, urgent=True)
+        lease.queries[query], lease.queried_ms = now_ms + usable_ms, now_ms
+        run = DryRun(self._node.stable_state.term, query, (BumpEventCount(array),), False)
+        self._env.send(writer, run, urgent=True)
 
     @property
     def _bound_ms(self) -> int:
         return read_lease_ms(self._env.timing, len(self._leases))
 
-    def on_advice(self, msg: Advice) -> None:
+    def on_dry_run_reply(self, msg: DryRunReply) -> None:
         array = ArrayId(msg.proposal.rpartition(":")[2])
         lease = self._leases.get(array)
         if lease is None or msg.plan is None or msg.proposal not in lease.queries:
             return
         end_ms, now_ms = lease.queries.pop(msg.proposal), self._env.now_ms
         confirmed = {s: at_ms for s, at_ms in lease.confirmed_until_ms.items() if at_ms > now_ms}
-        for outlook in msg.plan.outlooks:
-            for source in sources_of(outlook.before):
+        for change in msg.plan.changes:
+            for source in sources_of(change.before):
                 confirmed[source] = max(end_ms, confirmed.get(source, 0))
         lease.confirmed_until_ms = confirmed
-        self._admit(array)
+        self._apply_if_confirmed(array)
         self._update(array)
         if lease.deferred is None:
-            lease.renew_ms = lease.asked_ms + self._env.timing.election_max_ms // 2
+            lease.renew_ms = lease.queried_ms + self._env.timing.election_max_ms // 2
 
     # --- the lease -----------------------------------------------------------------------
 
@@ -206,20 +211,20 @@ class ReadLeases:
         if until_ms != lease.until_ms and (lease.sources or lease.revoked):
             self._env.emit(AllowReads(array, until_ms))
             if not until_ms:
-                lease.restore = True
+                lease.needs_reapply = True
                 self._env.notify("reads_blocked", array=array)
-            elif lease.restore and not lease.until_ms:
+            elif lease.needs_reapply and not lease.until_ms:
                 self._env.notify("reads_resumed", array=array)
             lease.until_ms = until_ms
         replica = self._node.replica
-        if until_ms and lease.restore and lease.entry and not replica.is_applying(array):
-            lease.restore, lease.restoring = False, True
+        if until_ms and lease.needs_reapply and lease.entry and not replica.is_applying(array):
+            lease.needs_reapply, lease.reapplying = False, True
             replica.apply_again(lease.entry)
 
     def waiting(self) -> list[Wait]:
         """Return a wait for each array that this spectator should serve but cannot."""
         return [
-            Wait(array, Cause.LEASE, *self._explain(array, lease))
+            Wait(array, WaitCause.LEASE, *self._explain(array, lease))
             for array, lease in sorted(self._leases.items())
             if self._is_blocked(lease) and array not in self._node.departures.left
         ]
@@ -227,7 +232,7 @@ class ReadLeases:
     def _is_blocked(self, lease: _Lease) -> bool:
         if not lease.sources and not lease.revoked:
             return lease.deferred is not None
-        return lease.restore or lease.restoring or (lease.until_ms or 0) <= self._env.now_ms
+        return lease.needs_reapply or lease.reapplying or (lease.until_ms or 0) <= self._env.now_ms
 
     def _explain(self, array: ArrayId, lease: _Lease) -> tuple[str, tuple[str, ...], str]:
         """Return the `text`, `by` and `ends` fields of the wait for a blocked array."""

@@ -5,40 +5,51 @@ A node acknowledges an entry only after it is durable, so a quorum's acknowledge
 No node reads an outdated member, because a write that failed on a member completes only after every
 node has stopped using that member:
 
-* `Apply` only drops the failed member. Blocked writes wait for the writer's `Release`, which it
+* `Apply` only drops the failed member. Blocked writes wait for the writer's `UnblockWrites`, which it
   sends once every node that runs the array has applied the commit or is fenced.
-* A newly started array also blocks its writes (md's `write-pending`) until that `Release`, since it
+* A newly started array also blocks its writes (md's `write-pending`) until that `UnblockWrites`, since it
   does not write to a failed member that other nodes may still read.
 * md's `active` state unblocks all writes at once, including writes that wait for a second failure
-  that the core has not seen. So `Activate` follows `Unblock` only after two clean samples of the
+  that the core has not seen. So `ResumeWrites` follows `UnblockMembers` only after two clean samples of the
   member states, taken `SAMPLE_GAP_MS` apart.
 * md may complete blocked writes earlier only if all other nodes have applied the failure
-  (`Hasten`). While md moves a suspended range, it can do nothing else until they complete.
-* An array from an earlier daemon is in an unknown state. Until the first `Release`, it counts as
+  (`FailEarly`). While md moves a suspended range, it can do nothing else until they complete.
+* An array from an earlier daemon is in an unknown state. Until the first `UnblockWrites`, it counts as
   newly started, and every faulty member is assumed to block writes.
 """
 
 import hashlib
 from collections.abc import Callable, Iterable
 
-from mdcluster.core.effects import Activate, Apply, Hasten, LeaveArray, SampleStates, Unblock
-from mdcluster.core.env import Env
-from mdcluster.core.events import Applied, Sampled
-from mdcluster.core.ledger import Ledger
-from mdcluster.core.messages import ApplyAck, ApplyEntry, Others, Release, Replicate, ReplicateAck
-from mdcluster.core.model import (
-    CLUSTER_KEY,
-    ZERO,
-    ArrayId,
-    ArrayState,
-    ClusterState,
-    DeviceId,
-    Entry,
-    Gone,
-    MemberState,
-    NodeId,
-    Stamp,
+from mdcluster.core.effects import (
+    Apply,
+    FailEarly,
+    LeaveArray,
+    ResumeWrites,
+    SampleMemberStates,
+    UnblockMembers,
 )
+from mdcluster.core.env import Env
+from mdcluster.core.events import Applied, MemberStatesSampled
+from mdcluster.core.messages import (
+    ApplyAck,
+    ApplyEntry,
+    PeerProgress,
+    Replicate,
+    ReplicateAck,
+    UnblockWrites,
+)
+from mdcluster.core.model.array import ArrayState, MemberState
+from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone
+from mdcluster.core.model.ids import (
+    CLUSTER_KEY,
+    ZERO_VERSION,
+    ArrayId,
+    CommitVersion,
+    DeviceId,
+    NodeId,
+)
+from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import survives_without
 
 TIMER = "release"
@@ -56,40 +67,50 @@ class Replica:
     def __init__(
         self,
         env: Env,
-        ledger: Ledger,
+        stable_state: StableState,
         applied_hook: Callable[[Entry], None],
-        released_hook: Callable[[ArrayState], None],
+        unblocked_hook: Callable[[ArrayState], None],
         stays_out: Callable[[str], bool],
     ) -> None:
         self._env = env
-        self._ledger = ledger
+        self._stable_state = stable_state
         self._applied_hook = applied_hook
-        self._released_hook = released_hook
+        self._unblocked_hook = unblocked_hook
         self._stays_out = stays_out
-        self.applied: dict[str, Stamp] = {}
-        self.released: dict[str, Stamp] = {}
+        self.applied: dict[str, CommitVersion] = {}
+        self.unblocked: dict[str, CommitVersion] = {}
         self.states: dict[str, ArrayState] = {}  # the states that the local driver has applied
         self._changed: list[str] = []  # the keys of `states` that changed since `take_changed`
         self.problems: dict[str, str] = {}
         self._applying: dict[str, Entry] = {}  # the newest entry handed to the driver
-        self._held_by: dict[str, set[DeviceId]] = {}  # failed members that still block writes
-        self._release_to: dict[str, Stamp] = {}
-        self._unlocking: dict[str, int] = {}  # clean samples so far, for arrays being unblocked
-        self._samples_asked: dict[str, int] = {}  # the number of unanswered `SampleStates` effects
+        self._blocking_members: dict[
+            str, set[DeviceId]
+        ] = {}  # failed members that still block writes
+        self._unblock_up_to: dict[str, CommitVersion] = {}
+        self._clean_samples: dict[str, int] = {}  # clean samples so far, for arrays being unblocked
+        self._samples_in_flight: dict[
+            str, int
+        ] = {}  # the number of unanswered `SampleMemberStates` effects
         # The non-faulty members of superseded states, which the driver may have started to use.
-        self._passed: dict[str, set[DeviceId]] = {}
+        self._superseded_members: dict[str, set[DeviceId]] = {}
         self._leaving: set[str] = set()  # arrays that the driver is stopping
-        self._starting: set[str] = set()  # newly started arrays, whose writes wait for `Release`
+        self._starting: set[str] = (
+            set()
+        )  # newly started arrays, whose writes wait for `UnblockWrites`
         self._inherited: set[str] = set()  # arrays from an earlier daemon, until the first apply
-        self._unsure: set[str] = set()  # arrays from an earlier daemon, until the first `Release`
+        self._inherited_blocked: set[str] = (
+            set()
+        )  # arrays from an earlier daemon, until the first `UnblockWrites`
         self._waiting_since_ms: dict[str, int] = {}  # when each array's writes began to block
         self._digest: int | None = None
-        self._gone: dict[str, Stamp] = {}  # the version up to which a released array is void
+        self._tombstones: dict[
+            str, CommitVersion
+        ] = {}  # the version up to which a released array is void
 
     def inherit(self, arrays: Iterable[ArrayId]) -> None:
         """Record the arrays that md was already running when this daemon started."""
         self._inherited.update(arrays)
-        self._unsure.update(arrays)
+        self._inherited_blocked.update(arrays)
 
     @property
     def inherited(self) -> frozenset[ArrayId]:
@@ -99,21 +120,21 @@ class Replica:
     @property
     def catching_up(self) -> list[str]:
         """The inherited arrays that have a stored entry and still wait for their first apply."""
-        return sorted(key for key in self._inherited if key in self._ledger.entries)
+        return sorted(key for key in self._inherited if key in self._stable_state.entries)
 
     @property
     def unknown(self) -> list[str]:
         """The inherited arrays for which this node has no entry."""
-        return sorted(key for key in self._inherited if key not in self._ledger.entries)
+        return sorted(key for key in self._inherited if key not in self._stable_state.entries)
 
     # --- persist -------------------------------------------------------------------------
 
     def on_replicate(self, sender: NodeId, msg: Replicate) -> None:
-        if self._ledger.store(msg.entry):
+        if self._stable_state.store(msg.entry):
             self._ack(sender, msg)
 
     def _ack(self, sender: NodeId, msg: Replicate) -> None:
-        self._env.send(sender, ReplicateAck(msg.term, msg.entry.key, msg.entry.stamp))
+        self._env.send(sender, ReplicateAck(msg.term, msg.entry.key, msg.entry.version))
 
     # --- apply ---------------------------------------------------------------------------
 
@@ -123,95 +144,101 @@ class Replica:
         A spectator stores it too, because its answer counts as a stored copy if it becomes a voter.
         """
         entry = msg.entry
-        if entry.stamp <= self._gone.get(entry.key, ZERO):
+        if entry.version <= self._tombstones.get(entry.key, ZERO_VERSION):
             return  # a late message about an array that has been converted to plain md
-        self._ledger.store(entry)
-        self._ledger.note_projected(entry.key, msg.projected)
-        if entry.stamp <= self.applied.get(entry.key, ZERO):
+        self._stable_state.store(entry)
+        self._stable_state.note_on_members(entry.key, msg.on_members)
+        if entry.version <= self.applied.get(entry.key, ZERO_VERSION):
             self._answer(sender, entry.key, msg.term)
             return
         under_way = self._applying.get(entry.key)
-        if under_way is None or under_way.stamp < entry.stamp:
+        if under_way is None or under_way.version < entry.version:
             if under_way is not None and isinstance(under_way.state, ArrayState):
-                self._passed.setdefault(entry.key, set()).update(_good(under_way.state))
+                self._superseded_members.setdefault(entry.key, set()).update(
+                    _non_faulty(under_way.state)
+                )
             if isinstance(entry.state, ArrayState) and entry.key in self.states:
                 self._note_waiting(entry.state.uuid)
             self._applying[entry.key] = entry
-            self._start(entry)
-            if self.applied.get(entry.key) == entry.stamp:
+            self._begin_apply(entry)
+            if self.applied.get(entry.key) == entry.version:
                 self._answer(sender, entry.key, msg.term)
         else:
             if under_way == entry:
-                self._hasten(entry.state, msg.others)
+                self._fail_early(entry.state, msg.peer_progress)
             if entry.key not in self.problems and entry.key not in self._leaving:
-                self.answer(sender, entry.key, msg.term, "", under_way=under_way.stamp)
+                self.answer(sender, entry.key, msg.term, "", under_way=under_way.version)
 
-    def _hasten(self, state: ArrayState | ClusterState, others: Others) -> None:
-        """Emit `Hasten` if md may be waiting for a failed member and no other node is behind.
+    def _fail_early(self, state: ArrayState | ClusterState, progress: PeerProgress) -> None:
+        """Emit `FailEarly` if md may be waiting for a failed member and no other node is behind.
 
         `state` need not show that failure. The member may have been removed or re-added since,
         and the last good member is never failed.
         """
-        if not isinstance(state, ArrayState) or others is Others.BEHIND:
+        if not isinstance(state, ArrayState) or progress is PeerProgress.BEHIND:
             return
         failed = (*_failed(state), *self._removed(state))
         if failed or self.failures_pending(state.uuid):
-            self._env.emit(Hasten(state.uuid, failed, free=others is Others.DONE))
+            self._env.emit(
+                FailEarly(state.uuid, failed, applied_everywhere=progress is PeerProgress.DONE)
+            )
 
     def _removed(self, new: ArrayState) -> list[DeviceId]:
         """Return the devices that md may still have here, but that are not members of `new`."""
         old = self.states.get(new.uuid)
         attached = {m.device for m in old.members} if old is not None else set()
-        attached.update(self._passed.get(new.uuid, ()), self._held_by.get(new.uuid, ()))
+        attached.update(
+            self._superseded_members.get(new.uuid, ()), self._blocking_members.get(new.uuid, ())
+        )
         return sorted(device for device in attached if new.member(device) is None)
 
-    def _start(self, entry: Entry) -> None:
+    def _begin_apply(self, entry: Entry) -> None:
         if entry.key in self._leaving:
-            return  # `_goes_on` applies the entry once the stop has ended
+            return  # `_resume_applying` applies the entry once the stop has ended
         if entry.key == CLUSTER_KEY or self._stays_out(entry.key):
-            self.on_applied(Applied(entry.key, entry.stamp, ""))
+            self.on_applied(Applied(entry.key, entry.version, ""))
         else:
             self._env.emit(Apply(entry))
 
-    def take_gone(self, gone: tuple[Gone, ...]) -> list[ArrayId]:
+    def note_tombstones(self, gone: tuple[Tombstone, ...]) -> list[ArrayId]:
         """Record the tombstones of released arrays, and return the newly released arrays."""
-        new = [g for g in gone if self._gone.get(g.array, ZERO) < g.stamp]
-        self._gone = {g.array: g.stamp for g in gone}
+        new = [g for g in gone if self._tombstones.get(g.array, ZERO_VERSION) < g.version]
+        self._tombstones = {g.array: g.version for g in gone}
         for one in new:
-            if self._newest(one.array) <= one.stamp:
+            if self._newest(one.array) <= one.version:
                 self._forget(one)
         return [g.array for g in new]
 
-    def is_gone(self, array: ArrayId) -> bool:
+    def is_released(self, array: ArrayId) -> bool:
         """Return whether the array was released and has not been adopted again since."""
-        return array in self._gone and self._newest(array) <= self._gone[array]
+        return array in self._tombstones and self._newest(array) <= self._tombstones[array]
 
-    def _forget(self, gone: Gone) -> None:
+    def _forget(self, tombstone: Tombstone) -> None:
         """Drop a released array, and stop it if it still runs here, as it can on a spectator."""
-        array = gone.array
+        array = tombstone.array
         state = self.states.get(array)
         if state is not None and state.running:
             self._env.emit(LeaveArray(array))
-        for stamps in (self.applied, self.released, self._release_to):
-            stamps.pop(array, None)
+        for versions in (self.applied, self.unblocked, self._unblock_up_to):
+            versions.pop(array, None)
         self.problems.pop(array, None)
-        self._passed.pop(array, None)
+        self._superseded_members.pop(array, None)
         self._applying.pop(array, None)
-        self.left(array)
+        self.on_stopped(array)
         self._digest = None
 
-    def _newest(self, array: ArrayId) -> Stamp:
+    def _newest(self, array: ArrayId) -> CommitVersion:
         """Return the array's newest version that is stored, applied or being applied here."""
         under_way = self._applying.get(array)
-        stored, applied = self._ledger.stamp(array), self.applied.get(array, ZERO)
-        return max(stored, applied, under_way.stamp if under_way else ZERO)
+        stored, applied = self._stable_state.version(array), self.applied.get(array, ZERO_VERSION)
+        return max(stored, applied, under_way.version if under_way else ZERO_VERSION)
 
     def retry(self, key: str) -> None:
         """Hand an entry that could not be applied to the driver again."""
         entry = self._applying.get(key)
         if entry is not None and key in self.problems:
             del self.problems[key]
-            self._start(entry)
+            self._begin_apply(entry)
 
     def is_applying(self, key: str) -> bool:
         return key in self._applying
@@ -219,11 +246,11 @@ class Replica:
     def apply_again(self, entry: Entry) -> None:
         """Hand the last applied entry to the driver once more."""
         self._applying[entry.key] = entry
-        self._start(entry)
+        self._begin_apply(entry)
 
     def on_applied(self, ev: Applied) -> None:
         entry = self._applying.get(ev.key)
-        if entry is None or entry.stamp != ev.stamp:
+        if entry is None or entry.version != ev.version:
             return  # a newer entry is being applied, and its result will cover both
         if ev.problem:
             self.problems[ev.key] = ev.problem
@@ -231,7 +258,7 @@ class Replica:
         self.problems.pop(ev.key, None)
         del self._applying[ev.key]
         self._digest = None
-        self.applied[ev.key] = ev.stamp
+        self.applied[ev.key] = ev.version
         if isinstance(entry.state, ArrayState) and not self._stays_out(ev.key):
             self._note_waiting(entry.state.uuid)
             self._note_start(entry.state)
@@ -240,7 +267,7 @@ class Replica:
             self._changed.append(ev.key)
         self._inherited.discard(ev.key)
         self._applied_hook(entry)
-        self._try_release(ev.key)
+        self._try_unblock(ev.key)
 
     def take_changed(self) -> list[str]:
         changed, self._changed = self._changed, []
@@ -250,27 +277,33 @@ class Replica:
         self._env.send(writer, ApplyAck(term, key, self.applied[key], ""))
 
     def answer(
-        self, writer: NodeId, key: str, term: int, problem: str, *, under_way: Stamp = ZERO
+        self,
+        writer: NodeId,
+        key: str,
+        term: int,
+        problem: str,
+        *,
+        under_way: CommitVersion = ZERO_VERSION,
     ) -> None:
         """Send the writer the version that this node has applied, and any problem."""
-        applied = self.applied.get(key, ZERO)
+        applied = self.applied.get(key, ZERO_VERSION)
         self._env.send(writer, ApplyAck(term, key, applied, problem, under_way))
 
     @property
     def digest(self) -> int:
         """A hash of all applied and unblocked versions, by which the writer detects a lag."""
         if self._digest is None:
-            self._digest = digest(self.applied, self.released)
+            self._digest = digest(self.applied, self.unblocked)
         return self._digest
 
     # --- member failures and unblocking writes --------------------------------------------
 
     def _note_start(self, new: ArrayState) -> None:
-        """Note if `new` starts the array here, in which case its writes wait for `Release`."""
+        """Note if `new` starts the array here, in which case its writes wait for `UnblockWrites`."""
         old = self.states.get(new.uuid)
         if self._env.me not in new.running:
             self._starting.discard(new.uuid)
-            self._unsure.discard(new.uuid)
+            self._inherited_blocked.discard(new.uuid)
         elif old is None or self._env.me not in old.running:
             self._starting.add(new.uuid)
 
@@ -278,62 +311,64 @@ class Replica:
         """Note the members that `new` drops. md blocks writes until those members are unblocked."""
         old = self.states.get(new.uuid)
         if self._env.me not in new.running:
-            self._held_by.pop(new.uuid, None)
+            self._blocking_members.pop(new.uuid, None)
             return
-        was_good = self._passed.pop(new.uuid, set()) | (_good(old) if old is not None else set())
+        was_good = self._superseded_members.pop(new.uuid, set()) | (
+            _non_faulty(old) if old is not None else set()
+        )
         if new.uuid in self._inherited:
             was_good |= {m.device for m in new.members}
-        for device in was_good - _good(new):
-            self._held_by.setdefault(new.uuid, set()).add(device)
+        for device in was_good - _non_faulty(new):
+            self._blocking_members.setdefault(new.uuid, set()).add(device)
 
     def newest(self, array: ArrayId) -> ArrayState | None:
         """Return the array's newest stored state, which may be neither committed nor applied."""
-        return self._ledger.array(array)
+        return self._stable_state.array(array)
 
     def note_failed(self, array: ArrayId, device: DeviceId) -> None:
         """Note that md has failed a member by itself, and is blocking writes because of it."""
         self._note_waiting(array)
-        self._held_by.setdefault(array, set()).add(device)
-        if array in self._unlocking:
-            self._unlocking[array] = 0
-        if self.released.get(array, ZERO) == self.applied.get(array):
-            self._unlock(array)  # the failure may have been committed before md noticed it
+        self._blocking_members.setdefault(array, set()).add(device)
+        if array in self._clean_samples:
+            self._clean_samples[array] = 0
+        if self.unblocked.get(array, ZERO_VERSION) == self.applied.get(array):
+            self._unblock_members(array)  # the failure may have been committed before md noticed it
 
-    def give_up(self, array: ArrayId, device: DeviceId) -> None:
+    def fail_blocked_writes(self, array: ArrayId, device: DeviceId) -> None:
         """Let the blocked writes fail, because the last good member cannot be set faulty."""
-        if device in self._held_by.get(array, set()):
-            self._held_by[array].discard(device)
-            self._begin_unlocking(array, {device})
+        if device in self._blocking_members.get(array, set()):
+            self._blocking_members[array].discard(device)
+            self._begin_unblocking(array, {device})
 
-    def follows(self, array: str) -> bool:
+    def accepts_commits(self, array: str) -> bool:
         """Return whether commits are applied to the array. They are not while it is stopping."""
         return array not in self._leaving
 
-    def leaving(self, array: ArrayId) -> None:
-        """Apply nothing to the array until `left` or `kept` reports the result of its stop."""
+    def on_stopping(self, array: ArrayId) -> None:
+        """Apply nothing to the array until `on_stopped` or `on_stop_cancelled` reports the result of its stop."""
         self._leaving.add(array)
 
-    def left(self, array: ArrayId) -> None:
+    def on_stopped(self, array: ArrayId) -> None:
         """Drop the local state of an array that has stopped on this node."""
         self.states.pop(array, None)
         self._changed.append(array)
-        self._held_by.pop(array, None)
-        self._unlocking.pop(array, None)
+        self._blocking_members.pop(array, None)
+        self._clean_samples.pop(array, None)
         self._waiting_since_ms.pop(array, None)
         self._starting.discard(array)
         self._inherited.discard(array)
-        self._unsure.discard(array)
-        self._goes_on(array)
+        self._inherited_blocked.discard(array)
+        self._resume_applying(array)
 
-    def kept(self, array: ArrayId) -> None:
+    def on_stop_cancelled(self, array: ArrayId) -> None:
         """Resume applying commits to an array that keeps running because it is in use."""
-        self._goes_on(array)
+        self._resume_applying(array)
 
-    def _goes_on(self, array: ArrayId) -> None:
+    def _resume_applying(self, array: ArrayId) -> None:
         self._leaving.discard(array)
         entry = self._applying.get(array)
         if entry is not None:
-            self._start(entry)
+            self._begin_apply(entry)
 
     @property
     def busy(self) -> bool:
@@ -351,9 +386,9 @@ class Replica:
 
     def failures_pending(self, array: ArrayId) -> bool:
         """Return whether a member failure may be blocking the array's writes on this node."""
-        if array in self._unlocking or array in self._unsure:
+        if array in self._clean_samples or array in self._inherited_blocked:
             return True
-        return bool(self._held_by.get(array))
+        return bool(self._blocking_members.get(array))
 
     def _writes_wait(self, array: str) -> bool:
         pending = array in self._starting or self.failures_pending(ArrayId(array))
@@ -364,7 +399,7 @@ class Replica:
         entry, before = self._applying.get(array), self.states.get(array)
         if entry is None or before is None or not isinstance(entry.state, ArrayState):
             return False
-        in_use = _good(entry.state)
+        in_use = _non_faulty(entry.state)
         dropped = any(m.role >= 0 and m.device not in in_use for m in before.writable)
         return dropped and self.runs(before) and self.runs(entry.state)
 
@@ -373,8 +408,8 @@ class Replica:
         if not self._writes_wait(array) or array not in self._waiting_since_ms:
             self._waiting_since_ms[array] = self._env.now_ms
 
-    def unreleased(self) -> list[tuple[str, int]]:
-        """Return each array whose writes wait for a `Release`, with the wait so far in ms."""
+    def blocked_arrays(self) -> list[tuple[str, int]]:
+        """Return each array whose writes wait for a `UnblockWrites`, with the wait so far in ms."""
         since = self._waiting_since_ms.items()
         return [(key, self._env.now_ms - at_ms) for key, at_ms in since if self._writes_wait(key)]
 
@@ -383,103 +418,111 @@ class Replica:
         entry = self._applying.get(array)
         if entry is None or not isinstance(entry.state, ArrayState):
             return False
-        return not survives_without(entry.state, *self._held_by.get(array, ()))
+        return not survives_without(entry.state, *self._blocking_members.get(array, ()))
 
     def in_use(self, array: ArrayId, device: DeviceId) -> bool:
         """Return whether the local md uses the member, or still blocks writes for its failure."""
-        if array in self._unsure and array in self._ledger.entries:  # md may be using any member
+        if (
+            array in self._inherited_blocked and array in self._stable_state.entries
+        ):  # md may be using any member
             return True
         state = self.states.get(array)
         if state is None or self._env.me not in state.running:
             return False
         member = state.member(device)
         good = member is not None and member.state is not MemberState.FAULTY
-        return good or device in self._held_by.get(array, set())
+        return good or device in self._blocking_members.get(array, set())
 
     def possibly_in_use(self, state: ArrayState) -> set[DeviceId]:
         """Return the failed members whose failure some node may not have applied."""
         array = state.uuid
-        held = set(self._held_by.get(array, ()))
+        held = set(self._blocking_members.get(array, ()))
         runs = array in self.states and self.runs(self.states[array])
-        witnessed = runs and array not in self._starting and array not in self._unsure
-        if witnessed or self.released.get(array, ZERO) >= self._ledger.stamp(array):
+        witnessed = runs and array not in self._starting and array not in self._inherited_blocked
+        if witnessed or self.unblocked.get(array, ZERO_VERSION) >= self._stable_state.version(
+            array
+        ):
             return held
         return held | set(_failed(state))
 
-    def on_release(self, msg: Release) -> None:
+    def on_unblock_writes(self, msg: UnblockWrites) -> None:
         if msg.early:
-            if msg.stamp >= self.applied.get(msg.key, ZERO) > ZERO:
-                self._unlock(msg.key)
+            if msg.version >= self.applied.get(msg.key, ZERO_VERSION) > ZERO_VERSION:
+                self._unblock_members(msg.key)
             return
-        if msg.stamp > self._release_to.get(msg.key, ZERO):
-            self._release_to[msg.key] = msg.stamp
-        self._try_release(msg.key)
+        if msg.version > self._unblock_up_to.get(msg.key, ZERO_VERSION):
+            self._unblock_up_to[msg.key] = msg.version
+        self._try_unblock(msg.key)
 
-    def may_release(self, key: str) -> bool:
-        """Return whether the writer's `Release` covers the version that this node has applied."""
-        return self._release_to.get(key, ZERO) >= self.applied.get(key, ZERO) > ZERO
+    def may_unblock(self, key: str) -> bool:
+        """Return whether the writer's `UnblockWrites` covers the version that this node has applied."""
+        return (
+            self._unblock_up_to.get(key, ZERO_VERSION)
+            >= self.applied.get(key, ZERO_VERSION)
+            > ZERO_VERSION
+        )
 
-    def _try_release(self, key: str) -> None:
-        if not self.may_release(key) or self.released.get(key, ZERO) >= self.applied[key]:
+    def _try_unblock(self, key: str) -> None:
+        if not self.may_unblock(key) or self.unblocked.get(key, ZERO_VERSION) >= self.applied[key]:
             return
         self._digest = None
-        self.released[key] = self.applied[key]
+        self.unblocked[key] = self.applied[key]
         state = self.states.get(key)
         if state is not None:
-            self._released_hook(state)
-        self._unlock(key)
+            self._unblocked_hook(state)
+        self._unblock_members(key)
 
-    def _unlock(self, key: str) -> None:
+    def _unblock_members(self, key: str) -> None:
         """Unblock each failed member whose failure all nodes have applied, and resume writes."""
         state = self.states.get(key)
         if state is None:
             return
-        held = self._held_by.setdefault(key, set())
+        held = self._blocking_members.setdefault(key, set())
         done = {
             device
             for device in held
             if (m := state.member(device)) is None or m.state is MemberState.FAULTY
         }
         started = key in self._starting
-        unsure = key in self._unsure
+        unsure = key in self._inherited_blocked
         self._starting.discard(key)
-        self._unsure.discard(key)
+        self._inherited_blocked.discard(key)
         if done or unsure or (started and held):
             held -= done
-            self._begin_unlocking(state.uuid, done)
+            self._begin_unblocking(state.uuid, done)
         elif started:
-            self._env.emit(Activate(state.uuid))
+            self._env.emit(ResumeWrites(state.uuid))
 
-    def _begin_unlocking(self, array: ArrayId, devices: set[DeviceId]) -> None:
-        self._unlocking[array] = 0
-        self._env.emit(Unblock(array, tuple(sorted(devices))))
+    def _begin_unblocking(self, array: ArrayId, devices: set[DeviceId]) -> None:
+        self._clean_samples[array] = 0
+        self._env.emit(UnblockMembers(array, tuple(sorted(devices))))
         self._sample(array)
 
     def _sample(self, array: ArrayId) -> None:
         self._env.timers.cancel((TIMER, array))
-        self._samples_asked[array] = self._samples_asked.get(array, 0) + 1
-        self._env.emit(SampleStates(array))
+        self._samples_in_flight[array] = self._samples_in_flight.get(array, 0) + 1
+        self._env.emit(SampleMemberStates(array))
 
-    def on_sampled(self, ev: Sampled) -> None:
+    def on_sampled(self, ev: MemberStatesSampled) -> None:
         """Resume writes after two consecutive clean samples, or else schedule another sample."""
-        left = max(self._samples_asked.get(ev.array, 0) - 1, 0)
-        self._samples_asked[ev.array] = left
-        if ev.array not in self._unlocking or left:
-            return  # the array is not being unblocked, or the sample predates the latest `Unblock`
-        clean = self._unlocking[ev.array] = self._unlocking[ev.array] + 1 if ev.clean else 0
-        waits = self._held_by.get(ev.array) or ev.array in self._starting
+        left = max(self._samples_in_flight.get(ev.array, 0) - 1, 0)
+        self._samples_in_flight[ev.array] = left
+        if ev.array not in self._clean_samples or left:
+            return  # the array is not being unblocked, or the sample predates the latest `UnblockMembers`
+        clean = self._clean_samples[ev.array] = self._clean_samples[ev.array] + 1 if ev.clean else 0
+        waits = self._blocking_members.get(ev.array) or ev.array in self._starting
         if clean >= 2 and not waits:
-            del self._unlocking[ev.array]
-            self._env.emit(Activate(ev.array))
+            del self._clean_samples[ev.array]
+            self._env.emit(ResumeWrites(ev.array))
             return
-        self._env.after((TIMER, ev.array), SAMPLE_GAP_MS)
+        self._env.set_timer_in((TIMER, ev.array), SAMPLE_GAP_MS)
 
     def on_timer(self, array: ArrayId) -> None:
-        if array in self._unlocking:
+        if array in self._clean_samples:
             self._sample(array)
 
 
-def _good(state: ArrayState) -> set[DeviceId]:
+def _non_faulty(state: ArrayState) -> set[DeviceId]:
     return {m.device for m in state.writable}
 
 
@@ -487,10 +530,10 @@ def _failed(state: ArrayState) -> tuple[DeviceId, ...]:
     return tuple(m.device for m in state.members if m.state is MemberState.FAULTY)
 
 
-def digest(applied: dict[str, Stamp], released: dict[str, Stamp]) -> int:
+def digest(applied: dict[str, CommitVersion], unblocked: dict[str, CommitVersion]) -> int:
     """Return a 63-bit hash of the applied and the unblocked version of every entry."""
     h = hashlib.blake2b(digest_size=8)
-    for vector in (applied, released):
+    for vector in (applied, unblocked):
         for key in sorted(vector):
             h.update(f"{key} {vector[key].term} {vector[key].seq};".encode())
         h.update(b"|")

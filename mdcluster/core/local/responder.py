@@ -10,16 +10,16 @@
 
 from collections.abc import Callable
 
-from mdcluster.core.cures import mdcadm
 from mdcluster.core.effects import ForgetPrepared, PrepareDevices, ProbeMember
 from mdcluster.core.env import Env
 from mdcluster.core.events import Prepared, Probed
+from mdcluster.core.leader.commit.rounds import ROUNDS_MAX
 from mdcluster.core.local.departures import SHUTTING_DOWN, Departures
-from mdcluster.core.local.feeding import Feeding
 from mdcluster.core.local.split_pause import SplitPauses
+from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.messages import Abandon, Prepare, PrepareReply, Probe, ProbeReply
-from mdcluster.core.model import ArrayId, DeviceId, Life, NodeId
-from mdcluster.core.rounds import ROUNDS_MAX
+from mdcluster.core.model.cures import mdcadm
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
 
 TIMER = "prepared"
 STILL_RUNS = "this node has not stopped the array since it was dropped from it; unmount it there"
@@ -33,7 +33,7 @@ class Responder:
         self,
         env: Env,
         departures: Departures,
-        feeding: Feeding,
+        watchdog_deadline: WatchdogDeadline,
         *,
         in_use: Callable[[ArrayId, DeviceId], bool],
         spectator: Callable[[], bool],
@@ -44,33 +44,33 @@ class Responder:
         self._in_use = in_use
         self._spectator = spectator
         self._departures = departures
-        self._feeding = feeding
-        self._asked_by: dict[int, tuple[NodeId, int, int]] = {}  # writer, term, split pause in ms
+        self._watchdog_deadline = watchdog_deadline
+        self._requests: dict[int, tuple[NodeId, int, int]] = {}  # writer, term, split pause in ms
         self.pauses = SplitPauses(env)
         self._newest: dict[ArrayId, Prepare] = {}
 
-    def on_prepare(self, sender: Life, msg: Prepare) -> None:
-        if self._is_overtaken(msg):
+    def on_prepare(self, sender: Incarnation, msg: Prepare) -> None:
+        if self._is_superseded(msg):
             return
         if msg.check_unused:
-            self._note(msg.op, sender.node, msg.term)
+            self._note_request(msg.op, sender.node, msg.term)
             self._env.emit(PrepareDevices(msg.op, msg.array, (), False, check_unused=True))
             return
-        problem = self._why_not(msg)
+        problem = self._refusal(msg)
         if problem:
             self._env.send(sender.node, PrepareReply(msg.term, msg.op, problem, (), ()))
             return
         if any(claim.nonce and self._in_use(msg.array, claim.device) for claim in msg.claims):
-            return  # the writer will retry, and a commit or `Release` will free the member
+            return  # the writer will retry, and a commit or `UnblockWrites` will free the member
         pause_ms = self.pauses.length_ms(msg.array)
         if pause_ms is None and not (msg.claims or msg.stopping or msg.readonly):
             return  # a split still blocks writes, so wait for the writer's retry
-        self._note(msg.op, sender.node, msg.term, pause_ms or 0)
+        self._note_request(msg.op, sender.node, msg.term, pause_ms or 0)
         if msg.stopping or msg.readonly:
-            self._env.after((TIMER, str(msg.op)), 2 * self._env.timing.prepare_deadline_ms)
+            self._env.set_timer_in((TIMER, str(msg.op)), 2 * self._env.timing.prepare_deadline_ms)
         else:
-            self._departures.prepares(msg.array)
-            self._feeding.prepares(msg.op, msg.array)
+            self._departures.note_prepared(msg.array)
+            self._watchdog_deadline.note_prepared(msg.op, msg.array)
         self._env.emit(
             PrepareDevices(
                 msg.op,
@@ -78,12 +78,12 @@ class Responder:
                 msg.claims,
                 msg.stopping,
                 msg.readonly,
-                named=msg.named,
+                paths_are_local=msg.paths_are_local,
                 size_sectors=msg.size_sectors,
             )
         )
 
-    def _is_overtaken(self, msg: Prepare) -> bool:
+    def _is_superseded(self, msg: Prepare) -> bool:
         """Return whether to ignore `msg` because a newer round of the array has been seen.
 
         A late stop would stop a restarted array, and any late round would cancel a prepared stop.
@@ -94,16 +94,16 @@ class Responder:
             del self._newest[next(iter(self._newest))]
         return msg.op < newest.op and (msg.stopping or newest.stopping)
 
-    def _why_not(self, msg: Prepare) -> str:
+    def _refusal(self, msg: Prepare) -> str:
         if self._departures.shutting_down:
             return SHUTTING_DOWN
-        if self._spectator() and not (msg.stopping or msg.readonly or msg.named):
+        if self._spectator() and not (msg.stopping or msg.readonly or msg.paths_are_local):
             return SPECTATOR
         why = self._departures.left.get(msg.array)
         if why is not None and msg.stopping:
             # A committed stop counts as clean, and would drop the resync of unfinished writes.
             return f"this node is still leaving the array ({why}); try again"
-        if why is not None and not (msg.stopping or msg.readonly or msg.named):
+        if why is not None and not (msg.stopping or msg.readonly or msg.paths_are_local):
             cure = mdcadm("--assemble", "--local", msg.array)
             return f"this node left the array ({why}); run {cure} on it, or restart its daemon"
         opens = bool(msg.claims) and not any(claim.nonce for claim in msg.claims)
@@ -113,41 +113,41 @@ class Responder:
         return ""
 
     def on_prepared(self, ev: Prepared) -> None:
-        asked_by = self._asked_by.get(ev.op)
+        asked_by = self._requests.get(ev.op)
         if asked_by is not None:
             reply = PrepareReply(asked_by[1], ev.op, ev.problem, ev.found, ev.missing, asked_by[2])
             self._env.send(asked_by[0], reply)
 
-    def on_abandon(self, _: Life, msg: Abandon) -> None:
-        self._feeding.abandoned(msg.op)
-        if self._asked_by.pop(msg.op, None) is not None:
+    def on_abandon(self, _: Incarnation, msg: Abandon) -> None:
+        self._watchdog_deadline.abandoned(msg.op)
+        if self._requests.pop(msg.op, None) is not None:
             self._env.timers.cancel((TIMER, str(msg.op)))
             self._env.emit(ForgetPrepared(msg.op))
 
-    def on_probe(self, sender: Life, msg: Probe) -> None:
-        self._note(msg.op, sender.node, msg.term)
+    def on_probe(self, sender: Incarnation, msg: Probe) -> None:
+        self._note_request(msg.op, sender.node, msg.term)
         self._env.emit(ProbeMember(msg.op, msg.array, msg.device))
 
     def on_probed(self, ev: Probed) -> None:
-        asked_by = self._asked_by.pop(ev.op, None)
+        asked_by = self._requests.pop(ev.op, None)
         if asked_by is not None:
             self._env.send(asked_by[0], ProbeReply(asked_by[1], ev.op, ev.problem))
 
-    def _note(self, op: int, writer: NodeId, term: int, pause_ms: int = 0) -> None:
-        self._asked_by[op] = (writer, term, pause_ms)
-        while len(self._asked_by) > ROUNDS_MAX:
-            del self._asked_by[next(iter(self._asked_by))]
+    def _note_request(self, op: int, writer: NodeId, term: int, pause_ms: int = 0) -> None:
+        self._requests[op] = (writer, term, pause_ms)
+        while len(self._requests) > ROUNDS_MAX:
+            del self._requests[next(iter(self._requests))]
 
     def on_timer(self, op: int) -> None:
         """Repeat the reply to a stop or read-only round, so that a lost `Abandon` is resent."""
-        asked_by = self._asked_by.get(op)
+        asked_by = self._requests.get(op)
         if asked_by is not None:
             self._env.send(asked_by[0], PrepareReply(asked_by[1], op, "", (), ()))
-            self._env.after((TIMER, str(op)), 2 * self._env.timing.prepare_deadline_ms)
+            self._env.set_timer_in((TIMER, str(op)), 2 * self._env.timing.prepare_deadline_ms)
 
     def forget_before(self, term: int) -> None:
         """Drop the rounds of earlier terms, whose writers no longer wait for replies."""
-        for op, (_, asked_in, _) in list(self._asked_by.items()):
+        for op, (_, asked_in, _) in list(self._requests.items()):
             if asked_in < term:
-                del self._asked_by[op]
+                del self._requests[op]
                 self._env.timers.cancel((TIMER, str(op)))

@@ -2,9 +2,10 @@
 
 from dataclasses import dataclass
 
-from mdcluster.core.effects import Activate, Apply, Effect, LeaveArray
+from mdcluster.core.effects import Apply, Effect, LeaveArray, ResumeWrites
 from mdcluster.core.env import Env
-from mdcluster.core.model import ArrayId, ArrayState
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ArrayId
 
 
 @dataclass(slots=True)
@@ -14,7 +15,7 @@ class _Pause:
 
 
 class SplitPauses:
-    """Times each split from the `Apply` that drops the member to the `Activate` that follows."""
+    """Times each split from the `Apply` that drops the member to the `ResumeWrites` that follows."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -26,7 +27,7 @@ class SplitPauses:
                 self._pauses.setdefault(state.uuid, _Pause(self._env.now_ms))
             else:
                 self._pauses.pop(state.uuid, None)
-        elif self._pauses and isinstance(effect, Activate | LeaveArray):
+        elif self._pauses and isinstance(effect, ResumeWrites | LeaveArray):
             pause = self._pauses.get(effect.array)
             if pause is not None and pause.ended_ms is None:
                 pause.ended_ms = self._env.now_ms

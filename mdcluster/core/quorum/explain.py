@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from mdcluster.core.cures import Hint, mdcadm
-from mdcluster.core.ledger import votes_of
-from mdcluster.core.model import NodeId
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.quorum.stable_state import votes_of
 from mdcluster.core.quorum.waiver import sole_peer
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ class Shortfall(NamedTuple):
 
 def shortfall(node: "Node", up: set[NodeId]) -> Shortfall | None:
     """Return the shortfall of votes, or None if the nodes in `up` can elect a writer."""
-    cluster = node.ledger.cluster
+    cluster = node.stable_state.cluster
     votes, witness = votes_of(cluster), cluster.witness
     hosts = len(votes) // 2 + 1 - sum(vote in up for vote in votes)
     if hosts <= 0 or node.waiver.peer is not None:

@@ -11,12 +11,14 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from mdcluster.core.events import WitnessConfigured
-from mdcluster.core.leader.tracks import Stage
-from mdcluster.core.ledger import is_quorum
+from mdcluster.core.leader.commit.pipeline import Stage
 from mdcluster.core.messages import WitnessReport
-from mdcluster.core.model import CLUSTER_KEY, ClusterState, Life, NodeId, SetWitness, Witness
-from mdcluster.core.rules.capacity import witness_problem
-from mdcluster.core.rules.witness import next_step
+from mdcluster.core.model.changes import SetWitness
+from mdcluster.core.model.cluster import ClusterState, Witness
+from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
+from mdcluster.core.quorum.stable_state import is_quorum
+from mdcluster.core.rules.cluster.capacity import witness_problem
+from mdcluster.core.rules.cluster.witness_votes import next_step
 
 if TYPE_CHECKING:
     from mdcluster.core.node import Node
@@ -34,21 +36,21 @@ class WitnessSetup:
     def on_configured(self, ev: WitnessConfigured) -> None:
         self.configured = ev
 
-    def on_report(self, sender: Life, msg: WitnessReport) -> None:
+    def on_report(self, sender: Incarnation, msg: WitnessReport) -> None:
         self._reports[sender.node] = msg
 
     def _own_report(self) -> WitnessReport | None:
         """Return this node's report, or None if no witness is committed or configured."""
         node, configured = self._node, self.configured
-        present = node.ledger.cluster.witness
+        present = node.stable_state.cluster.witness
         if configured is None or configured.problem:
             wanted = replace(present, votes=0) if present else None
         else:
             wanted = configured.witness
         if present is None and wanted is None:
             return None
-        verified = present.id if present and node.witness.shows_writer else None
-        return WitnessReport(node.ledger.term, wanted, verified)
+        verified = present.id if present and node.witness.shows_writer_heartbeats else None
+        return WitnessReport(node.stable_state.term, wanted, verified)
 
     def report_to(self, writer: NodeId) -> None:
         if report := self._own_report():
@@ -62,7 +64,7 @@ class WitnessSetup:
         reports[node.me.node] = own
         return {
             voter.name: reports.get(voter.node)
-            for voter in node.ledger.cluster.voters
+            for voter in node.stable_state.cluster.voters
             if voter.node is not None and node.membership.alive(voter.node)
         }
 
@@ -77,35 +79,37 @@ class WitnessSetup:
     @property
     def is_verified(self) -> bool:
         """Whether every live voter sees the writer's heartbeats on the witness."""
-        own, witness = self._own_report(), self._node.ledger.cluster.witness
+        own, witness = self._own_report(), self._node.stable_state.cluster.witness
         return own is not None and witness is not None and not self._unverified(own, witness)
 
-    def tend(self) -> None:
-        own, cluster = self._own_report(), self._node.ledger.cluster
-        track = self._node.commits.tracks.get(CLUSTER_KEY)
-        if own is None or track is None or cluster.level < SetWitness.SINCE:
+    def reconcile(self) -> None:
+        own, cluster = self._own_report(), self._node.stable_state.cluster
+        pipeline = self._node.commits.pipelines.get(CLUSTER_KEY)
+        if own is None or pipeline is None or cluster.level < SetWitness.SINCE:
             return
-        if track.stage is not Stage.IDLE or track.queue or self._node.waiver.peer:
+        if pipeline.stage is not Stage.IDLE or pipeline.queue or self._node.waiver.peer:
             return
         present = cluster.witness
         step = next_step(cluster, present if self._dissenters(own) else own.wanted)
         if step and present and step.votes > present.votes and self._unverified(own, present):
             return
-        if step != present and not self._no_room:
-            self._node.commits.own(SetWitness(step))
+        if step != present and not self._capacity_problem:
+            self._node.commits.propose_internal(SetWitness(step))
 
     @property
-    def _no_room(self) -> str:
-        ledger = self._node.ledger
-        return "" if ledger.cluster.witness else witness_problem(len(ledger.entries) - 1)
+    def _capacity_problem(self) -> str:
+        stable_state = self._node.stable_state
+        return (
+            "" if stable_state.cluster.witness else witness_problem(len(stable_state.entries) - 1)
+        )
 
-    def in_reach(self, cluster: ClusterState) -> bool:
+    def keeps_quorum(self, cluster: ClusterState) -> bool:
         """Return whether the writer would keep its quorum under the voter set of `cluster`."""
         node = self._node
         if cluster.witness is None:
             return True
         live = {v.node for v in cluster.voters if v.node and node.membership.alive(v.node)}
-        if node.witness.shows_writer:
+        if node.witness.shows_writer_heartbeats:
             live.add(cluster.witness.id)
         return is_quorum(cluster, live, node.env.names)
 
@@ -113,15 +117,15 @@ class WitnessSetup:
     def warning(self) -> str:
         """Why the witness differs from the settings or cannot serve every node; otherwise ''."""
         node, own = self._node, self._own_report()
-        cluster = node.ledger.cluster
+        cluster = node.stable_state.cluster
         if self.configured is not None and self.configured.problem:
             return self.configured.problem
         if own is None or node.witness.problem or not node.election.is_voter:
             return node.witness.problem
         if cluster.level < SetWitness.SINCE:
             return "a witness is used once all nodes are upgraded"
-        if self._no_room:
-            return str(self._no_room)
+        if self._capacity_problem:
+            return str(self._capacity_problem)
         if not node.election.is_writer:
             blind = cluster.witness and node.election.writer and own.verified is None
             return "the writer's heartbeats are not visible on it" if blind else ""

@@ -1,8 +1,10 @@
 """The data on a witness. Each node has one record there, which no other node writes."""
 
 from dataclasses import dataclass
+from typing import ClassVar
 
-from mdcluster.core.model import U32, Entry, NodeId, Stamp
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import U32, CommitVersion, NodeId
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,9 +19,10 @@ class WitnessRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class WitnessSnapshot:
     """All entries of the writer of `term`, as stored on the witness."""
 
+    TAG: ClassVar[str] = "Snapshot"
     term: U32
     entries: tuple[Entry, ...]
-    projected: tuple[tuple[str, Stamp], ...]
+    on_members: tuple[tuple[str, CommitVersion], ...]

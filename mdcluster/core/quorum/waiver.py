@@ -11,11 +11,12 @@ The daemon first checks on the members that the peer has not continued alone as 
 
 from typing import TYPE_CHECKING
 
-from mdcluster.core.election import Role
 from mdcluster.core.events import PeerWaived
-from mdcluster.core.leader.tracks import Stage
+from mdcluster.core.leader.commit.pipeline import Stage
 from mdcluster.core.messages import PreVoteReply, ReplicateAck, Vote
-from mdcluster.core.model import CLUSTER_KEY, ClusterState, Life, NodeId
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
+from mdcluster.core.quorum.election import Role
 
 if TYPE_CHECKING:
     from mdcluster.core.node import Node
@@ -36,15 +37,15 @@ class Waiver:
 
     def on_waived(self, ev: PeerWaived) -> None:
         node = self._node
-        checked = ev.term == node.ledger.term and not node.election.is_writer
-        if checked and ev.node == sole_peer(node.ledger.cluster, node.me.node):
+        checked = ev.term == node.stable_state.term and not node.election.is_writer
+        if checked and ev.node == sole_peer(node.stable_state.cluster, node.me.node):
             self.peer = ev.node
             node.env.notify("quorum_waived", node=ev.node)
 
     def _covers(self, cluster: ClusterState) -> bool:
         return sole_peer(cluster, self._node.me.node) == self.peer
 
-    def _owns(self, term: int) -> bool:
+    def _may_win_term(self, term: int) -> bool:
         """Return whether this node may win `term` alone. One node has the even terms, one the odd.
 
         If both nodes continued alone, their terms differ, and the higher wins when they meet.
@@ -54,11 +55,11 @@ class Waiver:
 
     def _is_over(self) -> bool:
         node = self._node
-        track = node.commits.tracks.get(CLUSTER_KEY)
-        voters = node.commits.deciders(track) if track else node.ledger.cluster
+        pipeline = node.commits.pipelines.get(CLUSTER_KEY)
+        voters = node.commits.previous_voters(pipeline) if pipeline else node.stable_state.cluster
         return self.peer in node.membership.up or not self._covers(voters)
 
-    def tend(self) -> None:
+    def answer_for_peer(self) -> None:
         """Vote and acknowledge in the dead peer's place. This runs after every step."""
         node, peer = self._node, self.peer
         if peer is None:
@@ -67,27 +68,33 @@ class Waiver:
             self.peer = None
             node.env.notify("quorum_restored", node=peer)
             return
-        election, proxy = node.election, Life(peer, "")
-        if self._covers(node.ledger.cluster):
+        election, proxy = node.election, Incarnation(peer, "")
+        if self._covers(node.stable_state.cluster):
             if election.role is Role.PRE_CANDIDATE:
-                if not self._owns(node.ledger.term + 1):
-                    node.ledger.enter(node.ledger.term + 1, None)
-                election.on_pre_vote_reply(proxy, PreVoteReply(node.ledger.term, True, ""))
-            if election.role is Role.CANDIDATE and self._owns(node.ledger.term):
-                election.on_vote(proxy, Vote(node.ledger.term, True, "", (), ()))
+                if not self._may_win_term(node.stable_state.term + 1):
+                    node.stable_state.enter_term(node.stable_state.term + 1, None)
+                election.on_pre_vote_reply(proxy, PreVoteReply(node.stable_state.term, True, ""))
+            if election.role is Role.CANDIDATE and self._may_win_term(node.stable_state.term):
+                election.on_vote(proxy, Vote(node.stable_state.term, True, "", (), ()))
             election.on_round_ack(peer, election.round)
         if election.is_writer:
-            for life in sorted(node.membership.listed().union(node.ledger.cluster.writers)):
-                if life.node == peer:
-                    node.membership.vouch(life)
+            for incarnation in sorted(
+                node.membership.running_incarnations().union(node.stable_state.cluster.writers)
+            ):
+                if incarnation.node == peer:
+                    node.membership.confirm_fence(incarnation)
             self._acknowledge(peer)
 
     def _acknowledge(self, peer: NodeId) -> None:
         """Acknowledge locally stored entries for the peer, without counting it as having a copy."""
         node = self._node
-        for track in list(node.commits.tracks.values()):
-            stored = track.stage is Stage.REPLICATING and node.me.node in track.acks
-            if stored and track.entry is not None and self._covers(node.commits.deciders(track)):
-                ack = ReplicateAck(node.ledger.term, track.key, track.entry.stamp)
+        for pipeline in list(node.commits.pipelines.values()):
+            stored = pipeline.stage is Stage.REPLICATING and node.me.node in pipeline.acks
+            if (
+                stored
+                and pipeline.entry is not None
+                and self._covers(node.commits.previous_voters(pipeline))
+            ):
+                ack = ReplicateAck(node.stable_state.term, pipeline.key, pipeline.entry.version)
                 node.commits.on_replicate_ack(peer, ack)
-                track.held_by.discard(peer)
+                pipeline.stored_by.discard(peer)

@@ -13,7 +13,7 @@ term, because one of two candidates sees the other. An acknowledged writer did n
 candidate's term, so the candidate sees that writer's write. The vote therefore carries every
 acknowledged entry, and waits until every acknowledged lease has ended.
 
-A writer that has needed the witness for `NEEDED_MS` claims a long lease, which outlasts a path
+A writer that has needed the witness for `LONG_LEASE_AFTER_MS` claims a long lease, which outlasts a path
 failover. The witness then counts for every heartbeat round that the long lease covers.
 
 While the hosts alone form a quorum, the writer skips most heartbeats on the witness, since each
@@ -24,12 +24,13 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from mdcluster.core.effects import AccessWitness
-from mdcluster.core.election import Role
 from mdcluster.core.events import WitnessAccessed
-from mdcluster.core.ledger import is_quorum
 from mdcluster.core.messages import PreVoteReply, ReplicateAck, Vote
-from mdcluster.core.model import ClusterState, Entry, Life, NodeId
-from mdcluster.core.quorum.records import Snapshot, WitnessRecord
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.quorum.election import Role
+from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
+from mdcluster.core.quorum.stable_state import is_quorum
 
 if TYPE_CHECKING:
     from mdcluster.core.node import Node
@@ -38,15 +39,15 @@ TIMER = "witness"
 IDLE_HEARTBEATS = 4
 """Heartbeats between two reads of the witness by a follower that hears its writer, and between two
 renewals by a writer that does not need its quorum disk."""
-NEEDED_MS = 6000
-SPARSE_HEARTBEATS = 40
+LONG_LEASE_AFTER_MS = 6000
+IDLE_ETCD_HEARTBEATS = 40
 """Heartbeats between two renewals by a writer that does not need its etcd witness."""
-SPARSE_SINCE = 5
+SKIP_RENEWALS_LEVEL = 5
 """The feature level from which followers expect the writer to skip renewals."""
 
 
 @dataclass(frozen=True, slots=True)
-class Intent:
+class AccessContext:
     """The node's state when a witness access began. The result is valid only for that state."""
 
     role: Role
@@ -56,10 +57,10 @@ class Intent:
 
 
 @dataclass(slots=True)
-class Link:
+class WitnessLink:
     """The state of this node's accesses to one witness."""
 
-    intent: Intent | None = None  # the node's state at the latest access
+    context: AccessContext | None = None  # the node's state at the latest access
     began_ms: int = 0
     busy: bool = False
     fetch: bool = False  # the latest access also reads the snapshot
@@ -71,7 +72,7 @@ class Link:
     seen: dict[NodeId, tuple[WitnessRecord, int]] = field(default_factory=dict)
     renewed: set[NodeId] = field(default_factory=set)  # nodes whose record was seen to change
     long_lease: bool = False  # the latest access claims a long lease
-    promised_until_ms: int = 0  # the end of the long lease acknowledged in `acked_term`
+    long_lease_until_ms: int = 0  # the end of the long lease acknowledged in `acked_term`
 
 
 class WitnessVoter:
@@ -80,138 +81,144 @@ class WitnessVoter:
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._env = node.env
-        self._links: dict[NodeId, Link] = {}
+        self._links: dict[NodeId, WitnessLink] = {}
         self._failing = False
-        self._spared_ms = 0  # the last time at which this node did not need the witness
-        self._dense_until_ms = 0  # no heartbeat on the witness is skipped before this time
+        self._last_unneeded_ms = 0  # the last time at which this node did not need the witness
+        self._no_skip_until_ms = 0  # no heartbeat on the witness is skipped before this time
 
     @property
-    def _link(self) -> Link | None:
-        witness = self._node.ledger.cluster.witness
+    def _link(self) -> WitnessLink | None:
+        witness = self._node.stable_state.cluster.witness
         return self._links.get(witness.id) if witness else None
 
     # --- accesses --------------------------------------------------------------------------
 
-    def tend(self) -> None:
+    def access_if_due(self) -> None:
         """Begin an access to the witness if one is due. This runs after every step."""
-        witness = self._node.ledger.cluster.witness
+        witness = self._node.stable_state.cluster.witness
         if witness is None or not self._node.election.is_voter:
             return
         link = self._link
         if link is None:
             self._links = {key: old for key, old in self._links.items() if old.busy}
-            link = self._links[witness.id] = Link()
+            link = self._links[witness.id] = WitnessLink()
         if self._env.timers.at_ms((TIMER,)) is None:
-            self._env.after((TIMER,), self._env.timing.heartbeat_ms)
-        self._ack_by_promise(link, witness.id)
-        if link.busy or not self._is_due(link, intent := self._intent()):
+            self._env.set_timer_in((TIMER,), self._env.timing.heartbeat_ms)
+        self._ack_by_long_lease(link, witness.id)
+        if link.busy or not self._is_due(link, context := self._current_context()):
             return
-        if self._may_skip(link, intent):
-            link.intent, self._spared_ms = intent, self._env.now_ms
+        if self._may_skip(link, context):
+            link.context, self._last_unneeded_ms = context, self._env.now_ms
         else:
-            link.intent, link.began_ms, link.busy = intent, self._env.now_ms, True
-            link.long_lease = self._is_needed_for_long(intent)
-            link.promised_until_ms *= link.long_lease  # writing a short lease cancels the long one
-            free = intent.role is Role.PRE_CANDIDATE and self._lease_holder(link) is None
-            record, link.fetch = self._record(link, intent), free or intent.role is Role.CANDIDATE
-            self._env.emit(AccessWitness(witness.id, record, self._snapshot(intent), link.fetch))
+            link.context, link.began_ms, link.busy = context, self._env.now_ms, True
+            link.long_lease = self._needs_long_lease(context)
+            link.long_lease_until_ms *= (
+                link.long_lease
+            )  # writing a short lease cancels the long one
+            free = context.role is Role.PRE_CANDIDATE and self._lease_holder(link) is None
+            record, link.fetch = self._record(link, context), free or context.role is Role.CANDIDATE
+            self._env.emit(AccessWitness(witness.id, record, self._snapshot(context), link.fetch))
 
     @property
-    def _sparse_ms(self) -> int:
+    def _idle_renewal_ms(self) -> int:
         """The interval between the writer's renewals on an unneeded witness; 0 skips none."""
-        cluster = self._node.ledger.cluster
+        cluster = self._node.stable_state.cluster
         assert cluster.witness is not None
-        beats = SPARSE_HEARTBEATS if cluster.witness.kind == "etcd" else IDLE_HEARTBEATS
-        return beats * self._env.timing.heartbeat_ms * (cluster.level >= SPARSE_SINCE)
+        heartbeats = IDLE_ETCD_HEARTBEATS if cluster.witness.kind == "etcd" else IDLE_HEARTBEATS
+        return heartbeats * self._env.timing.heartbeat_ms * (cluster.level >= SKIP_RENEWALS_LEVEL)
 
-    def _may_skip(self, link: Link, intent: Intent) -> bool:
+    def _may_skip(self, link: WitnessLink, context: AccessContext) -> bool:
         """Return whether to skip this access: no entry changed, and hosts have sufficed lately."""
-        now_ms, sparse_ms = self._env.now_ms, self._sparse_ms
-        if intent.role is not Role.WRITER or not sparse_ms:
+        now_ms, sparse_ms = self._env.now_ms, self._idle_renewal_ms
+        if context.role is not Role.WRITER or not sparse_ms:
             return False
         if link.error or link.slow or not self._hosts_suffice():
-            self._dense_until_ms = now_ms + sparse_ms
-        is_stored = link.intent is not None and replace(link.intent, round=intent.round) == intent
-        return is_stored and self._dense_until_ms <= now_ms < link.began_ms + sparse_ms
+            self._no_skip_until_ms = now_ms + sparse_ms
+        is_stored = (
+            link.context is not None and replace(link.context, round=context.round) == context
+        )
+        return is_stored and self._no_skip_until_ms <= now_ms < link.began_ms + sparse_ms
 
     def _hosts_suffice(self) -> bool:
         """Return whether a quorum of hosts has just answered, and all see the writer's record."""
         node, env = self._node, self._env
-        cluster = node.ledger.cluster
+        cluster = node.stable_state.cluster
         assert cluster.witness is not None
         answered = node.election.acked_since(env.now_ms - 3 * env.timing.heartbeat_ms // 2)
         hosts = answered - {cluster.witness.id} | {env.me.node}
         return is_quorum(cluster, hosts, env.names) and node.witness_setup.is_verified
 
-    def _is_needed_for_long(self, intent: Intent) -> bool:
+    def _needs_long_lease(self, context: AccessContext) -> bool:
         """Return whether to claim a long lease, which would delay this writer's successor.
 
         None is claimed during a short outage, or while the other live hosts could elect a writer.
         """
         node, env = self._node, self._env
         cluster, others = (
-            node.ledger.cluster,
+            node.stable_state.cluster,
             {*filter(node.membership.alive, node.membership.peers)},
         )
         assert cluster.witness is not None
-        if intent.role is not Role.WRITER or any(
+        if context.role is not Role.WRITER or any(
             is_quorum(cluster, {*others, voter}, env.names)
             for voter in (env.me.node, cluster.witness.id)
         ):
-            self._spared_ms = env.now_ms
+            self._last_unneeded_ms = env.now_ms
             return False
-        return env.now_ms - self._spared_ms > NEEDED_MS
+        return env.now_ms - self._last_unneeded_ms > LONG_LEASE_AFTER_MS
 
-    def _ack_by_promise(self, link: Link, witness: NodeId) -> None:
+    def _ack_by_long_lease(self, link: WitnessLink, witness: NodeId) -> None:
         election = self._node.election
-        covered = self._env.now_ms + self._env.timing.lease_usable_ms <= link.promised_until_ms
-        if covered and election.has_lease and link.acked_term == self._node.ledger.term:
+        covered = self._env.now_ms + self._env.timing.lease_usable_ms <= link.long_lease_until_ms
+        if covered and election.has_lease and link.acked_term == self._node.stable_state.term:
             election.on_round_ack(witness, election.round)
 
-    def _intent(self) -> Intent:
-        election, ledger = self._node.election, self._node.ledger
+    def _current_context(self) -> AccessContext:
+        election, stable_state = self._node.election, self._node.stable_state
         if election.is_writer:
-            return Intent(Role.WRITER, ledger.term, election.round, (*ledger.entries.values(),))
-        return Intent(election.role, ledger.term)
+            return AccessContext(
+                Role.WRITER, stable_state.term, election.round, (*stable_state.entries.values(),)
+            )
+        return AccessContext(election.role, stable_state.term)
 
-    def _is_due(self, link: Link, intent: Intent) -> bool:
-        if not link.error and intent != link.intent:
+    def _is_due(self, link: WitnessLink, context: AccessContext) -> bool:
+        if not link.error and context != link.context:
             return True
         now_ms, pause_ms = self._env.now_ms, self._env.timing.heartbeat_ms
-        heard_ms = self._node.election.heard_ms
-        if intent.role is Role.WRITER and not link.error:
+        heard_ms = self._node.election.writer_heard_ms
+        if context.role is Role.WRITER and not link.error:
             return False  # the next heartbeat round will trigger an access
-        if intent.role is Role.FOLLOWER and heard_ms is not None and now_ms - heard_ms <= pause_ms:
+        if context.role is Role.FOLLOWER and heard_ms is not None and now_ms - heard_ms <= pause_ms:
             pause_ms *= IDLE_HEARTBEATS
         return now_ms - link.began_ms >= pause_ms
 
-    def _record(self, link: Link, intent: Intent) -> WitnessRecord | None:
+    def _record(self, link: WitnessLink, context: AccessContext) -> WitnessRecord | None:
         env, lease_ms = self._env, 0
-        if intent.role in (Role.WRITER, Role.CANDIDATE):
+        if context.role in (Role.WRITER, Role.CANDIDATE):
             # Never shorten the lease, since one claimed under longer timings may still be running.
             link.lease_until_ms = max(link.lease_until_ms, env.now_ms + env.timing.sticky_ms)
             lease_ms = link.lease_until_ms - env.now_ms
             if link.long_lease:
-                lease_ms = max(lease_ms, env.timing.stretch(env.timing.witness_lease_ms))
+                lease_ms = max(lease_ms, env.timing.lengthen_for_drift(env.timing.witness_lease_ms))
         elif not link.lease_until_ms:
             return None
-        return WitnessRecord(env.me.node, env.name, intent.term, lease_ms, env.now_ms)
+        return WitnessRecord(env.me.node, env.name, context.term, lease_ms, env.now_ms)
 
-    def _snapshot(self, intent: Intent) -> Snapshot | None:
-        if intent.role is not Role.WRITER:
+    def _snapshot(self, context: AccessContext) -> WitnessSnapshot | None:
+        if context.role is not Role.WRITER:
             return None
-        projected = tuple(sorted(self._node.ledger.projected.items()))
-        return Snapshot(intent.term, intent.entries, projected)
+        on_members = tuple(sorted(self._node.stable_state.on_members.items()))
+        return WitnessSnapshot(context.term, context.entries, on_members)
 
     def on_accessed(self, ev: WitnessAccessed) -> None:
         link = self._links[ev.witness]
-        intent, now_ms = link.intent, self._env.now_ms
-        assert intent is not None
+        context, now_ms = link.context, self._env.now_ms
+        assert context is not None
         link.busy, link.error = False, ev.problem
         link.slow = self._overdue(link)
         if ev.problem:
             return
-        if intent.role not in (Role.WRITER, Role.CANDIDATE):
+        if context.role not in (Role.WRITER, Role.CANDIDATE):
             link.lease_until_ms = 0
         for record in ev.records:
             known = link.seen.get(record.node)
@@ -220,19 +227,19 @@ class WitnessVoter:
                 if known is not None:
                     link.renewed.add(record.node)
         role = self._node.election.role
-        if link is not self._link or intent.term != self._node.ledger.term:
+        if link is not self._link or context.term != self._node.stable_state.term:
             return
-        if intent.role is Role.CANDIDATE:
-            self._vote(link, ev, intent.term)  # this counts even if the campaign has timed out
+        if context.role is Role.CANDIDATE:
+            self._vote(link, ev, context.term)  # this counts even if the campaign has timed out
         elif role is Role.PRE_CANDIDATE:
             self._pre_vote(link, ev)
-        elif role is intent.role is Role.WRITER:
-            self._acknowledge(link, ev, intent)
+        elif role is context.role is Role.WRITER:
+            self._acknowledge(link, ev, context)
 
     # --- votes and acknowledgements --------------------------------------------------------
 
     @staticmethod
-    def _lease_holder(link: Link) -> WitnessRecord | None:
+    def _lease_holder(link: WitnessLink) -> WitnessRecord | None:
         """Return another node's record if its lease may have run when the latest access began."""
         for record, since_ms in link.seen.values():
             if record.lease_ms and link.began_ms < since_ms + record.lease_ms:
@@ -244,7 +251,7 @@ class WitnessVoter:
         return max((record.term for record in ev.records), default=0)
 
     @staticmethod
-    def _has_rival(link: Link, term: int) -> bool:
+    def _has_rival(link: WitnessLink, term: int) -> bool:
         return any(record.term >= term for record, _ in link.seen.values())
 
     def _is_outvoted(self, ev: WitnessAccessed) -> bool:
@@ -254,46 +261,50 @@ class WitnessVoter:
         """
         return any(
             isinstance(entry.state, ClusterState)
-            and entry.stamp > self._node.ledger.stamp(entry.key)
+            and entry.version > self._node.stable_state.version(entry.key)
             and not self._node.election.could_win(entry.state, ev.witness)
             for entry in (ev.snapshot.entries if ev.snapshot else ())
         )
 
-    def _pre_vote(self, link: Link, ev: WitnessAccessed) -> None:
-        ledger = self._node.ledger
+    def _pre_vote(self, link: WitnessLink, ev: WitnessAccessed) -> None:
+        stable_state = self._node.stable_state
         if not link.fetch or self._lease_holder(link) is not None or self._is_outvoted(ev):
             return
-        if self._highest_term(ev) > ledger.term:
-            ledger.enter(self._highest_term(ev), None)
-        reply = PreVoteReply(ledger.term, True, "")
-        self._node.election.on_pre_vote_reply(Life(ev.witness, ""), reply)
+        if self._highest_term(ev) > stable_state.term:
+            stable_state.enter_term(self._highest_term(ev), None)
+        reply = PreVoteReply(stable_state.term, True, "")
+        self._node.election.on_pre_vote_reply(Incarnation(ev.witness, ""), reply)
 
-    def _vote(self, link: Link, ev: WitnessAccessed, term: int) -> None:
+    def _vote(self, link: WitnessLink, ev: WitnessAccessed, term: int) -> None:
         if self._has_rival(link, term) or self._lease_holder(link) is not None:
             return
-        newest = ev.snapshot or Snapshot(0, (), ())
-        vote = Vote(term, True, "", newest.entries, newest.projected)
-        self._node.election.on_vote(Life(ev.witness, ""), vote)
+        newest = ev.snapshot or WitnessSnapshot(0, (), ())
+        vote = Vote(term, True, "", newest.entries, newest.on_members)
+        self._node.election.on_vote(Incarnation(ev.witness, ""), vote)
 
-    def _acknowledge(self, link: Link, ev: WitnessAccessed, intent: Intent) -> None:
+    def _acknowledge(self, link: WitnessLink, ev: WitnessAccessed, context: AccessContext) -> None:
         election, commits = self._node.election, self._node.commits
-        if (term := self._highest_term(ev)) > intent.term:
+        if (term := self._highest_term(ev)) > context.term:
             election.raise_term(term, f"term {term} seen on the witness")
             return
-        link.acked_term = intent.term
+        link.acked_term = context.term
         if link.long_lease:
             timing = self._env.timing
-            link.promised_until_ms = link.began_ms + timing.shrink(timing.witness_lease_ms)
+            link.long_lease_until_ms = link.began_ms + timing.shorten_for_drift(
+                timing.witness_lease_ms
+            )
         had_lease = election.has_lease
-        election.on_round_ack(ev.witness, intent.round)
+        election.on_round_ack(ev.witness, context.round)
         if election.has_lease and not had_lease:
-            commits.gate_opened()
-        for entry in intent.entries:
-            commits.on_replicate_ack(ev.witness, ReplicateAck(intent.term, entry.key, entry.stamp))
+            commits.on_gate_opened()
+        for entry in context.entries:
+            commits.on_replicate_ack(
+                ev.witness, ReplicateAck(context.term, entry.key, entry.version)
+            )
 
     # --- health ----------------------------------------------------------------------------
 
-    def _overdue(self, link: Link) -> bool:
+    def _overdue(self, link: WitnessLink) -> bool:
         """Return whether the access took over half a lease. A lease must outlast two accesses."""
         return self._env.now_ms - link.began_ms > self._env.timing.lease_usable_ms // 2
 
@@ -314,9 +325,9 @@ class WitnessVoter:
         return record.name if record else ""
 
     @property
-    def shows_writer(self) -> bool:
+    def shows_writer_heartbeats(self) -> bool:
         """Whether the writer's heartbeats are visible on the witness. A clone shows none."""
-        link, election, term = self._link, self._node.election, self._node.ledger.term
+        link, election, term = self._link, self._node.election, self._node.stable_state.term
         if link is None or self.problem or election.writer is None:
             return False
         if election.is_writer:
@@ -324,7 +335,7 @@ class WitnessVoter:
         record, since_ms = link.seen.get(election.writer, (None, 0))
         if record is None or record.term != term:
             return False
-        gap_ms = self._sparse_ms * (election.writer in link.renewed and record.lease_ms > 0)
+        gap_ms = self._idle_renewal_ms * (election.writer in link.renewed and record.lease_ms > 0)
         return link.began_ms < since_ms + record.lease_ms + gap_ms
 
     def on_timer(self) -> None:

@@ -8,30 +8,21 @@ only waits to be forgotten (docs/adr/0007).
 from collections.abc import Iterable
 from dataclasses import replace
 
-from mdcluster.core.cures import Hint
-from mdcluster.core.model import (
-    ARRAYS_MAX,
-    LOOKING,
-    AdoptArray,
-    ArrayChange,
-    ArrayState,
-    Life,
-    NodeId,
-    ReleaseArray,
-    Slot,
-    SyncKind,
-)
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, BitmapSlot, SyncKind
+from mdcluster.core.model.changes import AdoptArray, ArrayChange, ReleaseArray
+from mdcluster.core.model.cures import Hint
+from mdcluster.core.model.ids import ARRAYS_MAX, Incarnation, NodeId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.data_loss import loss_warning
 from mdcluster.core.rules.geometry import needs_sync, redundant
-from mdcluster.core.rules.hints import restore_mirror, until_synced
-from mdcluster.core.rules.loss import warning
+from mdcluster.core.rules.hints import restore_mirror, wait_for_sync_hint
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.statecheck import validate
 
 EVENTS_MAX = 1 << 63
 """Limit on an adopted array's event count, which leaves enough terms for future elections."""
 
-IMPORTED_SLOT = Slot(0, Life(NodeId("md-cluster"), "adopted"), dirty=True)
+IMPORTED_SLOT = BitmapSlot(0, Incarnation(NodeId("md-cluster"), "adopted"), dirty=True)
 """The slot for the dirty bits of all md-cluster nodes. It is resynced like a crashed node's."""
 
 
@@ -47,7 +38,7 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
     name = f"cannot adopt {state.name!r}"
     slots = set(state.slots) - ({IMPORTED_SLOT} if change.clustered else set())
     ran = state.running or slots or state.sync or state.released or not state.active
-    if ran or state.former_sectors is not None:
+    if ran or state.old_size_sectors is not None:
         return Reason(Code.INVALID, f"{name}: the request does not describe a plain md array")
     if not 0 <= change.events < EVENTS_MAX:
         return Reason(Code.INVALID, f"{name}: its event count {change.events} is implausible")
@@ -73,7 +64,7 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
     return ""
 
 
-def release(state: ArrayState, force: bool) -> ArrayState | str:
+def release_array(state: ArrayState, force: bool) -> ArrayState | str:
     """Return the released state or a refusal. `force` allows missing members or lost sectors."""
     if state.released:
         return state
@@ -82,26 +73,26 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
     if due is SyncKind.BITMAP and not redundant(state):
         # With one copy the dirty slots need no resync, but they may hide a pending recovery.
         due = needs_sync(replace(state, slots=()))
-    going = state.sync is not None and state.sync.kind not in LOOKING
+    going = state.sync is not None and state.sync.kind not in SCRUB_KINDS
     if due is not None or going:
         kind = state.sync.kind if state.sync is not None and going else due
         return Reason(
             Code.BUSY,
             f"{refused}: its members may differ until the pending sync ({kind}) finishes",
-            until_synced(state),
+            wait_for_sync_hint(state),
         )
     doubts: dict[str, str] = {}  # `--force` overrides every objection, so the refusal lists all
     if state.degraded:
         missing = f"it is degraded, {state.degraded} of {state.raid_disks} members are missing"
         doubts[missing] = restore_mirror(state)
-    if lost := warning(state, ReleaseArray(state.uuid)):
+    if lost := loss_warning(state, ReleaseArray(state.uuid)):
         doubts[lost] = "overwrite those sectors"
     if doubts and not force:
         hint = Hint(*(Hint(cure, ", ") for cure in doubts.values()), "or use --force")
         return Reason(Code.NEEDS_FORCE, f"{refused}: {', and '.join(doubts)}", hint)
     return replace(
         state,
-        suspect=(),
+        suspect_ranges=(),
         unreadable=(),
         active=False,
         running=(),
@@ -114,7 +105,7 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
         sync=None,
         repair_sectors=None,
         readonly=False,
-        paused_s=0,
+        paused_since_s=0,
     )
 
 

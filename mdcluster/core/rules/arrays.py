@@ -8,8 +8,8 @@
   because the state does not record where the bits are.
 * In a paused or read-only array (`still`), no sync runs and spares wait. The checkpoint is kept, so
   the sync resumes there. A stop clears the read-only flag.
-* `Member.by_bitmap` on a faulty or removed member means that the bitmaps cover every write that it
-  has missed since its failure (see `re_add.py`). `Member.left_at` detects older copies of it.
+* `Member.bitmap_covered` on a faulty or removed member means that the bitmaps cover every write that it
+  has missed since its failure (see `re_add.py`). `Member.version_at_failure` detects older copies of it.
 * While a member depends on the bitmaps, the slot of a cleanly stopped node is kept as dirty. The
   slot moves to a placeholder incarnation, so that the node can join again.
 """
@@ -18,38 +18,33 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from mdcluster.core.cures import DEVICE, Hint, mdcadm, run_first, to_start, to_stop
-from mdcluster.core.features import LEVEL
-from mdcluster.core.model import (
-    MEMBERS_MAX,
-    NODES_MAX,
-    ZERO,
+from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, SyncKind
+from mdcluster.core.model.changes import (
     AddMember,
+    AddRunningNode,
     AdoptArray,
     ArrayChange,
-    ArrayState,
     BeginSync,
+    BumpEventCount,
     CancelRepair,
+    CancelScrub,
     Checkpoint,
-    CloseRanks,
+    CompactRoles,
+    CompleteFence,
+    CompleteResize,
+    CompleteSplit,
     CreateArray,
     DeferFence,
-    DeviceId,
-    EndLife,
+    EndIncarnation,
     EndSync,
     FailMember,
     ForgetSnapshot,
-    JoinRunner,
-    LeaveRunner,
-    Life,
-    MarkMembers,
-    Member,
-    MemberState,
     NoteBadSectors,
     RaiseBlockSize,
     ReAddMember,
     ReleaseArray,
     RemoveMember,
+    RemoveRunningNode,
     ReplaceMember,
     RestoreSuperblocks,
     SetBitmap,
@@ -60,55 +55,58 @@ from mdcluster.core.model import (
     SetSites,
     SetSize,
     SetSnapshotReader,
-    SettleBitmap,
-    SettleFence,
-    SettleSize,
-    SettleSplit,
-    Slot,
     SplitMember,
-    Stamp,
     StartArray,
     StopArray,
-    StopLooking,
-    SyncKind,
+    TrustBitmap,
 )
-from mdcluster.core.reasons import Code, Reason, prefixed
-from mdcluster.core.rules import (
-    bad_sectors,
-    crash_repair,
-    re_add,
-    site_loss,
-    sites,
-    snapshots,
-    unowned,
+from mdcluster.core.model.cures import (
+    DEVICE,
+    Hint,
+    mdcadm,
+    run_first,
+    start_arguments,
+    stop_arguments,
 )
-from mdcluster.core.rules.adoption import adoption_problem, release, release_refusal
+from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.ids import (
+    MEMBERS_MAX,
+    NODES_MAX,
+    ZERO_VERSION,
+    CommitVersion,
+    DeviceId,
+    Incarnation,
+)
+from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.rules import re_add, site_loss, site_placement, snapshots
+from mdcluster.core.rules.adoption import adoption_problem, release_array, release_refusal
 from mdcluster.core.rules.bitmaps import set_bitmap, settle_bitmap
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
-from mdcluster.core.rules.exclusive import displaced, settle_owners
-from mdcluster.core.rules.forks import is_switch, switch_half
+from mdcluster.core.rules.exclusive import nodes_to_stop, settle_owners
+from mdcluster.core.rules.forks import keeps_other_half, switch_half
 from mdcluster.core.rules.geometry import (
     awaits_re_add,
-    data_sets,
+    mirror_sets,
     redundant,
     shares_last_copy,
     survives_without,
 )
-from mdcluster.core.rules.hints import already_member, give_up
-from mdcluster.core.rules.passes import (
-    begin_pass,
-    end_pass,
-    end_vain_pass,
-    note_checkpoint,
-    recover_again,
-    stop_looking,
-    without_looking,
-)
+from mdcluster.core.rules.hints import already_member, forget_command
 from mdcluster.core.rules.placement import with_node, without_node
 from mdcluster.core.rules.policy import Policy, policy_of
-from mdcluster.core.rules.replacement import inherit, replacement_for
-from mdcluster.core.rules.reshape import close_ranks, set_raid_disks, set_size, settle_size
-from mdcluster.core.rules.statecheck import NUMBERS_MAX, SLOTS_MAX, validate
+from mdcluster.core.rules.replacement import promote_replacement, replacement_for
+from mdcluster.core.rules.reshape import compact_roles, set_raid_disks, set_size, settle_size
+from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, SLOTS_MAX, validate
+from mdcluster.core.rules.sync import bad_sectors, crash_repair, unowned
+from mdcluster.core.rules.sync.operations import (
+    begin_sync,
+    cancel_scrub,
+    end_obsolete_sync,
+    end_sync,
+    note_checkpoint,
+    rewind_recoveries,
+    without_scrub,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,16 +116,18 @@ class Refused:
     why: str
 
 
-INVALID = "internal error: the change would produce an invalid state (please report this)"
+INVALID_STATE_MESSAGE = (
+    "internal error: the change would produce an invalid state (please report this)"
+)
 """Refusal for a bug in the rules. An exception would crash each writer that gets the retry."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Context:
     others: tuple[ArrayState, ...]
-    runners: tuple[Life, ...]
+    prepared: tuple[Incarnation, ...]
     force: bool
-    projected: Stamp
+    on_members: CommitVersion
     level: int = LEVEL
 
 
@@ -136,20 +136,20 @@ def apply_change(
     change: ArrayChange,
     *,
     others: Iterable[ArrayState],
-    runners: tuple[Life, ...] = (),
+    prepared: tuple[Incarnation, ...] = (),
     force: bool = False,
-    projected: Stamp = ZERO,
+    on_members: CommitVersion = ZERO_VERSION,
     now_s: int = 0,
     level: int = LEVEL,
 ) -> ArrayState | Refused:
     """Return the new state, the same object if nothing changes, or a refusal.
 
     `others` are the cluster's other arrays, across which names and devices must be unique.
-    `runners` are the incarnations that have prepared to run a new or starting array. Every good
-    member's superblock is at least at version `projected`. `now_s` is the Unix time for
+    `prepared` are the incarnations that have prepared to run a new or starting array. Every good
+    member's superblock is at least at version `on_members`. `now_s` is the Unix time for
     `updated_s`. `level` is the cluster's feature level, which the new state must not exceed.
     """
-    context = _Context(tuple(others), runners, force, projected, level)
+    context = _Context(tuple(others), prepared, force, on_members, level)
     result: ArrayState | str
     if isinstance(change, CreateArray):
         result = _create(state, change, context)
@@ -159,7 +159,7 @@ def apply_change(
         result = Reason(
             Code.NOT_FOUND, f"there is no array with UUID {change.array} in this cluster"
         )
-    elif why := release_refusal(state, change) or _still_refusal(state, change):
+    elif why := release_refusal(state, change) or _sync_blocked_refusal(state, change):
         result = why
     elif state.sync_only and unowned.needs_stopped(change):
         result = Reason(Code.BUSY, f"{state.name} is being synced without an owner; try again")
@@ -173,9 +173,9 @@ def apply_change(
         return Refused(result)
     if result is state:
         return state
-    result = _settle(result, level)
+    result = _normalize(result, level)
     if problems := validate(result):
-        return Refused(f"{result.name}: {INVALID}: {'; '.join(problems)}")
+        return Refused(f"{result.name}: {INVALID_STATE_MESSAGE}: {'; '.join(problems)}")
     return replace(result, updated_s=now_s) if now_s else result
 
 
@@ -186,15 +186,15 @@ def _create(state: ArrayState | None, change: CreateArray, context: _Context) ->
     if state is not None:
         return f"cannot create {change.name!r}: UUID {change.array} belongs to array {state.name}"
     problem = creation_problem(change, context.others, context.force)
-    return problem or _with_runners(create(change), context.runners)
+    return problem or _with_running_nodes(create(change), context.prepared)
 
 
 def _adopt(state: ArrayState | None, change: AdoptArray, context: _Context) -> ArrayState | str:
-    if state is not None and is_switch(change):
+    if state is not None and keeps_other_half(change):
         return switch_half(state, change, context.others)
     known = context.others if state is None else (*context.others, state)
     problem = adoption_problem(change, known)
-    return problem or _with_runners(change.state, context.runners)
+    return problem or _with_running_nodes(change.state, context.prepared)
 
 
 def _start(state: ArrayState, change: StartArray, context: _Context) -> ArrayState | str:
@@ -209,10 +209,10 @@ def _start(state: ArrayState, change: StartArray, context: _Context) -> ArraySta
         started = replace(started, readonly=True)
     if context.force and not state.running:
         # A forced start may use an old copy, which lacks bits and data that other members have.
-        started = _without_bits(_restart_recoveries(started))
+        started = _require_full_recovery(_restart_recoveries(started))
         if shares_last_copy(started):
             started = _resync_all(started)
-    return _with_runners(started, context.runners)
+    return _with_running_nodes(started, context.prepared)
 
 
 def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState | str:
@@ -221,24 +221,26 @@ def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState
         state = replace(state, kept_stopped=True)
     if not state.active:
         return state
-    for life in state.running:
-        if change.node in (None, life.node):
-            state = _without_runner(state, life)
+    for incarnation in state.running:
+        if change.node in (None, incarnation.node):
+            state = _without_running_node(state, incarnation)
     return without_node(state, change.node)
 
 
 def _set_exclusive(state: ArrayState, change: SetExclusive, context: _Context) -> ArrayState:
-    for life in displaced(state, change):
-        state = _without_runner(state, life)
+    for incarnation in nodes_to_stop(state, change):
+        state = _without_running_node(state, incarnation)
     return state if change.on == state.exclusive else replace(state, exclusive=change.on)
 
 
 def _restore(state: ArrayState, change: RestoreSuperblocks, context: _Context) -> ArrayState | str:
     if state.running:
-        return Reason(Code.CONFLICT, f"{state.name} is running", run_first(*to_stop(state.name)))
+        return Reason(
+            Code.CONFLICT, f"{state.name} is running", run_first(*stop_arguments(state.name))
+        )
     for named in change.members:
         if state.member(named.device) not in state.writable:
-            return _no_such(state, named.device, "restore the superblock of")
+            return _no_such_device(state, named.device, "restore the superblock of")
     return state
 
 
@@ -249,11 +251,13 @@ def _raise_block_size(state: ArrayState, change: RaiseBlockSize, context: _Conte
 
 # --- read-only and paused arrays -----------------------------------------------------------------
 
-_BITS_FIRST = "a bitmap resync is running after a node failure; try again when it is done"
+_BITMAP_RESYNC_RUNNING = (
+    "a bitmap resync is running after a node failure; try again when it is done"
+)
 
 
-def _still_refusal(state: ArrayState, change: ArrayChange) -> str:
-    if not (state.still and Policy.NEEDS_SYNC in policy_of(change)):
+def _sync_blocked_refusal(state: ArrayState, change: ArrayChange) -> str:
+    if not (state.sync_blocked and Policy.CAUSES_SYNC in policy_of(change)):
         return ""
     if state.readonly:
         return Hint(f"{state.name} is read-only; ", run_first("--readwrite", state.name))
@@ -264,40 +268,42 @@ def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> 
     if change.on == state.readonly:
         return state
     if not state.active or state.sync_only:
-        start = to_start(state.name, exclusive=state.exclusive)
+        start = start_arguments(state.name, exclusive=state.exclusive)
         if change.on and not state.exclusive:
             return Hint(f"{state.name} is stopped; start it with ", mdcadm(*start, "--readonly"))
         return Hint(f"{state.name} is stopped; ", run_first(*start))
-    if change.on and state.former_sectors is not None:
+    if change.on and state.old_size_sectors is not None:
         return Reason(
             Code.BUSY, f"{state.name}: a resize has not reached every node yet; try again"
         )
-    if change.on and has_bits_of_others(state):
-        return Reason(Code.BUSY, f"{state.name}: cannot be made read-only now: {_BITS_FIRST}")
+    if change.on and has_merged_bits(state):
+        return Reason(
+            Code.BUSY, f"{state.name}: cannot be made read-only now: {_BITMAP_RESYNC_RUNNING}"
+        )
     return replace(state, readonly=change.on)
 
 
 def _set_paused(state: ArrayState, change: SetPaused, context: _Context) -> ArrayState | str:
-    if change.on == (state.paused_s > 0):
+    if change.on == (state.paused_since_s > 0):
         return state
-    if change.on and has_bits_of_others(state):
-        return Reason(Code.BUSY, f"{state.name}: cannot be paused now: {_BITS_FIRST}")
-    return replace(state, paused_s=max(change.now_s, 1) if change.on else 0)
+    if change.on and has_merged_bits(state):
+        return Reason(Code.BUSY, f"{state.name}: cannot be paused now: {_BITMAP_RESYNC_RUNNING}")
+    return replace(state, paused_since_s=max(change.now_s, 1) if change.on else 0)
 
 
 # --- running nodes and their bitmap slots ------------------------------------------------------
 
 
-def _with_runners(state: ArrayState, lives: Iterable[Life]) -> ArrayState | str:
-    """Add as many of `lives` as there are free bitmap slots. Refuse only if none can join."""
-    new = [life for life in lives if life not in state.running]
+def _with_running_nodes(state: ArrayState, incarnations: Iterable[Incarnation]) -> ArrayState | str:
+    """Add as many of `incarnations` as there are free bitmap slots. Refuse only if none can join."""
+    new = [incarnation for incarnation in incarnations if incarnation not in state.running]
     if new and state.active and not free_slots(state):
         state = _without_kept_slots(state)
     if new and state.active and not state.running and not free_slots(state):
         state = _without_slots(state)
     refusals = []
-    for life in new:
-        joined = _with_runner(state, life)
+    for incarnation in new:
+        joined = _with_running_node(state, incarnation)
         if isinstance(joined, str):
             refusals.append(joined)
         else:
@@ -305,26 +311,34 @@ def _with_runners(state: ArrayState, lives: Iterable[Life]) -> ArrayState | str:
     return refusals[0] if refusals and len(refusals) == len(new) else state
 
 
-def _with_runner(state: ArrayState, life: Life) -> ArrayState | str:
+def _with_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayState | str:
     """Add the incarnation to `running`, and give it the lowest free bitmap slot."""
-    if not state.is_started_on(life.node):
-        return f"{state.name}: {life.node} cannot join a stopped array"
-    if state.slot_of(life) is not None and state.running:
+    if not state.is_started_on(incarnation.node):
+        return f"{state.name}: {incarnation.node} cannot join a stopped array"
+    if state.slot_of(incarnation) is not None and state.running:
         return Reason(
             Code.BUSY,
-            f"{state.name}: {life.node} cannot rejoin until its previous bitmap has been resynced",
+            f"{state.name}: {incarnation.node} cannot rejoin until its previous bitmap has been resynced",
         )
-    state = replace(state, slots=tuple(_of_former(s) if s.life == life else s for s in state.slots))
+    state = replace(
+        state,
+        slots=tuple(_orphan_slot(s) if s.incarnation == incarnation else s for s in state.slots),
+    )
     free = free_slots(state)
     if not free or len(state.running) >= NODES_MAX:
         return Reason(
             Code.LIMIT,
-            f"{state.name}: no bitmap slot is free for {life.node}: all {_slots_max(state)} "
+            f"{state.name}: no bitmap slot is free for {incarnation.node}: all {_slots_max(state)} "
             "are in use or awaiting a resync",
         )
-    stay = state.stays + 1
-    slots = sorted((*state.slots, Slot(free[0], life, stay=stay)), key=lambda slot: slot.index)
-    return replace(state, slots=tuple(slots), running=(*state.running, life), stays=stay)
+    join_epoch = state.last_join_epoch + 1
+    slots = sorted(
+        (*state.slots, BitmapSlot(free[0], incarnation, join_epoch=join_epoch)),
+        key=lambda slot: slot.index,
+    )
+    return replace(
+        state, slots=tuple(slots), running=(*state.running, incarnation), last_join_epoch=join_epoch
+    )
 
 
 def _slots_max(state: ArrayState) -> int:
@@ -333,14 +347,14 @@ def _slots_max(state: ArrayState) -> int:
 
 def free_slots(state: ArrayState) -> list[int]:
     """Return the bitmap slots that are not in use, dirty or reserved for a re-add."""
-    used = {*state.kept_slots, *(slot.index for slot in state.slots)}
+    used = {*state.reserved_slots, *(slot.index for slot in state.slots)}
     return [index for index in range(_slots_max(state)) if index not in used]
 
 
 def _without_kept_slots(state: ArrayState) -> ArrayState:
     """Free the slots that are reserved for re-adds. Absent members then need a full recovery."""
-    recovering = any(m.by_bitmap and m.state is MemberState.RECOVERING for m in state.members)
-    return state if recovering or not state.kept_slots else _without_bits(state)
+    recovering = any(m.bitmap_covered and m.state is MemberState.RECOVERING for m in state.members)
+    return state if recovering or not state.reserved_slots else _require_full_recovery(state)
 
 
 def _without_slots(state: ArrayState) -> ArrayState:
@@ -351,111 +365,129 @@ def _without_slots(state: ArrayState) -> ArrayState:
 def _resync_all(state: ArrayState) -> ArrayState:
     """Schedule a full resync and restart all recoveries, because members may differ anywhere."""
     resync = 0 if redundant(state) else None
-    return _without_bits(replace(_restart_recoveries(state), sync=None, resync_sectors=resync))
+    return _require_full_recovery(
+        replace(_restart_recoveries(state), sync=None, resync_sectors=resync)
+    )
 
 
 def _restart_recoveries(state: ArrayState) -> ArrayState:
     """Give every recovering member a full recovery from sector 0."""
     members = tuple(
-        replace(m, by_bitmap=False, recovery_sectors=0) if m.state is MemberState.RECOVERING else m
+        replace(m, bitmap_covered=False, recovery_sectors=0)
+        if m.state is MemberState.RECOVERING
+        else m
         for m in state.members
     )
     recovers = state.sync is not None and state.sync.kind is SyncKind.RECOVER
     return replace(state, members=members, sync=None if recovers else state.sync)
 
 
-def _leave(state: ArrayState, change: LeaveRunner, context: _Context) -> ArrayState | str:
-    return _without_runner(state, change.life) if _runs(state, change) else state
+def _leave(state: ArrayState, change: RemoveRunningNode, context: _Context) -> ArrayState | str:
+    return (
+        _without_running_node(state, change.incarnation)
+        if _is_current_join(state, change)
+        else state
+    )
 
 
-def _runs(state: ArrayState, change: LeaveRunner | EndLife) -> bool:
-    """Return whether the incarnation runs the array and has not rejoined since `change.stay`."""
-    slot = state.slot_of(change.life)
-    meant = not change.stay or (slot is not None and slot.stay == change.stay)
-    return change.life in state.running and meant
+def _is_current_join(state: ArrayState, change: RemoveRunningNode | EndIncarnation) -> bool:
+    """Return whether the incarnation runs the array and has not rejoined since `change.join_epoch`."""
+    slot = state.slot_of(change.incarnation)
+    meant = not change.join_epoch or (slot is not None and slot.join_epoch == change.join_epoch)
+    return change.incarnation in state.running and meant
 
 
-def _without_runner(state: ArrayState, life: Life) -> ArrayState:
+def _without_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayState:
     """Remove a cleanly stopped incarnation, and free its slot unless the bits are still needed.
 
     A re-add may need them. So may a running sync, if this node has merged dead nodes' slots.
     """
     merged = state.sync is not None and any(slot.dirty for slot in state.slots)
-    keep = merged or any(member.by_bitmap for member in (*state.members, *state.removed))
-    slots: list[Slot] = []
+    keep = merged or any(member.bitmap_covered for member in (*state.members, *state.removed))
+    slots: list[BitmapSlot] = []
     for slot in state.slots:
-        if slot.life != life or slot.dirty:
+        if slot.incarnation != incarnation or slot.dirty:
             slots.append(slot)
         elif keep:
-            slots.append(_of_former(slot))
-    stopped = replace(state, slots=tuple(slots), running=_less(state.running, life))
+            slots.append(_orphan_slot(slot))
+    stopped = replace(
+        state, slots=tuple(slots), running=_without_incarnation(state.running, incarnation)
+    )
     # A disk enclosure that lost its write cache may still have bits that other members cleared.
-    lost = any(m.by_bitmap and m.io_error for m in (*state.members, *state.removed))
-    return _keep_slots(stopped) if lost else stopped
+    lost = any(m.bitmap_covered and m.io_error for m in (*state.members, *state.removed))
+    return _reserve_dirty_slots(stopped) if lost else stopped
 
 
-def _of_former(slot: Slot) -> Slot:
+def _orphan_slot(slot: BitmapSlot) -> BitmapSlot:
     """Mark the slot dirty and move it to a placeholder incarnation, so its owner can rejoin."""
-    former = Life(slot.life.node, f"{slot.life.boot_id}~{slot.index}")
-    return replace(slot, life=former, dirty=True)
+    former = Incarnation(slot.incarnation.node, f"{slot.incarnation.boot_id}~{slot.index}")
+    return replace(slot, incarnation=former, dirty=True)
 
 
-def _end_life(state: ArrayState, change: EndLife, context: _Context) -> ArrayState | str:
-    if not _runs(state, change):
+def _end_incarnation(
+    state: ArrayState, change: EndIncarnation, context: _Context
+) -> ArrayState | str:
+    if not _is_current_join(state, change):
         return state
     if not state.trusts_bitmap:
-        return _resync_all(_without_runner(state, change.life))
-    slots = tuple(replace(s, dirty=True) if s.life == change.life else s for s in state.slots)
-    ended = replace(state, slots=slots, running=_less(state.running, change.life))
+        return _resync_all(_without_running_node(state, change.incarnation))
+    slots = tuple(
+        replace(s, dirty=True) if s.incarnation == change.incarnation else s for s in state.slots
+    )
+    ended = replace(
+        state, slots=slots, running=_without_incarnation(state.running, change.incarnation)
+    )
     if state.sync is not None and state.sync.kind is SyncKind.RECOVER:
         ended = replace(ended, sync=None)  # the dead node's dirty chunks are resynced first
     if awaits_re_add(state):  # the node's last writes may have reached only the failed member
-        ended = _keep_slots(ended)
+        ended = _reserve_dirty_slots(ended)
     if change.lost_bits:
-        ended = crash_repair.after_lost_bits(ended, change.unaware_of)
+        ended = crash_repair.after_lost_bits(ended, change.unsent_failures)
     if context.level >= re_add.SITES_LEVEL:
-        return site_loss.lost_with_node(ended, change.unaware_of)
+        return site_loss.mark_site_loss(ended, change.unsent_failures)
     # After errors on the only copy, a faulty member may have a write whose bit that copy lacks.
-    return ended if _each_twice(state) else _without_bits(ended)
+    return ended if _is_fully_redundant(state) else _require_full_recovery(ended)
 
 
-def _each_twice(state: ArrayState) -> bool:
+def _is_fully_redundant(state: ArrayState) -> bool:
     """Return whether all data has at least two in-sync copies."""
     held = frozenset(m.role for m in state.in_sync)
     return all(
-        len(held & roles) > 1 for roles in data_sets(state.level, state.layout, state.raid_disks)
+        len(held & roles) > 1 for roles in mirror_sets(state.level, state.layout, state.raid_disks)
     )
 
 
-def _less(lives: tuple[Life, ...], gone: Life) -> tuple[Life, ...]:
-    return tuple(life for life in lives if life != gone)
+def _without_incarnation(
+    incarnations: tuple[Incarnation, ...], gone: Incarnation
+) -> tuple[Incarnation, ...]:
+    return tuple(incarnation for incarnation in incarnations if incarnation != gone)
 
 
 # --- members -----------------------------------------------------------------------------------
 
 
-def if_last_copy_is_lost(name: str) -> Hint:
+def last_copy_lost_hint(name: str) -> Hint:
     return Hint(
         "if the disk is permanently lost, go back to an older copy, which lacks all writes since "
         "it failed: ",
-        give_up(name).then("--adopt", "--force", DEVICE),
+        forget_command(name).then("--adopt", "--force", DEVICE),
     )
 
 
-LAST_IS_LOST = if_last_copy_is_lost("ARRAY")
+LAST_COPY_LOST_HINT = last_copy_lost_hint("ARRAY")
 
 
 def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayState | str:
     member = state.member(change.device)
     if member is None:
-        return _no_such(state, change.device, "set faulty")
+        return _no_such_device(state, change.device, "set faulty")
     if state.is_splitting and state.is_split(change.device):  # the snapshot may be incomplete
         return snapshots.without_snapshot(state, by_bitmap=not change.rewritten)
     if member.state is MemberState.FAULTY:
         overrules = member.io_error and not change.io_error  # `--fail` disables automatic re-adds
         return state.with_member(replace(member, io_error=False)) if overrules else state
     if change.bad_sectors and context.level >= re_add.SITES_LEVEL:
-        member = bad_sectors.with_marks(state, member, change.bad_sectors)
+        member = bad_sectors.with_bad_sectors(state, member, change.bad_sectors)
     if not survives_without(state, change.device):
         return Reason(
             Code.LAST_COPY,
@@ -465,28 +497,28 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
                 "let another member recover first: ",
                 mdcadm(state.name, "--add", DEVICE).then("--wait", state.name),
                 "; ",
-                if_last_copy_is_lost(state.name),
+                last_copy_lost_hint(state.name),
             ),
         )
     failed = replace(
-        re_add.at_failure(state, member, change, context.level),
+        re_add.with_re_add_fields(state, member, change, context.level),
         role=-1,
         state=MemberState.FAULTY,
         recovery_sectors=0,
         replacement=False,
-        left_at=re_add.left_at(member, context.projected),
-        returned_after=ZERO,
+        version_at_failure=re_add.version_at_failure(member, context.on_members),
+        version_at_re_add=ZERO_VERSION,
         io_error=change.io_error,
     )
-    if failed.by_bitmap:  # a dead node's last bits may have reached only this member
-        state = _keep_slots(state)
+    if failed.bitmap_covered:  # a dead node's last bits may have reached only this member
+        state = _reserve_dirty_slots(state)
     if member.state is MemberState.IN_SYNC:
-        state = recover_again(inherit(state, member))
-    return without_looking(state).with_member(failed)
+        state = rewind_recoveries(promote_replacement(state, member))
+    return without_scrub(state).with_member(failed)
 
 
 def _defer_fence(state: ArrayState, change: DeferFence, context: _Context) -> ArrayState | str:
-    if change.life not in state.running:
+    if change.incarnation not in state.running:
         return state
     for member in (m for m in state.writable if m.device in change.devices):
         failure = FailMember(state.uuid, member.device, "", io_error=True, site_loss=True)
@@ -505,28 +537,28 @@ def _split(state: ArrayState, change: SplitMember, context: _Context) -> ArraySt
     return failed if isinstance(failed, str) else replace(failed, snapshot=snapshot)
 
 
-def _keep_slots(state: ArrayState) -> ArrayState:
+def _reserve_dirty_slots(state: ArrayState) -> ArrayState:
     dirty = {slot.index for slot in state.slots if slot.dirty}
-    return replace(state, kept_slots=tuple(sorted(dirty | {*state.kept_slots})))
+    return replace(state, reserved_slots=tuple(sorted(dirty | {*state.reserved_slots})))
 
 
 def _remove(state: ArrayState, change: RemoveMember, context: _Context) -> ArrayState | str:
     member = state.member(change.device)
     if member is None:
-        return _no_such(state, change.device, "remove")
+        return _no_such_device(state, change.device, "remove")
     if member.state not in (MemberState.FAULTY, MemberState.SPARE):
         if state.active or state.running:
             return Hint(
                 f"{state.name}: hot remove failed for {change.device}: Device or resource busy "
-                f"(it is {member.state.words}); ",
+                f"(it is {member.state.label}); ",
                 run_first(state.name, "--fail", change.device),
             )
         failed = _fail(state, FailMember(state.uuid, change.device, "removed"), context)
         if isinstance(failed, str):
             return failed
-        state, member = failed, replace(member, by_bitmap=False)
+        state, member = failed, replace(member, bitmap_covered=False)
     left = tuple(m for m in state.members if m.device != change.device)
-    removed = (*state.removed, member) if member.by_bitmap else state.removed
+    removed = (*state.removed, member) if member.bitmap_covered else state.removed
     return replace(state, members=left, removed=removed[-state.raid_disks :])
 
 
@@ -551,20 +583,20 @@ def _add(state: ArrayState, change: AddMember, context: _Context) -> ArrayState 
         state,
         members=(*state.members, spare),
         removed=tuple(m for m in state.removed if m.device != new.device),
-        next_number=min(max(state.next_number, number + 1), NUMBERS_MAX),
+        next_dev_number=min(max(state.next_dev_number, number + 1), DEVICE_NUMBERS_MAX),
     )
 
 
 def _free_number(state: ArrayState) -> int:
     """Return a device number that was never used, or the lowest free number once those run out."""
-    if state.next_number < NUMBERS_MAX:
-        return state.next_number
+    if state.next_dev_number < DEVICE_NUMBERS_MAX:
+        return state.next_dev_number
     used = {m.number for m in (*state.members, *state.removed)}
-    return next(number for number in range(NUMBERS_MAX) if number not in used)
+    return next(number for number in range(DEVICE_NUMBERS_MAX) if number not in used)
 
 
 def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayState | str:
-    former = state.former(change.device)
+    former = state.removed_member(change.device)
     member = state.member(change.device) or former
     refused = f"{state.name}: --re-add of {change.path or change.device} is not possible"
     if member is None:
@@ -574,11 +606,11 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
         cause = f"{refused}: the array has {MEMBERS_MAX} members"
         return Reason(Code.LIMIT, cause, run_first(state.name, "--remove", DEVICE))
     if member.state is not MemberState.FAULTY:
-        return f"{refused}: it is already {member.state.words}"
+        return f"{refused}: it is already {member.state.label}"
     if change.automatic and not _failed_by_error(state, change.device):
         return Reason(Code.CONFLICT, f"{refused} automatically: an administrator took it out")
-    if _spares_wait(state):
-        return Reason(Code.BUSY, f"{refused} now: {_BITS_FIRST}")
+    if _in_bitmap_resync(state):
+        return Reason(Code.BUSY, f"{refused} now: {_BITMAP_RESYNC_RUNNING}")
     if state.snapshot is not None and state.is_split(change.device):
         return _with_recovering(replace(state, snapshot=None), member, state.snapshot.role)
     role = re_add.role_for(state, member, refused)
@@ -591,7 +623,7 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
     if change.write_mostly is not None:
         member = replace(member, write_mostly=change.write_mostly)
     if context.level >= re_add.SITES_LEVEL:
-        member = replace(member, returned_after=context.projected)
+        member = replace(member, version_at_re_add=context.on_members)
     return _with_recovering(state, member, role)
 
 
@@ -605,10 +637,16 @@ def _replace(state: ArrayState, change: ReplaceMember, context: _Context) -> Arr
     new = replacement_for(state, change)
     if isinstance(new, str):
         return new
-    if new not in state.members and not context.force and (why := sites.misfit(state, new)):
+    if (
+        new not in state.members
+        and not context.force
+        and (why := site_placement.site_conflict(state, new))
+    ):
         return Reason(Code.NEEDS_FORCE, f"{state.name}: {why}", "use --force to replace it anyway")
-    if _spares_wait(state):
-        return Reason(Code.BUSY, f"{state.name}: cannot replace {change.device} now: {_BITS_FIRST}")
+    if _in_bitmap_resync(state):
+        return Reason(
+            Code.BUSY, f"{state.name}: cannot replace {change.device} now: {_BITMAP_RESYNC_RUNNING}"
+        )
     return state if new in state.members else _with_recovering(state, new, new.role)
 
 
@@ -618,16 +656,16 @@ def _with_recovering(state: ArrayState, member: Member, role: int) -> ArrayState
     return re_add.on_return(replace(state, sync=None), joined)
 
 
-def _spares_wait(state: ArrayState) -> bool:
+def _in_bitmap_resync(state: ArrayState) -> bool:
     return state.sync is not None and state.sync.kind is SyncKind.BITMAP
 
 
-def has_bits_of_others(state: ArrayState) -> bool:
+def has_merged_bits(state: ArrayState) -> bool:
     """Return whether dead nodes' bits may currently exist only in a running node's slot."""
-    return bool(state.running) and _spares_wait(state)
+    return bool(state.running) and _in_bitmap_resync(state)
 
 
-def _no_such(state: ArrayState, device: DeviceId, verb: str) -> str:
+def _no_such_device(state: ArrayState, device: DeviceId, verb: str) -> str:
     return Reason(
         Code.NOT_FOUND, f"{state.name}: cannot {verb} {device}: No such device in this array"
     )
@@ -636,51 +674,55 @@ def _no_such(state: ArrayState, device: DeviceId, verb: str) -> str:
 # --- automatic consequences of every change ------------------------------------------------------
 
 
-def _settle(state: ArrayState, level: int) -> ArrayState:
+def _normalize(state: ArrayState, level: int) -> ArrayState:
     state = settle_owners(state)
     if not state.running:
         state = settle_bitmap(settle_size(state))  # no node can be using the old settings
     state = bad_sectors.within_array(state, level)
-    state = end_vain_pass(_let_slots_go(_forget_bits(_take_over(state))))
-    return crash_repair.settle_repair(re_add.drop_stale_marks(state))
+    state = end_obsolete_sync(_free_kept_slots(_drop_stale_coverage(_activate_spares(state))))
+    return crash_repair.settle_repair(re_add.clear_re_add_fields(state))
 
 
-def _take_over(state: ArrayState) -> ArrayState:
+def _activate_spares(state: ArrayState) -> ArrayState:
     """Assign spares to vacant roles, in order of device number and role.
 
     A spare does not take a role that is needed for another site's copy.
     """
-    if state.released or state.still or _spares_wait(state):
+    if state.released or state.sync_blocked or _in_bitmap_resync(state):
         return state
     for role in bad_sectors.roles_for_spares(state, snapshots.free_roles(state)):
         spares = (m for m in state.members if m.state is MemberState.SPARE)
-        fitting = (m for m in spares if not sites.misfit(state, replace(m, role=role)))
+        fitting = (
+            m for m in spares if not site_placement.site_conflict(state, replace(m, role=role))
+        )
         if spare := min(fitting, key=lambda m: m.number, default=None):
             state = _with_recovering(state, spare, role)
     return state
 
 
-def _forget_bits(state: ArrayState) -> ArrayState:
+def _drop_stale_coverage(state: ArrayState) -> ArrayState:
     """Rule out a bitmap re-add for members whose bits may be cleared or whose role is unknown."""
     away = [m for m in (*state.members, *state.removed) if m.state is MemberState.FAULTY]
     covered = [m.device for m in away if re_add.is_covered(state, m)]
-    return state if len(covered) == len(away) else _without_bits(state, but=covered)
+    return state if len(covered) == len(away) else _require_full_recovery(state, keep=covered)
 
 
-def _without_bits(state: ArrayState, but: Container[DeviceId] = ()) -> ArrayState:
-    """Require a full recovery for all faulty and removed members, except those in `but`."""
+def _require_full_recovery(state: ArrayState, keep: Container[DeviceId] = ()) -> ArrayState:
+    """Require a full recovery for all faulty and removed members, except those in `keep`."""
     members = tuple(
-        replace(m, by_bitmap=False) if m.state is MemberState.FAULTY and m.device not in but else m
+        replace(m, bitmap_covered=False)
+        if m.state is MemberState.FAULTY and m.device not in keep
+        else m
         for m in state.members
     )
-    removed = tuple(m for m in state.removed if m.device in but)
-    return _let_slots_go(replace(state, members=members, removed=removed))
+    removed = tuple(m for m in state.removed if m.device in keep)
+    return _free_kept_slots(replace(state, members=members, removed=removed))
 
 
-def _let_slots_go(state: ArrayState) -> ArrayState:
-    """Clear `kept_slots` once no member depends on the bitmaps."""
-    away = any(member.by_bitmap for member in (*state.members, *state.removed))
-    return state if away or not state.kept_slots else replace(state, kept_slots=())
+def _free_kept_slots(state: ArrayState) -> ArrayState:
+    """Clear `reserved_slots` once no member depends on the bitmaps."""
+    away = any(member.bitmap_covered for member in (*state.members, *state.removed))
+    return state if away or not state.reserved_slots else replace(state, reserved_slots=())
 
 
 _HANDLERS: dict[type, Callable[[ArrayState, Any, _Context], ArrayState | str]] = {
@@ -689,35 +731,37 @@ _HANDLERS: dict[type, Callable[[ArrayState, Any, _Context], ArrayState | str]] =
     SetExclusive: _set_exclusive,
     SetReadonly: _set_readonly,
     SetPaused: _set_paused,
-    ReleaseArray: lambda state, _, context: release(state, context.force),
+    ReleaseArray: lambda state, _, context: release_array(state, context.force),
     FailMember: _fail,
     RemoveMember: _remove,
     AddMember: _add,
     ReAddMember: _re_add,
     ReplaceMember: _replace,
     SplitMember: _split,
-    SettleSplit: lambda state, change, _: snapshots.settle_split(state, change),
+    CompleteSplit: lambda state, change, _: snapshots.settle_split(state, change),
     SetSnapshotReader: lambda state, change, _: snapshots.set_reader(state, change),
     ForgetSnapshot: lambda state, *_: snapshots.without_snapshot(state),
-    JoinRunner: lambda state, change, _: _with_runners(state, (change.life,)),
-    LeaveRunner: _leave,
-    EndLife: _end_life,
-    BeginSync: lambda state, change, _: begin_pass(state, change),
+    AddRunningNode: lambda state, change, _: _with_running_nodes(state, (change.incarnation,)),
+    RemoveRunningNode: _leave,
+    EndIncarnation: _end_incarnation,
+    BeginSync: lambda state, change, _: begin_sync(state, change),
     Checkpoint: lambda state, change, _: note_checkpoint(state, change),
-    EndSync: lambda state, change, _: end_pass(state, change),
-    StopLooking: lambda state, *_: stop_looking(state),
-    MarkMembers: lambda state, *_: state,
+    EndSync: lambda state, change, _: end_sync(state, change),
+    CancelScrub: lambda state, *_: cancel_scrub(state),
+    BumpEventCount: lambda state, *_: state,
     RestoreSuperblocks: _restore,
     SetRaidDisks: lambda state, change, context: set_raid_disks(state, change, context.force),
     SetSize: lambda state, change, _: set_size(state, change),
-    SettleSize: lambda state, *_: settle_size(state),
+    CompleteResize: lambda state, *_: settle_size(state),
     SetBitmap: lambda state, change, _: set_bitmap(state, change),
-    SettleBitmap: lambda state, *_: settle_bitmap(state),
+    TrustBitmap: lambda state, *_: settle_bitmap(state),
     CancelRepair: lambda state, *_: crash_repair.cancel_repair(state),
-    NoteBadSectors: lambda state, change, _: bad_sectors.note(state, change),
+    NoteBadSectors: lambda state, change, _: bad_sectors.note_bad_sectors(state, change),
     RaiseBlockSize: _raise_block_size,
     DeferFence: _defer_fence,
-    SettleFence: lambda state, change, _: site_loss.settle_fence(state, change),
-    CloseRanks: lambda state, *_: close_ranks(state) if re_add.may_close_ranks(state) else state,
-    SetSites: lambda state, change, _: sites.set_sites(state, change),
+    CompleteFence: lambda state, change, _: site_loss.settle_fence(state, change),
+    CompactRoles: lambda state, *_: (
+        compact_roles(state) if re_add.may_compact_roles(state) else state
+    ),
+    SetSites: lambda state, change, _: site_placement.set_sites(state, change),
 }

@@ -9,11 +9,12 @@ The chunk size changes only when bitmaps are added, because no node uses the old
 
 from dataclasses import replace
 
-from mdcluster.core.cures import Hint, mdcadm
-from mdcluster.core.model import ArrayState, BitmapMode, SetBitmap
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.array import ArrayState, BitmapMode
+from mdcluster.core.model.changes import SetBitmap
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.geometry import needs_sync, pages_needed
-from mdcluster.core.rules.hints import until_synced
+from mdcluster.core.rules.hints import wait_for_sync_hint
 from mdcluster.core.rules.statecheck import bitmap_problem
 
 CHUNK_MAX_SECTORS = 1 << 22
@@ -29,7 +30,7 @@ def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:
         return state
     if kind := state.sync.kind if state.sync else needs_sync(state):
         cause = f"cannot change the bitmap of {state.name} while a sync ({kind}) is unfinished"
-        return Reason(Code.BUSY, cause, until_synced(state))
+        return Reason(Code.BUSY, cause, wait_for_sync_hint(state))
     return replace(state, bitmap=BitmapMode.PENDING if change.on else BitmapMode.NONE)
 
 

@@ -3,24 +3,16 @@
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from mdcluster.core.cures import Hint, mdcadm
-from mdcluster.core.model import (
-    ARRAYS_MAX,
-    MEMBERS_MAX,
-    ArrayState,
-    BitmapMode,
-    CreateArray,
-    DeviceId,
-    Member,
-    MemberState,
-    NewMember,
-)
-from mdcluster.core.reasons import Code, Reason, prefixed
-from mdcluster.core.rules.bad_sectors import look_again
-from mdcluster.core.rules.geometry import data_sets, pages_needed, redundant
-from mdcluster.core.rules.hints import destroy, end_snapshot, set_free
+from mdcluster.core.model.array import ArrayState, BitmapMode, Member, MemberState
+from mdcluster.core.model.changes import CreateArray, NewMember
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.ids import ARRAYS_MAX, MEMBERS_MAX, DeviceId
+from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.rules.geometry import mirror_sets, pages_needed, redundant
+from mdcluster.core.rules.hints import destroy_hint, end_snapshot, free_member_hint
 from mdcluster.core.rules.site_loss import unfenced_problem
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
+from mdcluster.core.rules.sync.bad_sectors import retry_unreadable
 
 
 def create(change: CreateArray) -> ArrayState:
@@ -43,13 +35,13 @@ def create(change: CreateArray) -> ArrayState:
         members=members,
         resync_sectors=None,
         sync=None,
-        last_serial=0,
+        last_sync_serial=0,
         slots=(),
         running=(),
         active=True,
         created_s=change.now_s,
         updated_s=change.now_s,
-        next_number=len(members),
+        next_dev_number=len(members),
         set_name=change.set_name,
         slot_count=change.slot_count,
         exclusive=change.owner is not None,
@@ -57,7 +49,7 @@ def create(change: CreateArray) -> ArrayState:
         bitmap=BitmapMode.INTERNAL if change.bitmap else BitmapMode.NONE,
         unreadable=change.unreadable,
     )
-    state = look_again(replace(state, slot_pages=pages_needed(state)))
+    state = retry_unreadable(replace(state, slot_pages=pages_needed(state)))
     if change.assume_clean or not redundant(state):
         return state
     return replace(state, resync_sectors=0)
@@ -93,12 +85,12 @@ def _problems(change: CreateArray, others: tuple[ArrayState, ...], force: bool) 
         )
     if any(other.uuid == change.array for other in others):
         yield f"{name}: an array with UUID {change.array} already exists"
-    if problem := taken(change.name, others):
+    if problem := name_conflict(change.name, others):
         yield prefixed(name, problem)
     yield from (prefixed(name, problem) for problem in _member_problems(change, others))
 
 
-def taken(name: str, others: Iterable[ArrayState]) -> str:
+def name_conflict(name: str, others: Iterable[ArrayState]) -> str:
     """Return a refusal if another array or a snapshot has this name, else ''."""
     others = tuple(others)
     if any(other.snapshot and other.snapshot.name == name for other in others):
@@ -108,18 +100,18 @@ def taken(name: str, others: Iterable[ArrayState]) -> str:
         return ""
     return Reason(
         Code.CONFLICT,
-        Hint("the name is taken by another array of this cluster", _idle(owner)),
+        Hint("the name is taken by another array of this cluster", _stopped_array_hint(owner)),
     )
 
 
-def _idle(state: ArrayState) -> str:
+def _stopped_array_hint(state: ArrayState) -> str:
     """Return advice on removing a stopped array that is in the way, or '' if it is active."""
     if state.active:
         return ""
     forget = mdcadm("--forget", state.name, risky=True)
     return Hint(
         ", which is stopped; ",
-        destroy(state.name),
+        destroy_hint(state.name),
         ", or ",
         forget,
         " if they are permanently lost",
@@ -163,7 +155,7 @@ def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Ite
         roles |= {new.role} - {-1}
         if problem := device_problem(new, change.size_sectors, others):
             yield problem
-    for wanted in data_sets(change.level, change.layout, change.raid_disks):
+    for wanted in mirror_sets(change.level, change.layout, change.raid_disks):
         if not roles & wanted:
             yield (
                 f"roles {sorted(wanted)} hold the same data and are all missing; give a device "
@@ -178,8 +170,8 @@ def erase_problem(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> 
             cause = f"{path} holds snapshot {state.snapshot.name} of array {state.name}"
             return Reason(Code.CONFLICT, cause, end_snapshot(state.snapshot))
         if (member := state.member(device)) is not None:
-            cause = f"{path} is a member of array {state.name} ({member.state.words})"
-            return Reason(Code.CONFLICT, cause, set_free(state, member))
+            cause = f"{path} is a member of array {state.name} ({member.state.label})"
+            return Reason(Code.CONFLICT, cause, free_member_hint(state, member))
         if why := unfenced_problem(state, device):
             return Reason(Code.BUSY, f"{path} was a member of array {state.name}: {why}")
     return ""
@@ -189,7 +181,9 @@ def device_problem(new: NewMember, size_sectors: int, others: Iterable[ArrayStat
     """Return why the device cannot join an array with this component size, or ''."""
     owner = next((other for other in others if other.member(new.device)), None)
     if owner is not None:
-        return Hint(f"{new.path} is already a member of array {owner.name}", _idle(owner))
+        return Hint(
+            f"{new.path} is already a member of array {owner.name}", _stopped_array_hint(owner)
+        )
     if not 0 <= new.data_offset_sectors <= SECTORS_MAX or new.data_size_sectors > SECTORS_MAX:
         return f"{new.path}: data offset or size is out of range"
     missing = size_sectors - new.data_size_sectors

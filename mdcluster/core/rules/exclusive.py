@@ -8,17 +8,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TypeGuard
 
-from mdcluster.core.cures import Hint, mdcadm, run_first
-from mdcluster.core.model import (
-    ArrayState,
-    Change,
-    JoinRunner,
-    Life,
-    NodeId,
-    SetExclusive,
-    StartArray,
-)
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import AddRunningNode, Change, SetExclusive, StartArray
+from mdcluster.core.model.cures import Hint, mdcadm, run_first
+from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.placement import without_node
 
 OWNERS_MAX = 2
@@ -29,22 +23,22 @@ def is_activation(change: Change, state: object) -> TypeGuard[StartArray]:
     return exclusive and isinstance(change, StartArray) and change.node is not None
 
 
-def not_exclusive(name: str) -> Reason:
+def not_exclusive_refusal(name: str) -> Reason:
     hint = run_first("--exclusive", name)
     return Reason(Code.CONFLICT, f"{name} is not an exclusive array", hint)
 
 
 def start_refusal(state: ArrayState, change: Change, name_of: Callable[[NodeId], str]) -> str:
     """Return why the rules for exclusive arrays forbid this start or join, or ''."""
-    if not isinstance(change, StartArray | JoinRunner):
+    if not isinstance(change, StartArray | AddRunningNode):
         return ""
     if not state.exclusive:
         wanted = isinstance(change, StartArray) and change.exclusive
-        return not_exclusive(state.name) if wanted else ""
-    if isinstance(change, JoinRunner) or change.node is None:
+        return not_exclusive_refusal(state.name) if wanted else ""
+    if isinstance(change, AddRunningNode) or change.node is None:
         hint = Hint("run ", mdcadm("--activate", state.name), " on the node that is to use it")
         return Reason(Code.CONFLICT, f"{state.name} is exclusive", hint)
-    owners = [life.node for life in state.running if life.node != change.node]
+    owners = [incarnation.node for incarnation in state.running if incarnation.node != change.node]
     if len(owners) < (OWNERS_MAX if change.migrate else 1):
         return ""
     names = " and ".join(sorted(map(name_of, owners)))
@@ -52,13 +46,13 @@ def start_refusal(state: ArrayState, change: Change, name_of: Callable[[NodeId],
     return Reason(Code.CONFLICT, f"{state.name} is exclusive and active on {names}", hint)
 
 
-def displaced(state: object, change: Change) -> tuple[Life, ...]:
+def nodes_to_stop(state: object, change: Change) -> tuple[Incarnation, ...]:
     """Return the incarnations that must stop a shared array before it becomes exclusive."""
     converts = isinstance(state, ArrayState) and not state.exclusive
     if not (converts and isinstance(change, SetExclusive) and change.on):
         return ()
     assert isinstance(state, ArrayState)
-    return tuple(life for life in state.running if life.node != change.node)
+    return tuple(incarnation for incarnation in state.running if incarnation.node != change.node)
 
 
 def settle_owners(state: ArrayState) -> ArrayState:
@@ -68,4 +62,6 @@ def settle_owners(state: ArrayState) -> ArrayState:
         return replace(state, sync_only=False, kept_stopped=False) if marked else state
     if not state.running:
         return replace(without_node(state, None), sync_only=False)
-    return replace(state, started_on=tuple(life.node for life in state.running), stopped_on=())
+    return replace(
+        state, started_on=tuple(incarnation.node for incarnation in state.running), stopped_on=()
+    )

@@ -1,6 +1,6 @@
 """Forks: two halves of one array that were each used without the other.
 
-Every member stores the last commit that reached it. `Member.left_at` grows with each failure and
+Every member stores the last commit that reached it. `Member.version_at_failure` grows with each failure and
 survives a re-add, and device numbers are not reused. So a later state records every failure and
 removal of an earlier state. If it does not, the two have diverged (docs/adr/0024-forks.md).
 """
@@ -8,11 +8,14 @@ removal of an earlier state. If it does not, the two have diverged (docs/adr/002
 from collections.abc import Iterable
 from dataclasses import replace
 
-from mdcluster.core.cures import run_first, to_stop
-from mdcluster.core.model import ZERO, AdoptArray, ArrayState, Entry, Member, MemberState
-from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules.snapshots import in_the_way
-from mdcluster.core.rules.statecheck import NUMBERS_MAX, validate
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.changes import AdoptArray
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.cures import run_first, stop_arguments
+from mdcluster.core.model.ids import ZERO_VERSION
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.snapshots import snapshot_conflict
+from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, validate
 
 
 def is_forked(other: Entry, current: Entry) -> bool:
@@ -25,22 +28,25 @@ def is_forked(other: Entry, current: Entry) -> bool:
         return False
     if (theirs.uuid, theirs.created_s) != (ours.uuid, ours.created_s):
         return False
-    if not _ran_apart(other, current):
+    if not _diverged(other, current):
         return False
-    return other.stamp <= current.stamp or _ran_apart(current, other)
+    return other.version <= current.version or _diverged(current, other)
 
 
-def _ran_apart(one: Entry, other: Entry) -> bool:
+def _diverged(one: Entry, other: Entry) -> bool:
     """Return whether `one` dropped a member that `other` has in sync, unknown to `other`."""
     assert isinstance(one.state, ArrayState) and isinstance(other.state, ArrayState)
     for member in other.state.in_sync:
         known = _listed(one.state, member)
         if known is None:
-            dropped = member.number < one.state.next_number < NUMBERS_MAX
-        elif known.left_at == member.left_at == ZERO:
+            dropped = member.number < one.state.next_dev_number < DEVICE_NUMBERS_MAX
+        elif known.version_at_failure == member.version_at_failure == ZERO_VERSION:
             dropped = known.state is MemberState.FAULTY and not _follows(other, one)
         else:
-            dropped = known.state is not MemberState.IN_SYNC and known.left_at > member.left_at
+            dropped = (
+                known.state is not MemberState.IN_SYNC
+                and known.version_at_failure > member.version_at_failure
+            )
         if dropped:
             return True
     return False
@@ -49,19 +55,21 @@ def _ran_apart(one: Entry, other: Entry) -> bool:
 def _follows(later: Entry, earlier: Entry) -> bool:
     """Return whether `later` knows the last proposal of `earlier`, or a failure since its term.
 
-    This orders two commits when a failure right after `--create` has left `left_at` at zero.
+    This orders two commits when a failure right after `--create` has left `version_at_failure` at zero.
     """
     assert isinstance(later.state, ArrayState) and isinstance(earlier.state, ArrayState)
-    knows = any(proposal in later.recent for proposal in earlier.recent[-1:])
+    knows = any(proposal in later.recent_proposals for proposal in earlier.recent_proposals[-1:])
     listed = (_listed(later.state, member) for member in earlier.state.in_sync)
-    return any(knows or m.left_at.term >= earlier.stamp.term for m in listed if m is not None)
+    return any(
+        knows or m.version_at_failure.term >= earlier.version.term for m in listed if m is not None
+    )
 
 
 def _listed(state: ArrayState, member: Member) -> Member | None:
-    return state.member(member.device) or state.former(member.device)
+    return state.member(member.device) or state.removed_member(member.device)
 
 
-def half_of(state: ArrayState, members: Iterable[Member]) -> ArrayState:
+def fork_half(state: ArrayState, members: Iterable[Member]) -> ArrayState:
     """Return a forked state as a stopped array of only these members, without bitmap slots."""
     may_differ = bool(state.slots) or state.resync_sectors is not None
     return replace(
@@ -71,19 +79,19 @@ def half_of(state: ArrayState, members: Iterable[Member]) -> ArrayState:
         resync_sectors=0 if may_differ else None,
         sync=None,
         slots=(),
-        kept_slots=(),
+        reserved_slots=(),
         running=(),
         active=False,
         readonly=False,
         started_on=(),
         stopped_on=(),
         snapshot=None,
-        unfenced=(),
+        deferred_fences=(),
         sync_only=False,
     )
 
 
-def is_switch(change: AdoptArray) -> bool:
+def keeps_other_half(change: AdoptArray) -> bool:
     """Return whether the change keeps a fork's other half, which is sent as a stopped state."""
     return not change.state.active
 
@@ -95,11 +103,11 @@ def switch_half(
     half, refused = change.state, f"cannot keep the other half of {state.name}"
     if state.active or state.running:
         cause = f"{refused} while the array is started"
-        return Reason(Code.BUSY, cause, run_first(*to_stop(state.name)))
+        return Reason(Code.BUSY, cause, run_first(*stop_arguments(state.name)))
     if state.snapshot is not None:
-        return in_the_way(state.snapshot)
+        return snapshot_conflict(state.snapshot)
     fits = half.uuid == state.uuid and len(change.paths) == len(half.members)
-    if state.released or not fits or validate(half) or half != half_of(half, half.in_sync):
+    if state.released or not fits or validate(half) or half != fork_half(half, half.in_sync):
         return Reason(Code.INVALID, f"{refused}: the request does not describe one")
     if all(half.member(member.device) for member in state.in_sync):
         return Reason(Code.CONFLICT, f"{refused}: the array already consists of those members")
@@ -111,9 +119,9 @@ def switch_half(
         name=state.name,
         exclusive=state.exclusive,
         kept_stopped=state.kept_stopped,
-        paused_s=state.paused_s,
-        unfenced=state.unfenced,
-        last_serial=state.last_serial,
-        stays=max(state.stays, half.stays),
-        next_number=max(state.next_number, half.next_number),
+        paused_since_s=state.paused_since_s,
+        deferred_fences=state.deferred_fences,
+        last_sync_serial=state.last_sync_serial,
+        last_join_epoch=max(state.last_join_epoch, half.last_join_epoch),
+        next_dev_number=max(state.next_dev_number, half.next_dev_number),
     )

@@ -8,9 +8,10 @@ sectors. raid10 near-N puts the N copies of each chunk side by side, filling the
 from dataclasses import replace
 from math import gcd
 
-from mdcluster.core.model import ArrayState, DeviceId, MemberState, SyncKind
+from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
+from mdcluster.core.model.ids import DeviceId
 
-NEAR = 0x100
+NEAR_LAYOUT_BASE = 0x100
 """Base of the near layouts. md encodes a raid10 layout as `near | far << 8 | offset << 16`."""
 
 SLOT_PAGE_BITS = 8 * 4096
@@ -32,9 +33,9 @@ def array_size_sectors(state: ArrayState) -> int:
     return rows * state.raid_disks // copies_of(state.layout) * state.chunk_sectors
 
 
-def shown_array_sectors(state: ArrayState) -> int:
+def visible_array_sectors(state: ArrayState) -> int:
     """Return the capacity that applications see. During a resize it is the smaller size."""
-    return array_size_sectors(replace(state, size_sectors=state.shown_sectors))
+    return array_size_sectors(replace(state, size_sectors=state.visible_sectors))
 
 
 def pages_needed(state: ArrayState) -> int:
@@ -57,7 +58,7 @@ def size_limit_sectors(state: ArrayState, *, head_bits: int = 0) -> int:
     return rows * state.chunk_sectors
 
 
-def unequal_from_sectors(state: ArrayState) -> int:
+def growth_resync_start(state: ArrayState) -> int:
     """Return the position from which to resync after the array grows beyond its current size.
 
     The last row of a raid10 counts if it ends with a chunk whose other copies lie in the new space.
@@ -66,12 +67,12 @@ def unequal_from_sectors(state: ArrayState) -> int:
     return state.size_sectors - (state.chunk_sectors if cut else 0)
 
 
-def end_sectors(state: ArrayState) -> int:
+def sync_end_sectors(state: ArrayState) -> int:
     """Return the position where a sync ends, which is the component size at every RAID level."""
     return state.size_sectors
 
 
-def hold_range(state: ArrayState, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
+def suspend_range(state: ArrayState, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
     """Return the array sectors to suspend while sync positions [lo, hi) are copied.
 
     For raid10 the range is widened to whole rows of chunks. An empty range gives (0, 0).
@@ -94,16 +95,16 @@ def positions_of(state: ArrayState, span: tuple[int, int]) -> tuple[int, int]:
         chunk, disks, copies = state.chunk_sectors, state.raid_disks, copies_of(state.layout)
         lo, last = (copies * (sector // chunk) // disks * chunk for sector in (lo, hi - 1))
         hi = last + chunk
-    return lo // 128 * 128, min(-(-hi // 128) * 128, end_sectors(state))
+    return lo // 128 * 128, min(-(-hi // 128) * 128, sync_end_sectors(state))
 
 
-def data_sets(level: int, layout: int, raid_disks: int) -> tuple[frozenset[int], ...]:
+def mirror_sets(level: int, layout: int, raid_disks: int) -> tuple[frozenset[int], ...]:
     """Return the sets of roles that mirror the same data. The array needs one role of each set."""
     return tuple(frozenset(roles) for roles in copy_orders(level, layout, raid_disks))
 
 
 def copy_orders(level: int, layout: int, raid_disks: int) -> tuple[tuple[int, ...], ...]:
-    """Return the sets of `data_sets` in copy order. The first available copy is the sync source."""
+    """Return the sets of `mirror_sets` in copy order. The first available copy is the sync source."""
     if level == 1:
         return (tuple(range(raid_disks)),)
     copies = copies_of(layout)
@@ -127,14 +128,14 @@ def _cycle(copies: int, raid_disks: int) -> int:
 def survives_without(state: ArrayState, *devices: DeviceId) -> bool:
     """Return whether all data has an in-sync copy on members other than `devices`."""
     left = frozenset(m.role for m in state.in_sync if m.device not in devices)
-    return all(left & roles for roles in data_sets(state.level, state.layout, state.raid_disks))
+    return all(left & roles for roles in mirror_sets(state.level, state.layout, state.raid_disks))
 
 
 def redundant(state: ArrayState) -> bool:
     """Return whether any data has two in-sync copies, so that copies can differ at all."""
     held = frozenset(m.role for m in state.in_sync)
     return any(
-        len(held & roles) > 1 for roles in data_sets(state.level, state.layout, state.raid_disks)
+        len(held & roles) > 1 for roles in mirror_sets(state.level, state.layout, state.raid_disks)
     )
 
 
@@ -144,7 +145,7 @@ def shares_last_copy(state: ArrayState) -> bool:
     This happens only in a degraded raid10 whose disk count is not a multiple of its copy count.
     """
     held = frozenset(m.role for m in state.in_sync)
-    sets = [held & roles for roles in data_sets(state.level, state.layout, state.raid_disks)]
+    sets = [held & roles for roles in mirror_sets(state.level, state.layout, state.raid_disks)]
     return any(last < other for last in sets if len(last) == 1 for other in sets)
 
 
@@ -157,10 +158,10 @@ def vacant_roles(state: ArrayState) -> tuple[int, ...]:
 def awaits_re_add(state: ArrayState) -> bool:
     """Return whether a faulty, split or removed member can still be re-added by the bitmaps."""
     known = (*state.members, *state.removed)
-    return any(m.by_bitmap and m.state is MemberState.FAULTY for m in known)
+    return any(m.bitmap_covered and m.state is MemberState.FAULTY for m in known)
 
 
-def chunk_start(state: ArrayState, position_sectors: int) -> int:
+def bitmap_chunk_start(state: ArrayState, position_sectors: int) -> int:
     """Round a sync position down to the start of its bitmap chunk.
 
     md copies an interrupted chunk again in full (drivers/md/md-bitmap.c, `md_bitmap_end_sync`).
@@ -173,7 +174,7 @@ def chunk_start(state: ArrayState, position_sectors: int) -> int:
     return copies * (first // chunk) // disks * chunk
 
 
-def chunk_grain(state: ArrayState) -> int:
+def bitmap_chunk_stride(state: ArrayState) -> int:
     """Return the interval between the sync positions that coincide with bitmap chunk ends."""
     if state.level == 1:
         return state.bitmap_chunk_sectors
@@ -197,17 +198,17 @@ def needs_sync(state: ArrayState) -> SyncKind | None:
     return SyncKind.BITMAP if dirty else None
 
 
-def unequal_to_sectors(state: ArrayState) -> int:
+def bitmap_resync_end(state: ArrayState) -> int:
     """Return the position up to which dead nodes' writes may have left copies different.
 
     With only one in-sync copy, that is the recovery position, since the rest is copied anyway.
     """
     if redundant(state):
-        return end_sectors(state)
+        return sync_end_sectors(state)
     return max((m.recovery_sectors for m in state.members), default=0)
 
 
-def may_look(state: ArrayState) -> bool:
+def may_scrub(state: ArrayState) -> bool:
     """Return whether a check or repair can run: the array is redundant and needs no other sync."""
-    due = state.still or needs_sync(state) is not None
+    due = state.sync_blocked or needs_sync(state) is not None
     return bool(state.running) and redundant(state) and not due

@@ -2,25 +2,34 @@
 
 from collections.abc import Container
 
-from mdcluster.core.cures import DEVICE, Cure, Hint, mdcadm, run_first, to_start, to_stop
-from mdcluster.core.model import ArrayState, DeviceId, Member, MemberState, Snapshot
+from mdcluster.core.model.array import ArrayState, Member, MemberState, Snapshot
+from mdcluster.core.model.cures import (
+    DEVICE,
+    Cure,
+    Hint,
+    mdcadm,
+    run_first,
+    start_arguments,
+    stop_arguments,
+)
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules.geometry import survives_without
 
 
-def until_synced(state: ArrayState) -> Hint:
+def wait_for_sync_hint(state: ArrayState) -> Hint:
     """Recommend `--wait`, after any commands needed to let a stopped or paused sync continue."""
     steps = []
     if not (state.active or state.sync_only):
-        steps.append(to_start(state.name, exclusive=state.exclusive))
+        steps.append(start_arguments(state.name, exclusive=state.exclusive))
     if state.readonly:
         steps.append(("--readwrite", state.name))
-    if state.paused_s:
+    if state.paused_since_s:
         steps.append(("--resume", state.name))
     commands = tuple(("mdcadm", *step) for step in (*steps, ("--wait", state.name)))
     return Hint("run ", Cure(commands), " first")
 
 
-def take_out(state: ArrayState, *members: Member) -> Cure:
+def remove_command(state: ArrayState, *members: Member) -> Cure:
     """Return the command that removes these members from the array."""
     in_use = [member.device for member in members if member.role >= 0]
     failing = ("--fail", *in_use) if in_use else ()
@@ -34,34 +43,35 @@ def add_mirror(state: ArrayState) -> Cure:
     return mdcadm("--grow", state.name, f"--raid-devices={state.raid_disks + 1}", "--add", DEVICE)
 
 
-def destroy(name: str) -> Hint:
+def destroy_hint(name: str) -> Hint:
     cure = mdcadm("--zero-superblock", DEVICE, risky=True)
     return Hint(f"to destroy {name}, run ", cure, " for each of its members")
 
 
-def give_up(name: str) -> Cure:
+def forget_command(name: str) -> Cure:
     """Return the commands that make the cluster forget an unusable array."""
-    return mdcadm(*to_stop(name), risky=True).then("--forget", name)
+    return mdcadm(*stop_arguments(name), risky=True).then("--forget", name)
 
 
-def set_free(state: ArrayState, member: Member) -> Hint:
+def free_member_hint(state: ArrayState, member: Member) -> Hint:
     """Return advice on freeing a member's disk for another use."""
     if not (state.active or state.running):
-        return destroy(state.name)
+        return destroy_hint(state.name)
     if survives_without(state, member.device):
-        return Hint("run ", take_out(state, member), " first")
+        return Hint("run ", remove_command(state, member), " first")
     return Hint(
-        "it has the last copy of some data; if you mean it, ", run_first(*to_stop(state.name))
+        "it has the last copy of some data; if you mean it, ",
+        run_first(*stop_arguments(state.name)),
     )
 
 
 def already_member(state: ArrayState, member: Member, path: str) -> Hint:
     """Return the refusal to add an existing member, with the command that was probably meant."""
-    cause = f"{path} is already a member ({member.state.words})"
+    cause = f"{path} is already a member ({member.state.label})"
     if member.state is not MemberState.FAULTY:
         return Hint(cause)
     anew = mdcadm(state.name, "--remove", member.device, "--add", path)
-    again = (mdcadm(state.name, "--re-add", path), ", or ") if member.by_bitmap else ()
+    again = (mdcadm(state.name, "--re-add", path), ", or ") if member.bitmap_covered else ()
     return Hint(cause, "; run ", *again, anew)
 
 
@@ -75,7 +85,7 @@ def restore_mirror(state: ArrayState, absent: Container[DeviceId] | None = None)
     Without `absent` the advice names a member, because `--re-add missing` succeeds even if it finds
     no disk.
     """
-    former = (m for m in (*state.members, *state.removed) if m.by_bitmap)
+    former = (m for m in (*state.members, *state.removed) if m.bitmap_covered)
     device = next(
         (m.device for m in former if m.device not in (() if absent is None else absent)), None
     )

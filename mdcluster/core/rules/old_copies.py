@@ -6,27 +6,30 @@ show at least the accepted version, so that an even older copy is refused.
 
 from dataclasses import replace
 
-from mdcluster.core.model import ZERO, ArrayState, DeviceId, Member, MemberState, Stamp
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId
 
-Accepted = tuple[tuple[DeviceId, Stamp], ...]
+AcceptedCopies = tuple[tuple[DeviceId, CommitVersion], ...]
 
 
-def least_stamp(state: ArrayState, member: Member, projected: Stamp) -> Stamp:
+def min_version(state: ArrayState, member: Member, on_members: CommitVersion) -> CommitVersion:
     """Return the lowest commit version that a current copy of the member can show.
 
     A member that has just begun to recover may still have the superblock from before its failure.
     """
     if member.state is not MemberState.IN_SYNC and not member.recovery_sectors:
-        return member.left_at
-    accepted = dict(state.old_copies) if projected < state.forced_at else {}
-    return accepted.get(member.device, projected)
+        return member.version_at_failure
+    accepted = dict(state.old_copies) if on_members < state.forced_at else {}
+    return accepted.get(member.device, on_members)
 
 
-def accept_old_copies(state: ArrayState, accepted: Accepted, stamp: Stamp) -> ArrayState:
-    return replace(state, old_copies=accepted, forced_at=stamp)
+def accept_old_copies(
+    state: ArrayState, accepted: AcceptedCopies, version: CommitVersion
+) -> ArrayState:
+    return replace(state, old_copies=accepted, forced_at=version)
 
 
-def settle_old_copies(state: ArrayState, projected: Stamp) -> ArrayState:
-    if not state.old_copies or projected < state.forced_at:
+def settle_old_copies(state: ArrayState, on_members: CommitVersion) -> ArrayState:
+    if not state.old_copies or on_members < state.forced_at:
         return state
-    return replace(state, old_copies=(), forced_at=ZERO)
+    return replace(state, old_copies=(), forced_at=ZERO_VERSION)

@@ -7,7 +7,8 @@ An active array runs only on `started_on` if that is set, and otherwise on all n
 from collections.abc import Iterable
 from dataclasses import replace
 
-from mdcluster.core.model import ArrayState, NodeId
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import NodeId
 
 
 def with_node(state: ArrayState, node: NodeId | None) -> ArrayState:
@@ -35,5 +36,5 @@ def without_node(state: ArrayState, node: NodeId | None) -> ArrayState:
 
 def is_last_node(state: ArrayState, node: NodeId, data_nodes: Iterable[NodeId]) -> bool:
     """Return whether no other node runs the array, or would run it after booting."""
-    others = {*data_nodes, *(life.node for life in state.running)} - {node}
+    others = {*data_nodes, *(incarnation.node for incarnation in state.running)} - {node}
     return not any(map(state.is_started_on, others))

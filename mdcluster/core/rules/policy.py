@@ -1,14 +1,14 @@
-"""The commit pipeline's policy for each kind of change: one row per class of `model.Change`.
+"""The commit pipeline's policy for each kind of change: one row per class of `changes.Change`.
 
-A row says when a change may run and how it is recorded. `arrays.py` and `voters.py` compute the
-change's effect on the state, and `leader/preparing.py` chooses its round.
+A row says when a change may run and how it is recorded. `arrays.py` and `cluster/voters.py` compute the
+change's effect on the state, and `leader/commit/round_planner.py` chooses its round.
 """
 
 from collections.abc import Callable
 from enum import Flag, auto
 from typing import Any, Final
 
-from mdcluster.core import model
+from mdcluster.core.model import changes
 
 
 class Policy(Flag):
@@ -17,8 +17,8 @@ class Policy(Flag):
     NONE = 0
     RECORD_NOOP = auto()
     """Even a no-op is committed, so that a late retry cannot undo a later command."""
-    UNTRACKED = auto()
-    """The change is safe to repeat, so its ID is left out of the bounded `Entry.recent` list."""
+    NO_RETRY_RECORD = auto()
+    """The change is safe to repeat, so its ID is left out of the bounded `Entry.recent_proposals` list."""
     PROBE_FIRST = auto()
     """The change is validated only after its probe round, which may make the proposer leave."""
     NEEDS_APPLIED = auto()
@@ -31,7 +31,7 @@ class Policy(Flag):
     """The change waits for a bitmap resync to end, and halts any other sync before its commit."""
     SAVES_CHECKPOINT = auto()
     """The change may interrupt a sync, so the same commit saves the sync's position."""
-    NEEDS_SYNC = auto()
+    CAUSES_SYNC = auto()
     """The change leads to a sync, so it is refused while the array is paused or read-only."""
     ALLOWED_IF_RELEASED = auto()
     """The change is accepted even while the array is being converted to plain md."""
@@ -39,76 +39,76 @@ class Policy(Flag):
     """The change interrupts a background repair, and is refused during any other sync."""
 
 
-def _pause(change: model.SetPaused) -> Policy:
+def _pause(change: changes.SetPaused) -> Policy:
     on = Policy.STOPS_SYNC if change.on else Policy.NONE
     return on | Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT
 
 
-def _readonly(change: model.SetReadonly) -> Policy:
+def _readonly(change: changes.SetReadonly) -> Policy:
     on = Policy.STOPS_SYNC | Policy.NEEDS_SETTLED_SIZE if change.on else Policy.NONE
     return on | Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT
 
 
-def _fail(change: model.FailMember) -> Policy:
+def _fail(change: changes.FailMember) -> Policy:
     origin = Policy.RECORD_NOOP if change.seen_by is None else Policy.PROBE_FIRST
     return origin | Policy.ALLOWED_IF_RELEASED
 
 
-_RESHAPE: Final = Policy.RECORD_NOOP | Policy.NEEDS_APPLIED | Policy.NEEDS_SYNC | Policy.NEEDS_IDLE
+_RESHAPE: Final = Policy.RECORD_NOOP | Policy.NEEDS_APPLIED | Policy.CAUSES_SYNC | Policy.NEEDS_IDLE
 
 POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
-    model.CreateArray: Policy.NONE,
-    model.AdoptArray: Policy.NEEDS_APPLIED,
-    model.ReleaseArray: Policy.ALLOWED_IF_RELEASED,
-    model.StartArray: Policy.RECORD_NOOP,
-    model.StopArray: Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT,
-    model.SetExclusive: Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT,
-    model.SetReadonly: _readonly,
-    model.SetPaused: _pause,
-    model.FailMember: _fail,
-    model.RemoveMember: Policy.NONE,
-    model.AddMember: Policy.NONE,
-    model.ReAddMember: Policy.NEEDS_SYNC,
-    model.ReplaceMember: Policy.NEEDS_SYNC,
-    model.JoinRunner: Policy.NONE,
-    model.LeaveRunner: Policy.ALLOWED_IF_RELEASED,
-    model.EndLife: Policy.ALLOWED_IF_RELEASED | Policy.SAVES_CHECKPOINT,
-    model.BeginSync: Policy.NEEDS_SYNC | Policy.NEEDS_SETTLED_SIZE | Policy.NEEDS_IDLE,
-    model.Checkpoint: Policy.UNTRACKED,
-    model.EndSync: Policy.NONE,
-    model.StopLooking: Policy.RECORD_NOOP,
-    model.MarkMembers: Policy.RECORD_NOOP | Policy.UNTRACKED,
-    model.SetRaidDisks: _RESHAPE,
-    model.SetSize: _RESHAPE | Policy.NEEDS_SETTLED_SIZE,
-    model.SettleSize: Policy.NEEDS_APPLIED,
-    model.SetBitmap: _RESHAPE | Policy.NEEDS_SETTLED_SIZE,
-    model.SettleBitmap: Policy.NEEDS_APPLIED,
-    model.SplitMember: Policy.NEEDS_APPLIED | Policy.NEEDS_SETTLED_SIZE | Policy.NEEDS_IDLE,
-    model.SettleSplit: Policy.NEEDS_APPLIED,
-    model.SetSnapshotReader: Policy.RECORD_NOOP,
-    model.ForgetSnapshot: Policy.NONE,
-    model.CancelRepair: Policy.UNTRACKED,
-    model.RaiseBlockSize: Policy.NONE,
-    model.DeferFence: Policy.UNTRACKED,
-    model.SettleFence: Policy.UNTRACKED | Policy.ALLOWED_IF_RELEASED,
-    model.CloseRanks: Policy.UNTRACKED | Policy.NEEDS_APPLIED | Policy.NEEDS_SYNC,
-    model.SetSites: Policy.UNTRACKED,
-    model.RestoreSuperblocks: Policy.RECORD_NOOP,
-    model.NoteBadSectors: Policy.UNTRACKED,
-    model.BindVoter: Policy.CHANGES_VOTERS,
-    model.AddVoter: Policy.CHANGES_VOTERS,
-    model.RemoveVoter: Policy.CHANGES_VOTERS,
-    model.SetWitness: Policy.CHANGES_VOTERS | Policy.UNTRACKED,
-    model.ForgetArray: Policy.NONE,
-    model.EraseDevice: Policy.RECORD_NOOP,
-    model.Reconfigure: Policy.UNTRACKED,
-    model.ForgetWriter: Policy.UNTRACKED,
-    model.SetRestart: Policy.UNTRACKED,
-    model.HandOver: Policy.NONE,
+    changes.CreateArray: Policy.NONE,
+    changes.AdoptArray: Policy.NEEDS_APPLIED,
+    changes.ReleaseArray: Policy.ALLOWED_IF_RELEASED,
+    changes.StartArray: Policy.RECORD_NOOP,
+    changes.StopArray: Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT,
+    changes.SetExclusive: Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT,
+    changes.SetReadonly: _readonly,
+    changes.SetPaused: _pause,
+    changes.FailMember: _fail,
+    changes.RemoveMember: Policy.NONE,
+    changes.AddMember: Policy.NONE,
+    changes.ReAddMember: Policy.CAUSES_SYNC,
+    changes.ReplaceMember: Policy.CAUSES_SYNC,
+    changes.AddRunningNode: Policy.NONE,
+    changes.RemoveRunningNode: Policy.ALLOWED_IF_RELEASED,
+    changes.EndIncarnation: Policy.ALLOWED_IF_RELEASED | Policy.SAVES_CHECKPOINT,
+    changes.BeginSync: Policy.CAUSES_SYNC | Policy.NEEDS_SETTLED_SIZE | Policy.NEEDS_IDLE,
+    changes.Checkpoint: Policy.NO_RETRY_RECORD,
+    changes.EndSync: Policy.NONE,
+    changes.CancelScrub: Policy.RECORD_NOOP,
+    changes.BumpEventCount: Policy.RECORD_NOOP | Policy.NO_RETRY_RECORD,
+    changes.SetRaidDisks: _RESHAPE,
+    changes.SetSize: _RESHAPE | Policy.NEEDS_SETTLED_SIZE,
+    changes.CompleteResize: Policy.NEEDS_APPLIED,
+    changes.SetBitmap: _RESHAPE | Policy.NEEDS_SETTLED_SIZE,
+    changes.TrustBitmap: Policy.NEEDS_APPLIED,
+    changes.SplitMember: Policy.NEEDS_APPLIED | Policy.NEEDS_SETTLED_SIZE | Policy.NEEDS_IDLE,
+    changes.CompleteSplit: Policy.NEEDS_APPLIED,
+    changes.SetSnapshotReader: Policy.RECORD_NOOP,
+    changes.ForgetSnapshot: Policy.NONE,
+    changes.CancelRepair: Policy.NO_RETRY_RECORD,
+    changes.RaiseBlockSize: Policy.NONE,
+    changes.DeferFence: Policy.NO_RETRY_RECORD,
+    changes.CompleteFence: Policy.NO_RETRY_RECORD | Policy.ALLOWED_IF_RELEASED,
+    changes.CompactRoles: Policy.NO_RETRY_RECORD | Policy.NEEDS_APPLIED | Policy.CAUSES_SYNC,
+    changes.SetSites: Policy.NO_RETRY_RECORD,
+    changes.RestoreSuperblocks: Policy.RECORD_NOOP,
+    changes.NoteBadSectors: Policy.NO_RETRY_RECORD,
+    changes.BindVoter: Policy.CHANGES_VOTERS,
+    changes.AddVoter: Policy.CHANGES_VOTERS,
+    changes.RemoveVoter: Policy.CHANGES_VOTERS,
+    changes.SetWitness: Policy.CHANGES_VOTERS | Policy.NO_RETRY_RECORD,
+    changes.ForgetArray: Policy.NONE,
+    changes.EraseDevice: Policy.RECORD_NOOP,
+    changes.Reconfigure: Policy.NO_RETRY_RECORD,
+    changes.ForgetWriter: Policy.NO_RETRY_RECORD,
+    changes.SetRestart: Policy.NO_RETRY_RECORD,
+    changes.TransferWriter: Policy.NONE,
 }
 
 
-def policy_of(change: model.Change) -> Policy:
+def policy_of(change: changes.Change) -> Policy:
     """Return the change's policy. A row is a function if the policy depends on its fields."""
     row = POLICIES[type(change)]
     return row if isinstance(row, Policy) else row(change)

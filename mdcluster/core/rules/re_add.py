@@ -7,55 +7,61 @@
 * An `unverified` member may differ in unfinished writes that have no bit (`crash_repair.py`), so a
   repair follows its return. Reads and the repair use the first copy, and data that applications
   have read must not change. So the member needs a later role than a survivor, or a full recovery.
-  A raid1 first moves its survivors to the lowest roles (`CloseRanks`).
+  A raid1 first moves its survivors to the lowest roles (`CompactRoles`).
 """
 
 from dataclasses import replace
 
-from mdcluster.core.cures import DEVICE, Hint, mdcadm
-from mdcluster.core.model import ArrayState, DeviceId, FailMember, Member, MemberState, Stamp
-from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules import bad_sectors
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.changes import FailMember
+from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
+from mdcluster.core.model.ids import CommitVersion, DeviceId
+from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.geometry import copy_orders, needs_sync, vacant_roles
 from mdcluster.core.rules.site_loss import unfenced_problem
 from mdcluster.core.rules.snapshots import free_roles
+from mdcluster.core.rules.sync import bad_sectors
 
 SITES_LEVEL = 5
 
 
-def at_failure(state: ArrayState, member: Member, change: FailMember, level: int) -> Member:
+def with_re_add_fields(state: ArrayState, member: Member, change: FailMember, level: int) -> Member:
     """Return the failing member with the fields that decide how it can be re-added."""
     resyncs, dirty = state.resync_sectors is not None, any(slot.dirty for slot in state.slots)
     if level < SITES_LEVEL:
         # If no node runs the array, all are assumed to have crashed at the same time.
         equal = member.state is MemberState.IN_SYNC and not (resyncs or (dirty and state.running))
-        return replace(member, by_bitmap=equal and not change.rewritten)
+        return replace(member, bitmap_covered=equal and not change.rewritten)
     site_loss = member.site_loss or change.site_loss or (change.io_error and dirty)
     member = replace(member, site_loss=site_loss)
     unused = member.replacement or member.role < 0
     if change.rewritten or unused or (resyncs and not (site_loss or member.site)):
-        return replace(member, by_bitmap=False)
+        return replace(member, bitmap_covered=False)
     if resyncs:
         member = replace(member, full_recovery=True, resume_sectors=0)
     elif member.state is MemberState.RECOVERING:
-        resumed = member.resume_sectors if member.by_bitmap else 0
-        full = member.full_recovery or not member.by_bitmap
+        resumed = member.resume_sectors if member.bitmap_covered else 0
+        full = member.full_recovery or not member.bitmap_covered
         resume = max(resumed, member.recovery_sectors) if full else 0
         member = replace(member, full_recovery=full, resume_sectors=resume)
     return replace(
         member,
-        by_bitmap=True,
+        bitmap_covered=True,
         unverified=member.unverified or state.repair_sectors is not None,
         last_role=member.role if state.level == 10 else -1,
     )
 
 
-def left_at(member: Member, projected: Stamp) -> Stamp:
+def version_at_failure(member: Member, on_members: CommitVersion) -> CommitVersion:
     """Return the lowest commit version that a failing member's superblock can show.
 
     A member that fails right after a re-add may not have been written to, so it keeps its value.
     """
-    return member.left_at if projected <= member.returned_after else max(member.left_at, projected)
+    return (
+        member.version_at_failure
+        if on_members <= member.version_at_re_add
+        else max(member.version_at_failure, on_members)
+    )
 
 
 def is_covered(state: ArrayState, member: Member) -> bool:
@@ -68,7 +74,7 @@ def is_covered(state: ArrayState, member: Member) -> bool:
     return state.level == 1 or state.degraded == 1
 
 
-def needs_add(state: ArrayState, device: DeviceId, cause: str) -> Reason:
+def needs_add_refusal(state: ArrayState, device: DeviceId, cause: str) -> Reason:
     """Return the refusal for a member that needs `--add` and a full recovery."""
     remove = ("--remove", device) if state.member(device) else ()
     cure = mdcadm(state.name, *remove, "--add", DEVICE)
@@ -79,61 +85,61 @@ def role_for(state: ArrayState, member: Member, refused: str) -> int | str:
     """Return the role for a re-added member, or the reason for a refusal."""
     vacant = free_roles(state)
     if not vacant:
-        return needs_add(state, member.device, f"{refused}: its role was taken over")
+        return needs_add_refusal(state, member.device, f"{refused}: its role was taken over")
     if not state.writes_bitmap:
-        return needs_add(state, member.device, f"{refused}: the array has no bitmap")
-    if not member.by_bitmap:
+        return needs_add_refusal(state, member.device, f"{refused}: the array has no bitmap")
+    if not member.bitmap_covered:
         cause = f"{refused}: the bitmaps do not cover all the writes it missed"
-        return needs_add(state, member.device, cause)
+        return needs_add_refusal(state, member.device, cause)
     if why := unfenced_problem(state, member.device):
         return Reason(Code.BUSY, f"{refused} now: {why}")
-    if member.unverified and must_close_ranks(state):
+    if member.unverified and must_compact_roles(state):
         return Reason(Code.BUSY, f"{refused} now: the roles are being renumbered; try again")
     if member.last_role >= 0:
         return member.last_role
-    behind = (role for role in vacant if member.unverified and _is_behind(state, role))
+    behind = (role for role in vacant if member.unverified and _has_earlier_copy(state, role))
     return next(behind, vacant[0])
 
 
 def on_return(state: ArrayState, member: Member) -> ArrayState:
     """Start a member's recovery, and decide between the bitmaps and a full recovery."""
     from_start = member.full_recovery and not member.resume_sectors
-    if from_start or (member.unverified and not _is_behind(state, member.role)):
-        member = replace(member, by_bitmap=False)
+    if from_start or (member.unverified and not _has_earlier_copy(state, member.role)):
+        member = replace(member, bitmap_covered=False)
     elif member.unverified:
         state = replace(state, repair_sectors=0)
     return bad_sectors.on_return(state, replace(member, last_role=-1))
 
 
-def _is_behind(state: ArrayState, role: int) -> bool:
+def _has_earlier_copy(state: ArrayState, role: int) -> bool:
     """Return whether all data of this role has an in-sync copy that comes earlier in copy order."""
     held = {m.role for m in state.in_sync}
     orders = copy_orders(state.level, state.layout, state.raid_disks)
     return all(held.intersection(one[: one.index(role)]) for one in orders if role in one)
 
 
-def must_close_ranks(state: ArrayState) -> bool:
+def must_compact_roles(state: ArrayState) -> bool:
     """Return whether a raid1's roles must be compacted, so an unverified member is not first."""
     if state.level != 1 or state.snapshot is not None or 0 not in vacant_roles(state):
         return False
     if any(m.state is MemberState.RECOVERING for m in state.members):
         return False
-    away = (m for m in (*state.members, *state.removed) if m.by_bitmap)
+    away = (m for m in (*state.members, *state.removed) if m.bitmap_covered)
     return any(m.unverified and (m.resume_sectors or not m.full_recovery) for m in away)
 
 
-def may_close_ranks(state: ArrayState) -> bool:
-    idle = state.sync is None and needs_sync(state) is None and state.former_sectors is None
-    return idle and not (state.still or state.released) and must_close_ranks(state)
+def may_compact_roles(state: ArrayState) -> bool:
+    idle = state.sync is None and needs_sync(state) is None and state.old_size_sectors is None
+    return idle and not (state.sync_blocked or state.released) and must_compact_roles(state)
 
 
-def drop_stale_marks(state: ArrayState) -> ArrayState:
-    members = tuple(map(_without_stale_marks, state.members))
+def clear_re_add_fields(state: ArrayState) -> ArrayState:
+    members = tuple(map(_without_re_add_fields, state.members))
     return state if members == state.members else replace(state, members=members)
 
 
-def _without_stale_marks(member: Member) -> Member:
-    if member.by_bitmap:
+def _without_re_add_fields(member: Member) -> Member:
+    if member.bitmap_covered:
         return member
     if member.site_loss and member.state is MemberState.IN_SYNC:
         member = replace(member, site_loss=False)

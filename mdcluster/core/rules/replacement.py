@@ -8,9 +8,10 @@
 
 from dataclasses import replace
 
-from mdcluster.core.cures import DEVICE, Hint, run_first
-from mdcluster.core.model import ArrayState, Member, MemberState, ReplaceMember
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.changes import ReplaceMember
+from mdcluster.core.model.cures import DEVICE, Hint, run_first
+from mdcluster.core.model.reasons import Code, Reason
 
 
 def replacement_for(state: ArrayState, change: ReplaceMember) -> Member | str:
@@ -45,13 +46,13 @@ def _replacement_at(state: ArrayState, role: int) -> Member | None:
     return next((m for m in state.members if m.replacement and m.role == role), None)
 
 
-def inherit(state: ArrayState, gone: Member) -> ArrayState:
+def promote_replacement(state: ArrayState, gone: Member) -> ArrayState:
     """Turn the replacement of the failed member `gone`, if any, into an ordinary recovery."""
     heir = _replacement_at(state, gone.role)
     return state if heir is None else state.with_member(replace(heir, replacement=False))
 
 
-def retire(state: ArrayState, new: Member) -> ArrayState:
+def fail_replaced(state: ArrayState, new: Member) -> ArrayState:
     """Fail the member that `new` has finished replacing."""
     old = next(m for m in state.in_sync if m.role == new.role)
     return state.with_member(replace(old, role=-1, state=MemberState.FAULTY))
@@ -59,7 +60,7 @@ def retire(state: ArrayState, new: Member) -> ArrayState:
 
 def replacement_problem(state: ArrayState, member: Member) -> str:
     """Return why the member is not a valid replacement in this state, or ''."""
-    if member.state is not MemberState.RECOVERING or member.by_bitmap:
+    if member.state is not MemberState.RECOVERING or member.bitmap_covered:
         return f"a replacement that is {member.state}"
     same = [m for m in state.members if m.role == member.role and m is not member]
     if [m.state for m in same] != [MemberState.IN_SYNC]:

@@ -4,7 +4,7 @@
 * When the number of raid1 roles changes, the members in use take the lowest roles in their current
   order, as in the kernel (drivers/md/raid1.c, `raid1_reshape`). To give the same result on every
   node, this needs a state that all nodes have applied, with no sync and no faulty member.
-* A resize takes two commits. Until `SettleSize`, applications see the smaller size and md uses the
+* A resize takes two commits. Until `CompleteResize`, applications see the smaller size and md uses the
   larger. So no node writes to a range that another node could not suspend.
 * New space is always resynced. A shrink erases nothing, so growing again brings back the data that
   the first member still has.
@@ -13,25 +13,19 @@
 
 from dataclasses import replace
 
-from mdcluster.core.cures import DEVICE, Hint, mdcadm, run_first
-from mdcluster.core.model import (
-    LOOKING,
-    ArrayState,
-    Member,
-    MemberState,
-    SetRaidDisks,
-    SetSize,
-)
-from mdcluster.core.reasons import Code, Reason, prefixed
-from mdcluster.core.rules.bad_sectors import look_again
+from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, Member, MemberState
+from mdcluster.core.model.changes import SetRaidDisks, SetSize
+from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, run_first
+from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.geometry import (
     SLOT_HEAD_BITS,
+    growth_resync_start,
     needs_sync,
     size_limit_sectors,
-    unequal_from_sectors,
 )
-from mdcluster.core.rules.hints import until_synced
+from mdcluster.core.rules.hints import wait_for_sync_hint
 from mdcluster.core.rules.statecheck import SECTORS_MAX, level_problem
+from mdcluster.core.rules.sync.bad_sectors import retry_unreadable
 
 
 def set_raid_disks(state: ArrayState, change: SetRaidDisks, force: bool) -> ArrayState | str:
@@ -41,10 +35,10 @@ def set_raid_disks(state: ArrayState, change: SetRaidDisks, force: bool) -> Arra
     problem = _raid_disks_problem(state, wanted, force)
     if problem:
         return prefixed(f"{state.name}: cannot change to {wanted} raid devices", problem)
-    return replace(close_ranks(state), raid_disks=wanted, removed=state.removed[-wanted:])
+    return replace(compact_roles(state), raid_disks=wanted, removed=state.removed[-wanted:])
 
 
-def close_ranks(state: ArrayState) -> ArrayState:
+def compact_roles(state: ArrayState) -> ArrayState:
     ranks = {m.device: rank for rank, m in enumerate(_in_use(state))}
     members = tuple(replace(m, role=ranks.get(m.device, -1)) for m in state.members)
     return replace(state, members=members)
@@ -64,9 +58,9 @@ def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
             Code.NEEDS_FORCE, "1 is an unusual number of raid devices; use --force if you mean it"
         )
     if state.sync is not None:
-        return _under_way(state)
+        return _sync_running_refusal(state)
     if any(m.replacement for m in state.members):
-        return Reason(Code.BUSY, "a member is being replaced", until_synced(state))
+        return Reason(Code.BUSY, "a member is being replaced", wait_for_sync_hint(state))
     faulty = [m.device for m in state.members if m.state is MemberState.FAULTY]
     if faulty:
         return Hint(f"{', '.join(faulty)} is faulty; ", run_first(state.name, "--remove", "failed"))
@@ -78,9 +72,9 @@ def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
     return ""
 
 
-def _under_way(state: ArrayState) -> str:
+def _sync_running_refusal(state: ArrayState) -> str:
     assert state.sync is not None
-    doing = "compared" if state.sync.kind in LOOKING else "copied"
+    doing = "compared" if state.sync.kind in SCRUB_KINDS else "copied"
     return Reason(Code.BUSY, f"members are being {doing}", run_first("--wait", state.name))
 
 
@@ -93,26 +87,26 @@ def set_size(state: ArrayState, change: SetSize) -> ArrayState | str:
             state = state.with_member(replace(member, data_size_sectors=room))
     if problem := _size_problem(state, size):
         return prefixed(f"{state.name}: cannot use {size // 2}K of each member", problem)
-    changed = replace(state, size_sectors=size, former_sectors=state.size_sectors)
-    return changed if size < state.size_sectors else _with_room(changed, state)
+    changed = replace(state, size_sectors=size, old_size_sectors=state.size_sectors)
+    return changed if size < state.size_sectors else _resync_new_space(changed, state)
 
 
-def _with_room(state: ArrayState, before: ArrayState) -> ArrayState:
+def _resync_new_space(state: ArrayState, before: ArrayState) -> ArrayState:
     """Schedule a resync of the space that a resize has added."""
     members = tuple(
-        replace(m, by_bitmap=m.by_bitmap and m.state is not MemberState.FAULTY)
+        replace(m, bitmap_covered=m.bitmap_covered and m.state is not MemberState.FAULTY)
         for m in state.members
     )  # a faulty member lacks the new space, and no bitmap bit records that
-    resync = unequal_from_sectors(before)
-    return look_again(replace(state, resync_sectors=resync, members=members, removed=()))
+    resync = growth_resync_start(before)
+    return retry_unreadable(replace(state, resync_sectors=resync, members=members, removed=()))
 
 
 def _size_problem(state: ArrayState, size: int) -> str:
     if state.sync is not None:
-        return _under_way(state)
+        return _sync_running_refusal(state)
     if (due := needs_sync(state)) is not None:
-        return Reason(Code.BUSY, f"a sync ({due}) is pending", until_synced(state))
-    if state.former_sectors is not None:
+        return Reason(Code.BUSY, f"a sync ({due}) is pending", wait_for_sync_hint(state))
+    if state.old_size_sectors is not None:
         return Reason(Code.BUSY, "the previous resize has not reached every node yet; try again")
     grain = state.chunk_sectors or 8
     if not grain <= size <= SECTORS_MAX or size % grain:
@@ -126,7 +120,7 @@ def _size_problem(state: ArrayState, size: int) -> str:
         hint = "enlarge it and rescan it on every host, or replace it with a larger device"
         if least.role < 0:
             cure = mdcadm(state.name, "--remove", *(m.device for m in small))
-            hint = Hint(f"it is {least.state.words}, so first run ", cure)
+            hint = Hint(f"it is {least.state.label}, so first run ", cure)
         return Reason(Code.CONFLICT, cause, hint)
     limit = size_limit_sectors(state, head_bits=SLOT_HEAD_BITS)
     if size > limit:
@@ -140,4 +134,4 @@ def _size_problem(state: ArrayState, size: int) -> str:
 
 def settle_size(state: ArrayState) -> ArrayState:
     """Finish a resize by dropping the previous size."""
-    return state if state.former_sectors is None else replace(state, former_sectors=None)
+    return state if state.old_size_sectors is None else replace(state, old_size_sectors=None)

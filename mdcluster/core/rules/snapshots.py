@@ -8,15 +8,11 @@ the array as faulty, which protects it from other arrays and from `--zero-superb
 from collections.abc import Iterable
 from dataclasses import replace
 
-from mdcluster.core.cures import NODE, Hint, run_first
-from mdcluster.core.model import (
-    NODES_MAX,
+from mdcluster.core.model.array import ArrayState, BitmapMode, MemberState, Snapshot
+from mdcluster.core.model.changes import (
     ArrayChange,
-    ArrayId,
-    ArrayState,
-    BitmapMode,
+    CompleteSplit,
     ForgetSnapshot,
-    MemberState,
     ReAddMember,
     ReleaseArray,
     RemoveMember,
@@ -24,17 +20,17 @@ from mdcluster.core.model import (
     SetRaidDisks,
     SetSize,
     SetSnapshotReader,
-    SettleSplit,
-    Snapshot,
     SplitMember,
 )
-from mdcluster.core.reasons import Code, Reason, prefixed
-from mdcluster.core.rules.creation import taken
+from mdcluster.core.model.cures import NODE, Hint, run_first
+from mdcluster.core.model.ids import NODES_MAX, ArrayId
+from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.rules.creation import name_conflict
 from mdcluster.core.rules.geometry import needs_sync, vacant_roles
-from mdcluster.core.rules.hints import add_mirror, end_snapshot, restore_mirror, until_synced
+from mdcluster.core.rules.hints import add_mirror, end_snapshot, restore_mirror, wait_for_sync_hint
 from mdcluster.core.rules.statecheck import name_problem
 
-_GONE = Reason(Code.NOT_FOUND, "the snapshot no longer exists")
+_NO_SUCH_SNAPSHOT = Reason(Code.NOT_FOUND, "the snapshot no longer exists")
 
 
 def new_snapshot(
@@ -44,7 +40,7 @@ def new_snapshot(
     member, context = state.member(change.device), f"cannot split {state.name}"
     if problem := name_problem(change.name):
         return prefixed(context, Reason(Code.INVALID, problem))
-    if problem := _array_problem(state) or taken(change.name, (state, *others)):
+    if problem := _array_problem(state) or name_conflict(change.name, (state, *others)):
         return prefixed(context, problem)
     if member is None or member.state is not MemberState.IN_SYNC:
         return f"{context}: {change.device} is not an active member; name one that is in sync"
@@ -59,9 +55,9 @@ def _array_problem(state: ArrayState) -> str:
     if state.level != 1:
         return Reason(Code.INVALID, "only a member of a raid1 holds a complete copy")
     if state.snapshot is not None:
-        return in_the_way(state.snapshot)
+        return snapshot_conflict(state.snapshot)
     if kind := state.sync.kind if state.sync else needs_sync(state):
-        return Reason(Code.BUSY, f"a sync ({kind}) is unfinished", until_synced(state))
+        return Reason(Code.BUSY, f"a sync ({kind}) is unfinished", wait_for_sync_hint(state))
     if state.degraded:
         return Reason(Code.CONFLICT, "it is degraded", Hint("first ", restore_mirror(state)))
     if state.raid_disks == 1:
@@ -73,7 +69,7 @@ def _array_problem(state: ArrayState) -> str:
     return ""
 
 
-def in_the_way(snapshot: Snapshot) -> Reason:
+def snapshot_conflict(snapshot: Snapshot) -> Reason:
     cause = f"{snapshot.device} is split off as snapshot {snapshot.name}"
     return Reason(Code.CONFLICT, cause, end_snapshot(snapshot))
 
@@ -85,14 +81,14 @@ def snapshot_refusal(state: ArrayState, change: ArrayChange, force: bool) -> str
     takes = isinstance(change, ReAddMember | RemoveMember) and state.is_split(change.device)
     reshapes = isinstance(change, ReleaseArray | SetSize | SetRaidDisks | SetBitmap)
     if state.snapshot is not None and (takes or reshapes):
-        return prefixed(state.name, in_the_way(state.snapshot))
+        return prefixed(state.name, snapshot_conflict(state.snapshot))
     return ""
 
 
 def _end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> str:
     snapshot = state.snapshot
     if snapshot is None or snapshot.uuid != uuid:
-        return _GONE
+        return _NO_SUCH_SNAPSHOT
     if snapshot.readers and not force:
         hint = run_first("--stop", snapshot.name, node=NODE)
         return Reason(Code.BUSY, f"snapshot {snapshot.name} is in use", hint)
@@ -105,7 +101,7 @@ def free_roles(state: ArrayState) -> tuple[int, ...]:
     return tuple(role for role in vacant_roles(state) if role != reserved)
 
 
-def settle_split(state: ArrayState, change: SettleSplit) -> ArrayState:
+def settle_split(state: ArrayState, change: CompleteSplit) -> ArrayState:
     snapshot = state.snapshot
     if snapshot is None or snapshot.uuid != change.snapshot or snapshot.ready:
         return state
@@ -115,7 +111,7 @@ def settle_split(state: ArrayState, change: SettleSplit) -> ArrayState:
 def set_reader(state: ArrayState, change: SetSnapshotReader) -> ArrayState | str:
     snapshot = state.snapshot
     if snapshot is None or snapshot.uuid != change.snapshot:
-        return _GONE if change.on else state
+        return _NO_SUCH_SNAPSHOT if change.on else state
     if change.on and not snapshot.ready:
         cause = f"not every node has confirmed the split of {snapshot.name}"
         return Reason(Code.BUSY, cause, "see mdcadm --why, and try again")
@@ -131,7 +127,7 @@ def without_snapshot(state: ArrayState, *, by_bitmap: bool = False) -> ArrayStat
     """End the snapshot, and keep its disk as an ordinary faulty member."""
     member = state.member(state.snapshot.device) if state.snapshot else None
     assert member is not None
-    member = replace(member, by_bitmap=by_bitmap and member.by_bitmap)
+    member = replace(member, bitmap_covered=by_bitmap and member.bitmap_covered)
     return replace(state, snapshot=None).with_member(member)
 
 
@@ -149,16 +145,16 @@ def snapshot_array(state: ArrayState) -> ArrayState:
         raid_disks=1,
         size_sectors=state.size_sectors,
         bitmap_chunk_sectors=state.bitmap_chunk_sectors,
-        members=(replace(member, role=0, state=MemberState.IN_SYNC, by_bitmap=False),),
+        members=(replace(member, role=0, state=MemberState.IN_SYNC, bitmap_covered=False),),
         resync_sectors=None,
         sync=None,
-        last_serial=0,
+        last_sync_serial=0,
         slots=(),
         running=(),
         active=True,
         created_s=snapshot.created_s,
         updated_s=snapshot.created_s,
-        next_number=state.next_number,
+        next_dev_number=state.next_dev_number,
         slot_pages=state.slot_pages,
         bitmap=BitmapMode.NONE,
         block_bytes=state.block_bytes,

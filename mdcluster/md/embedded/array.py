@@ -24,39 +24,40 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from mdcluster.core.model import ArrayState, DeviceId, SyncKind
-from mdcluster.core.ranges import Ranges
-from mdcluster.gate import boottime_ms
-from mdcluster.md.buffers import pooled_buffer
-from mdcluster.md.driver import UNREADABLE_SLOT, DriverError
+from mdcluster.core.model.array import ArrayState, SyncKind
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.ranges import Ranges
+from mdcluster.md.buffers import aligned_buffer, as_aligned, pooled_buffer
+from mdcluster.md.driver import UNREADABLE_SLOT_WARNING, DriverError
 from mdcluster.md.embedded.bad_sectors import BadSectors
 from mdcluster.md.embedded.bitmap import PAGE_BYTES, SlotBitmap
-from mdcluster.md.embedded.members import Attached, BadSectorError, MemberSet
-from mdcluster.md.embedded.writes import Writes
+from mdcluster.md.embedded.members import AttachedMember, BadSectorError, MemberSet
+from mdcluster.md.embedded.writes import WriteTracker
 from mdcluster.md.faults import Purpose
 from mdcluster.md.io_queue import IoGroup, IoRequest
-from mdcluster.md.member_io import SECTOR_BYTES, aligned, aligned_buffer
+from mdcluster.md.member_io import SECTOR_BYTES
 from mdcluster.md.raid import Copy, Geometry, Piece, geometry_of
 from mdcluster.md.salvage import has_poison, salvage
 from mdcluster.metadata.bitmap import union
-from mdcluster.metadata.slot import bits_of, has_head
+from mdcluster.metadata.bitmap_slot import has_header, strip_header
+from mdcluster.write_gate import boottime_ms
 
 _LOG = logging.getLogger(__name__)
 _PIECES_AT_ONCE = 32
 _TRIM_STEP_SECTORS = 32768  # kept short, because suspending a range waits for the step in flight
 _TRIM_CHUNKS = 16  # the number of bits that a long trim sets in one bitmap write
-_Submit = Callable[[Attached, int, Piece], IoRequest]
+_Submit = Callable[[AttachedMember, int, Piece], IoRequest]
 """A function that submits the write of a piece to a member, at the given member sector."""
 
 
 @dataclass(frozen=True, slots=True)
 class ArraySettings:
-    """An array's options and callbacks. `report` is called once per failed member."""
+    """An array's options and callbacks. `report_failure` is called once per failed member."""
 
     slot_offset_sectors: int
     read_only: bool
     clear_after_s: float
-    report: Callable[[DeviceId, str], None]
+    report_failure: Callable[[DeviceId, str], None]
     report_bad_sectors: Callable[[Ranges], None] = lambda _: None
     report_refusal: Callable[[DeviceId, str], None] = lambda *_: None
 
@@ -65,33 +66,37 @@ class EmbeddedArray:
     """An assembled array. Its I/O methods implement `BlockBackend` and raise OSError."""
 
     def __init__(
-        self, state: ArrayState, members: Iterable[Attached], settings: ArraySettings
+        self, state: ArrayState, members: Iterable[AttachedMember], settings: ArraySettings
     ) -> None:
         self.name = state.name
         self.geometry: Geometry = geometry_of(state)
-        self.shown_sectors = state.exposed_sectors
-        self.writes = Writes()
+        self.visible_sectors = state.exposed_sectors
+        self.writes = WriteTracker()
         self.members = MemberSet(
             state.name,
             self.geometry,
             members,
             self.writes,
-            report=settings.report,
-            on_failure=self._hold_for_failure,
+            report_failure=settings.report_failure,
+            on_failure=self._block_writes,
             report_refusal=settings.report_refusal,
         )
         self.bad_sectors = BadSectors(self.members, state.unreadable, settings.report_bad_sectors)
-        self.pinned = state.resync_sectors is not None or any(slot.dirty for slot in state.slots)
-        self.avoided: frozenset[DeviceId] = frozenset()  # balanced reads use these members last
+        self.reads_pinned = state.resync_sectors is not None or any(
+            slot.dirty for slot in state.slots
+        )
+        self.avoided_members: frozenset[DeviceId] = (
+            frozenset()
+        )  # balanced reads use these members last
         self.resyncing = False
         self.reads_until_ms: int | None = None  # the end of a spectator's read lease
-        self._torn = False
+        self._has_torn_write = False
         self.slot_offset_sectors = settings.slot_offset_sectors
         self._read_only = settings.read_only or settings.slot_offset_sectors < 0
-        self.shut = state.readonly
+        self.admin_read_only = state.readonly
         self.has_bitmap = state.writes_bitmap
         self._retrying = 0
-        self._turn = itertools.count()
+        self._read_counter = itertools.count()
         self.align_bytes = max([state.block_bytes, *(one.io.align_bytes for one in self.members)])
         self.bitmap = SlotBitmap(
             self.geometry.array_sectors,
@@ -107,14 +112,14 @@ class EmbeddedArray:
     @property
     def size_bytes(self) -> int:
         """The size of the array as applications see it."""
-        return self.geometry.array_sectors_of(self.shown_sectors) * SECTOR_BYTES
+        return self.geometry.array_sectors_of(self.visible_sectors) * SECTOR_BYTES
 
     @property
     def read_only(self) -> bool:
-        return self._read_only or self.shut
+        return self._read_only or self.admin_read_only
 
     @property
-    def spectated(self) -> bool:
+    def is_spectator(self) -> bool:
         """Whether this is a spectator's array, which never writes data or bitmap bits."""
         return self._read_only
 
@@ -146,9 +151,9 @@ class EmbeddedArray:
     ) -> None:
         """Write whole blocks, and return once the write may be acknowledged."""
         lo, hi = self._sectors(offset_bytes, len(data))
-        buffer = aligned(data)
+        buffer = as_aligned(data)
 
-        def submit(member: Attached, at: int, piece: Piece) -> IoRequest:
+        def submit(member: AttachedMember, at: int, piece: Piece) -> IoRequest:
             first, end = piece.lo_sectors - lo, piece.hi_sectors - lo
             part = buffer[first * SECTOR_BYTES : end * SECTOR_BYTES]
             return member.io.start_write(at, part, durable=fua)
@@ -160,7 +165,7 @@ class EmbeddedArray:
         self.writes.refuse_if_closed()
         if not self._read_only:
             await self._flush_members()
-            await self.writes.released()
+            await self.writes.wait_until_unblocked()
 
     async def trim(self, offset_bytes: int, length_bytes: int) -> None:
         """Punch a hole in every copy. Do nothing once a member has rejected hole punching."""
@@ -172,7 +177,7 @@ class EmbeddedArray:
         """Trim the range in steps while `wanted()` is true. Each step is handled like a write."""
         lo, end = self._sectors(offset_bytes, length_bytes)
 
-        def submit(member: Attached, at: int, piece: Piece) -> IoRequest:
+        def submit(member: AttachedMember, at: int, piece: Piece) -> IoRequest:
             return member.io.start_punch(at, piece.length_sectors)
 
         while lo < end and all(m.io.can_punch for m in self.members if not m.failed):
@@ -196,7 +201,7 @@ class EmbeddedArray:
         """Admit a write to [lo, hi), set the bits of [lo, dirty_hi), then write every copy."""
         if self.read_only:
             raise OSError(errno.EROFS, "the array is read-only on this node")
-        ticket = await self.writes.enter(lo, hi)
+        write = await self.writes.admit(lo, hi)
         chunks, everywhere = None, False
         try:
             if dirty_hi * SECTOR_BYTES > self.size_bytes:  # The array shrank during the wait.
@@ -204,22 +209,22 @@ class EmbeddedArray:
             if not wanted():  # A disconnected client's write could overwrite newer data.
                 raise OSError(errno.ECONNABORTED, "the client of this write has disconnected")
             if self.has_bitmap:
-                chunks = await self.bitmap.begin(lo, dirty_hi)
+                chunks = await self.bitmap.begin_write(lo, dirty_hi)
             pieces = list(self.geometry.pieces(lo, hi))
             if len(pieces) == 1:
                 everywhere = await self._write_piece(pieces[0], submit)
             else:
                 everywhere = await self._write_pieces(pieces, submit)
-            await self.writes.released(ticket)
+            await self.writes.wait_until_unblocked(write)
             if self.bad_sectors.unreadable:
-                self.bad_sectors.written(lo, hi)
+                self.bad_sectors.note_write(lo, hi)
         except asyncio.CancelledError:
-            self._torn = True
+            self._has_torn_write = True
             raise
         finally:
-            self.writes.leave(ticket)
+            self.writes.finish(write)
             if chunks:
-                self.bitmap.end(chunks, everywhere=everywhere)
+                self.bitmap.end_write(chunks, everywhere=everywhere)
 
     async def _write_pieces(self, pieces: list[Piece], submit: _Submit) -> bool:
         everywhere = True
@@ -227,7 +232,7 @@ class EmbeddedArray:
             results = await asyncio.gather(
                 *(self._write_piece(piece, submit) for piece in batch), return_exceptions=True
             )
-            everywhere &= all(_unless_failed(results))
+            everywhere &= all(_raise_first_error(results))
         return everywhere
 
     async def _write_piece(self, piece: Piece, submit: _Submit) -> bool:
@@ -237,32 +242,36 @@ class EmbeddedArray:
         use as the last copy of other data, because other nodes still read that member.
         """
         members = [(m, copy) for copy in piece.copies for m in self.members.of_role(copy.role)]
-        requests = [submit(m, m.at(copy), piece) for m, copy in members]
+        requests = [submit(m, m.sector_of(copy), piece) for m, copy in members]
         if requests and await IoGroup(requests).succeeded:
             for member, _ in members:
                 if member.readable:
                     return len({copy.role for _, copy in members}) == len(piece.copies)
         done = await asyncio.gather(
             *(
-                self._took(m, request, f"data write of sector {m.at(copy)}")
+                self._write_succeeded(m, request, f"data write of sector {m.sector_of(copy)}")
                 for (m, copy), request in zip(members, requests, strict=True)
             )
         )
         took = [m for (m, _), ok in zip(members, done, strict=True) if ok]
         if not any(member.readable for member in took):
             for member in took:  # A recovery that is past this range would not undo the write.
-                self.members.failed(member, "accepted a write that failed on the last good member")
+                self.members.note_error(
+                    member, "accepted a write that failed on the last good member"
+                )
             raise OSError(errno.EIO, f"array {self.name}: the write failed on every good member")
         for (member, _), ok in zip(members, done, strict=True):
             if not ok and member.readable:
-                self._torn = True  # The copies differ until the resync after this node's next stop.
+                self._has_torn_write = (
+                    True  # The copies differ until the resync after this node's next stop.
+                )
                 text = f"the write failed on {member.io.path}, which cannot be set faulty"
                 raise OSError(errno.EIO, f"array {self.name}: {text}")
         return all(done) and {copy.role for _, copy in members} == {c.role for c in piece.copies}
 
-    async def _took(self, member: Attached, write: IoRequest, what: str) -> bool:
+    async def _write_succeeded(self, member: AttachedMember, write: IoRequest, what: str) -> bool:
         try:
-            await self.members.tried(member, write.future, what)
+            await self.members.await_access(member, write.future, what)
         except OSError:
             return False
         return True
@@ -270,11 +279,11 @@ class EmbeddedArray:
     async def _flush_members(self) -> bool:
         """Flush, and return whether a role missed it. Raise OSError if a whole mirror set did."""
 
-        async def flush(member: Attached) -> bool:
+        async def flush(member: AttachedMember) -> bool:
             if member.failed:
                 return False
             try:
-                await self.members.tried(member, member.io.flush(), "flush")
+                await self.members.await_access(member, member.io.flush(), "flush")
             except OSError:
                 return False
             return True
@@ -284,9 +293,9 @@ class EmbeddedArray:
         ]
         done = await asyncio.gather(*map(flush, members))
         good = {m.role for m, ok in zip(members, done, strict=True) if ok and m.readable}
-        if any(group.isdisjoint(good) for group in self.geometry.groups):
+        if any(group.isdisjoint(good) for group in self.geometry.mirror_sets):
             raise OSError(errno.EIO, f"array {self.name}: the flush failed on every good member")
-        return self.members.incomplete or not all(done)
+        return self.members.has_vacant_role or not all(done)
 
     # --- read path -------------------------------------------------------------------------
 
@@ -294,7 +303,7 @@ class EmbeddedArray:
         tried: set[DeviceId] = set()
         damaged = 0  # the number of copies with bad sectors or poison
         self._check_read_lease()
-        while (found := self.choose(piece, tried)) is not None:
+        while (found := self.choose_source(piece, tried)) is not None:
             member, copy = found
             # Allocate outside the `try`, so that lack of memory is not taken for a member error.
             buffer = pooled_buffer(piece.length_sectors * SECTOR_BYTES)
@@ -302,10 +311,10 @@ class EmbeddedArray:
             listed = self.bad_sectors.unreadable
             listed = listed if listed and self.bad_sectors.may_have_poison(piece) else ()
             try:
-                await self.members.read(member, member.at(copy), buffer)
+                await self.members.read(member, member.sector_of(copy), buffer)
             except BadSectorError:
                 damaged += 1
-                self.bad_sectors.read_failed(piece)
+                self.bad_sectors.note_read_error(piece)
             except OSError:
                 pass  # `MemberSet.read` has reported the error. Try the next copy.
             else:
@@ -330,9 +339,9 @@ class EmbeddedArray:
         if self.reads_until_ms is not None and boottime_ms() >= self.reads_until_ms:
             raise OSError(errno.EIO, f"array {self.name}: this spectator's read lease has expired")
 
-    def choose(
+    def choose_source(
         self, piece: Piece, tried: set[DeviceId] | None = None, *, first: bool = False
-    ) -> tuple[Attached, Copy] | None:
+    ) -> tuple[AttachedMember, Copy] | None:
         """Pick the member to read from. `first` or pinned reads select the first in-sync member."""
         good = [
             (m, copy)
@@ -343,25 +352,27 @@ class EmbeddedArray:
         if not good:
             return None
         # Copies can differ during a write or after a torn write. One source keeps reads stable.
-        unequal = self._torn or self.writes.meets(piece.lo_sectors, piece.hi_sectors)
-        if first or unequal or self.pinned or self.resyncing:
+        unequal = self._has_torn_write or self.writes.overlaps_in_flight(
+            piece.lo_sectors, piece.hi_sectors
+        )
+        if first or unequal or self.reads_pinned or self.resyncing:
             return good[0]
-        good = [one for one in good if one[0].entry.device not in self.avoided] or good
-        return good[next(self._turn) % len(good)]
+        good = [one for one in good if one[0].entry.device not in self.avoided_members] or good
+        return good[next(self._read_counter) % len(good)]
 
     # --- member changes and reshaping --------------------------------------------------------
 
     @property
-    def finished_everywhere(self) -> bool:
+    def all_writes_complete(self) -> bool:
         """Whether every finished write reached every member that is not faulty."""
-        return not self._torn and not self.members.failure_pending
+        return not self._has_torn_write and not self.members.failure_pending
 
     @property
     def thread_idle(self) -> bool:
         """Whether no failed read is being retried on another member."""
         return not self._retrying
 
-    async def attach(self, member: Attached) -> None:
+    async def attach(self, member: AttachedMember) -> None:
         """Attach a member. If it has a role, it gets this node's bitmap and all later writes."""
         entry = member.entry
         if entry.device in self.members:
@@ -371,21 +382,21 @@ class EmbeddedArray:
             raise DriverError(
                 f"array {self.name}: {others[0].io.path} already has role {entry.role}"
             )
-        self.check(member)
-        self.members.put(member)
+        self.check_member(member)
+        self.members.attach(member)
         if entry.role < 0 or self._read_only:
             return
         try:
             await self.bitmap.rewrite()
             await self.writes.drain()
-            member.io.refuse_if_late()  # A write from its last attachment may have timed out now.
+            member.io.check_no_timed_out_writes()  # A write from its last attachment may have timed out now.
         except OSError as error:
-            self.members.drop(member)
+            self.members.detach(member)
             raise DriverError(
                 f"array {self.name}: the bitmap cannot be written: {error}"
             ) from error
         except DriverError:
-            self.members.drop(member)
+            self.members.detach(member)
             raise
 
     async def set_raid_disks(self, raid_disks: int) -> None:
@@ -394,28 +405,28 @@ class EmbeddedArray:
             raise DriverError(f"array {self.name}: cannot change to {raid_disks} raid devices")
         shape = replace(self.geometry, raid_disks=raid_disks)
         async with self.writes.locked(0, self.geometry.array_sectors):
-            self.members.close_ranks(shape)
+            self.members.compact_roles(shape)
             self.geometry = shape
 
-    async def set_size(self, size_sectors: int, shown_sectors: int) -> None:
+    async def set_size(self, size_sectors: int, visible_sectors: int) -> None:
         """Resize the array. A shrink refuses new I/O beyond the end and drains the writes there."""
         shape = replace(self.geometry, size_sectors=size_sectors)
         for member in (m for m in self.members if not m.failed):
             with suppress(OSError):  # `_check_size` raises if the old size is too small.
                 await member.io.update_size()
             self._check_size(member, shape)
-        if not self.bitmap.reaches(shape.array_sectors):
+        if not self.bitmap.can_cover(shape.array_sectors):
             raise DriverError(
                 f"array {self.name}: its bitmap slot does not cover {size_sectors} sectors"
             )
-        self.shown_sectors = min(self.shown_sectors, shown_sectors)
-        end = self.geometry.array_sectors_of(self.shown_sectors)
+        self.visible_sectors = min(self.visible_sectors, visible_sectors)
+        end = self.geometry.array_sectors_of(self.visible_sectors)
         async with self.writes.locked(end, self.geometry.array_sectors):
-            self.bitmap.cover(shape.array_sectors)
+            self.bitmap.resize(shape.array_sectors)
             self.geometry = self.members.geometry = shape
-        self.shown_sectors = shown_sectors
+        self.visible_sectors = visible_sectors
 
-    def _check_size(self, member: Attached, shape: Geometry) -> None:
+    def _check_size(self, member: AttachedMember, shape: Geometry) -> None:
         entry, io = member.entry, member.io
         need = (entry.data_offset_sectors + shape.size_sectors) * SECTOR_BYTES
         if entry.data_offset_sectors < 0 or io.size_bytes < need:
@@ -423,7 +434,7 @@ class EmbeddedArray:
                 f"array {self.name}: {io.path} has {io.size_bytes} bytes, the array needs {need}"
             )
 
-    def check(self, member: Attached) -> None:
+    def check_member(self, member: AttachedMember) -> None:
         """Raise DriverError if the member's size, block size, role or offsets do not fit."""
         entry, io = member.entry, member.io
         self._check_size(member, self.geometry)
@@ -447,10 +458,10 @@ class EmbeddedArray:
                 f"beyond the data offset ({entry.data_offset_sectors})"
             )
 
-    def _hold_for_failure(self) -> None:
+    def _block_writes(self) -> None:
         if not self._read_only:
-            self.writes.pending = True
-            self.bitmap.need_all()
+            self.writes.failure_pending = True
+            self.bitmap.mark_dirty_for_sync()
 
     # --- bitmap slot I/O --------------------------------------------------------------------
 
@@ -463,27 +474,29 @@ class EmbeddedArray:
                 try:
                     await self._flush_members()
                     if chunk_sectors not in (0, self.bitmap.chunk_sectors):
-                        self.bitmap = await self.bitmap.replaced(chunk_sectors)
+                        self.bitmap = await self.bitmap.with_chunk_size(chunk_sectors)
                     await self.bitmap.rewrite()
-                    if not self.finished_everywhere:  # A member missed writes that set no bits.
-                        await self.bitmap.need(0, end)
+                    if not self.all_writes_complete:  # A member missed writes that set no bits.
+                        await self.bitmap.mark_for_sync(0, end)
                 except OSError as error:
                     raise DriverError(f"array {self.name}: cannot add a bitmap: {error}") from error
             self.has_bitmap = slot_offset_sectors >= 0
 
     async def _write_slot(self, offset_bytes: int, content: bytes) -> None:
-        data = aligned(content)
+        data = as_aligned(content)
         at = self.slot_offset_sectors + offset_bytes // SECTOR_BYTES
         what = f"bitmap write of sector {at}"
         members = [m for m in self.members if m.role >= 0 and not m.failed]
         done = await asyncio.gather(
             *(
-                self._took(m, m.io.start_write(at, data, Purpose.BITMAP, durable=True), what)
+                self._write_succeeded(
+                    m, m.io.start_write(at, data, Purpose.BITMAP, durable=True), what
+                )
                 for m in members
             )
         )
         good = {m.role for m, ok in zip(members, done, strict=True) if ok and m.readable}
-        if any(group.isdisjoint(good) for group in self.geometry.groups):
+        if any(group.isdisjoint(good) for group in self.geometry.mirror_sets):
             raise OSError(
                 errno.EIO, f"array {self.name}: the bitmap write failed on every good member"
             )
@@ -491,16 +504,16 @@ class EmbeddedArray:
     async def load_bits(self) -> None:
         """Load this node's bitmap slot from the members, and pin reads if any chunk is dirty."""
         found = await self._raw_slots(self.slot_offset_sectors)
-        self.bitmap.load(union(map(bits_of, found)))
+        self.bitmap.load(union(map(strip_header, found)))
         # A slot has a header if the kernel driver used it last. Its copies differ if a member was
         # attached while this node was not running the array.
-        if any(map(has_head, found)) or len(set(found)) > 1:
+        if any(map(has_header, found)) or len(set(found)) > 1:
             await self.bitmap.rewrite()
-        self.pinned = self.pinned or self.bitmap.any_needed()
+        self.reads_pinned = self.reads_pinned or self.bitmap.needs_sync()
 
     async def read_slot(self, offset_sectors: int) -> bytes:
         """Return the union of a slot's copies. Raise DriverError if no member can be read."""
-        return union(map(bits_of, await self._raw_slots(offset_sectors)))
+        return union(map(strip_header, await self._raw_slots(offset_sectors)))
 
     async def _raw_slots(self, offset_sectors: int) -> list[bytes]:
         """Read a slot from each member with a role. An unreadable last copy counts as all dirty."""
@@ -511,10 +524,10 @@ class EmbeddedArray:
             buffer = aligned_buffer(self.bitmap.size_bytes)
             reading = member.io.read(offset_sectors, buffer, Purpose.BITMAP)
             try:
-                data = await self.members.tried(member, reading, "read of the bitmap")
+                data = await self.members.await_access(member, reading, "read of the bitmap")
             except OSError:
                 if not member.failed:
-                    _LOG.warning(UNREADABLE_SLOT, self.name, member.io.path, offset_sectors)
+                    _LOG.warning(UNREADABLE_SLOT_WARNING, self.name, member.io.path, offset_sectors)
                     found.append(b"\xff" * len(buffer))
                 continue
             found.append(bytes(data))
@@ -537,7 +550,7 @@ def _next_multiple(number: int, step: int) -> int:
     return (number // step + 1) * step
 
 
-def _unless_failed(results: Iterable[bool | BaseException]) -> list[bool]:
+def _raise_first_error(results: Iterable[bool | BaseException]) -> list[bool]:
     """Return the results, or raise the first exception among them."""
     good = []
     for result in results:

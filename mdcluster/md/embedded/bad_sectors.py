@@ -2,14 +2,15 @@
 
 from collections.abc import Callable
 
-from mdcluster.core import ranges
-from mdcluster.core.ranges import Ranges
-from mdcluster.gate import boottime_ms
-from mdcluster.md.embedded.members import Attached, BadSectorError, MemberSet
+from mdcluster.core.model import ranges
+from mdcluster.core.model.ranges import Ranges
+from mdcluster.md.buffers import aligned_buffer
+from mdcluster.md.embedded.members import AttachedMember, BadSectorError, MemberSet
 from mdcluster.md.faults import Purpose
-from mdcluster.md.member_io import SECTOR_BYTES, aligned_buffer
+from mdcluster.md.member_io import SECTOR_BYTES
 from mdcluster.md.raid import Piece
-from mdcluster.md.salvage import PAGE_SECTORS, Unread
+from mdcluster.md.salvage import PAGE_SECTORS, PartialRead
+from mdcluster.write_gate import boottime_ms
 
 REPORT_AGAIN_MS = 60_000
 """The time between reports of one bad sector, so that not every read of it triggers a repair."""
@@ -34,7 +35,7 @@ class BadSectors:
     def may_have_poison(self, piece: Piece) -> bool:
         return ranges.overlaps(self.unreadable, piece.lo_sectors, piece.hi_sectors)
 
-    def read_failed(self, piece: Piece) -> None:
+    def note_read_error(self, piece: Piece) -> None:
         if boottime_ms() >= self._reported_ms + REPORT_AGAIN_MS:
             self._reported, self._reported_ms = (), boottime_ms()
         span = [(piece.lo_sectors, piece.hi_sectors)]
@@ -42,7 +43,7 @@ class BadSectors:
             self._reported = ranges.union(self._reported, span)
             self._report(tuple(span))
 
-    def written(self, lo_sectors: int, hi_sectors: int) -> None:
+    def note_write(self, lo_sectors: int, hi_sectors: int) -> None:
         hit = ranges.intersection([(lo_sectors, hi_sectors)], self.unreadable)
         if ranges.difference(hit, self._rewritten):
             self._rewritten = ranges.union(self._rewritten, hit)
@@ -50,7 +51,7 @@ class BadSectors:
 
     async def read_copies(
         self, piece: Piece, unit_sectors: int, purpose: Purpose
-    ) -> list[tuple[Attached, int, bytes]]:
+    ) -> list[tuple[AttachedMember, int, bytes]]:
         """Return (member, member sector, data) for each in-sync copy, with poison for bad sectors.
 
         Raise OSError if a whole member fails.
@@ -59,14 +60,14 @@ class BadSectors:
         for copy in piece.copies:
             for member in self._members.of_role(copy.role):
                 if member.readable:
-                    at = member.at(copy)
+                    at = member.sector_of(copy)
                     span = piece.lo_sectors, piece.hi_sectors
                     data = await self._read(member, at, span, unit_sectors, purpose)
                     found.append((member, at, data))
         return found
 
     async def _read(
-        self, member: Attached, at: int, span: tuple[int, int], unit: int, purpose: Purpose
+        self, member: AttachedMember, at: int, span: tuple[int, int], unit: int, purpose: Purpose
     ) -> bytes:
         """Read the span, retrying by page and then by block, since each error can take seconds."""
         lo, hi = span
@@ -75,7 +76,7 @@ class BadSectors:
             await self._members.read(member, at, buffer, purpose)
         except BadSectorError:
             if hi - lo <= unit:
-                return Unread.of(lo, hi)
+                return PartialRead.of(lo, hi)
         else:
             return bytes(buffer)
         step = PAGE_SECTORS if hi - lo > PAGE_SECTORS else unit
@@ -83,4 +84,4 @@ class BadSectors:
             await self._read(member, at + n - lo, (n, min(n + step, hi)), unit, purpose)
             for n in range(lo, hi, step)
         ]
-        return Unread.joined(parts)
+        return PartialRead.joined(parts)

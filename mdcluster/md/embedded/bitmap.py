@@ -53,9 +53,9 @@ class SlotBitmap:
 
     # --- application writes -------------------------------------------------------------
 
-    async def begin(self, lo_sectors: int, hi_sectors: int) -> range:
-        """Durably set the bits for a write. Pass the returned chunks to `end` after the write."""
-        chunks = raw.chunks_of(lo_sectors, hi_sectors, self.chunk_sectors)
+    async def begin_write(self, lo_sectors: int, hi_sectors: int) -> range:
+        """Durably set the bits for a write. Pass the returned chunks to `end_write` after the write."""
+        chunks = raw.chunks_covering(lo_sectors, hi_sectors, self.chunk_sectors)
         for chunk in chunks:
             self._writers[chunk] += 1
             self._written_s.pop(chunk, None)
@@ -63,11 +63,11 @@ class SlotBitmap:
         try:
             await self._set(chunks)
         except BaseException:
-            self.end(chunks, everywhere=True)
+            self.end_write(chunks, everywhere=True)
             raise
         return chunks
 
-    def end(self, chunks: range, *, everywhere: bool) -> None:
+    def end_write(self, chunks: range, *, everywhere: bool) -> None:
         """Finish a write. Unless it succeeded `everywhere`, mark its chunks for the next sync."""
         now_s = asyncio.get_running_loop().time()
         for chunk in chunks:
@@ -81,29 +81,29 @@ class SlotBitmap:
 
     # --- syncs and reshaping -------------------------------------------------------------
 
-    async def need(self, lo_sectors: int, hi_sectors: int) -> None:
+    async def mark_for_sync(self, lo_sectors: int, hi_sectors: int) -> None:
         """Durably set the bits of [lo, hi), and mark these chunks for the next sync."""
-        chunks = raw.chunks_of(lo_sectors, hi_sectors, self.chunk_sectors)
+        chunks = raw.chunks_covering(lo_sectors, hi_sectors, self.chunk_sectors)
         raw.set_range(self._needed, chunks.start, chunks.stop)
         await self._set(chunks)
 
     async def merge(self, bits: bytes) -> None:
         """Durably set the given bits, and mark their chunks for the next sync."""
-        self._need_bits(bits)
+        self._mark_bits_for_sync(bits)
         for first, end in raw.extents(bits, self._count):
             self._change(range(first, end))
         await self._commit()
 
-    def need_all(self) -> None:
+    def mark_dirty_for_sync(self) -> None:
         """Mark all dirty chunks for a sync, since a failed member may have lost cached writes."""
-        self._need_bits(bytes(self._bits))
+        self._mark_bits_for_sync(bytes(self._bits))
 
     async def rewrite(self) -> None:
         """Durably write the whole slot again, for example for a new member."""
-        self._touch(0, 8 * self.size_bytes)
+        self._mark_pages_dirty(0, 8 * self.size_bytes)
         await self._commit()
 
-    async def replaced(self, chunk_sectors: int) -> "SlotBitmap":
+    async def with_chunk_size(self, chunk_sectors: int) -> "SlotBitmap":
         """Close this bitmap, and return an empty bitmap with the new chunk size."""
         async with self._clearing, self._lock:  # Wait, as a cancelled write could still land.
             await self.close()
@@ -116,28 +116,28 @@ class SlotBitmap:
             self._clear_after_s,
         )
 
-    def reaches(self, covered_sectors: int) -> bool:
+    def can_cover(self, covered_sectors: int) -> bool:
         """Whether the slot has room for a bitmap that covers `covered_sectors`."""
         return raw.slot_bytes(covered_sectors, self.chunk_sectors) <= self.size_bytes
 
-    def cover(self, covered_sectors: int) -> None:
+    def resize(self, covered_sectors: int) -> None:
         """Resize the bitmap to `covered_sectors`. Chunks beyond the new end need no more sync."""
         count = raw.chunk_count(covered_sectors, self.chunk_sectors)
         if count < self._count:
-            self.copied(count * self.chunk_sectors, self.covered_sectors)
+            self.mark_synced(count * self.chunk_sectors, self.covered_sectors)
         self.covered_sectors, self._count = covered_sectors, count
 
-    def any_needed(self) -> bool:
+    def needs_sync(self) -> bool:
         """Whether any chunk is waiting for a sync."""
         return any(self._needed)
 
     def load(self, bits: bytes) -> None:
         """Load the bits found on disk at assembly, and mark their chunks for the next sync."""
-        self._need_bits(bits)
+        self._mark_bits_for_sync(bits)
         self._bits[:] = self._needed
         self._durable[:] = bytes(self.size_bytes)  # Some members may lack the loaded bits.
 
-    def copied(self, lo_sectors: int, hi_sectors: int) -> None:
+    def mark_synced(self, lo_sectors: int, hi_sectors: int) -> None:
         """Record that all members are equal in [lo, hi), so the chunks that end there are synced.
 
         This includes a chunk that starts before `lo`, because earlier steps copied its first part.
@@ -156,7 +156,7 @@ class SlotBitmap:
         raw.clear_range(self._needed, first, end)
         self._clean_later()
 
-    def needed(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
+    def extents_to_sync(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
         """Yield the parts of [lo, hi) that a sync has to copy, in ascending order."""
         bits = bytes(self._needed)
         return raw.sector_extents(bits, hi_sectors, self.chunk_sectors, lo_sectors=lo_sectors)
@@ -166,25 +166,25 @@ class SlotBitmap:
     async def clear_idle(self, *, all_idle: bool = False) -> None:
         """Clear the bits of idle chunks that need no sync. `all_idle` skips the usual delay."""
         async with self._clearing:  # No chunk may age into `_idle` during the flush.
-            self._grow_idle(all_idle)
-            due = self._due()
+            self._update_idle(all_idle)
+            due = self._clearable_bits()
             if not raw.count(due) or not await self._prepare_clear():
                 return
             # Keep the bits of chunks written during the flush, whose data may not be durable yet.
-            for first, end in raw.extents(_in_both(due, self._due())):
+            for first, end in raw.extents(_bitwise_and(due, self._clearable_bits())):
                 raw.clear_range(self._idle, first, end)
                 raw.clear_range(self._bits, first, end)
-                self._touch(first, end)
+                self._mark_pages_dirty(first, end)
             await self._commit()
 
-    def _grow_idle(self, all_idle: bool) -> None:
+    def _update_idle(self, all_idle: bool) -> None:
         """Mark chunks as idle once their last write is older than the clearing delay."""
         latest_s = asyncio.get_running_loop().time() - (0 if all_idle else self._clear_after_s)
         for chunk in [chunk for chunk, at_s in self._written_s.items() if at_s <= latest_s]:
             del self._written_s[chunk]
             raw.set_range(self._idle, chunk, chunk + 1)
 
-    def _due(self) -> bytes:
+    def _clearable_bits(self) -> bytes:
         """Return the bits that may be cleared, because their chunks are idle and need no sync."""
         word = int.from_bytes(self._idle, "little") & ~int.from_bytes(self._needed, "little")
         return word.to_bytes(self.size_bytes, "little")
@@ -194,7 +194,7 @@ class SlotBitmap:
             self._cleaner = asyncio.create_task(self._clean())
 
     async def _clean(self) -> None:
-        while self._written_s or raw.count(self._due()):
+        while self._written_s or raw.count(self._clearable_bits()):
             await asyncio.sleep(self._clear_after_s)
             try:
                 await self.clear_idle()
@@ -209,7 +209,7 @@ class SlotBitmap:
 
     # --- writing the slot to the members --------------------------------------------------
 
-    def _need_bits(self, bits: bytes) -> None:
+    def _mark_bits_for_sync(self, bits: bytes) -> None:
         for first, end in raw.extents(bits, self._count):
             raw.set_range(self._needed, first, end)
 
@@ -222,9 +222,9 @@ class SlotBitmap:
 
     def _change(self, chunks: range) -> None:
         raw.set_range(self._bits, chunks.start, chunks.stop)
-        self._touch(chunks.start, chunks.stop)
+        self._mark_pages_dirty(chunks.start, chunks.stop)
 
-    def _touch(self, first: int, end: int) -> None:
+    def _mark_pages_dirty(self, first: int, end: int) -> None:
         self._pages.update(range(first // 8 // PAGE_BYTES, (end - 1) // 8 // PAGE_BYTES + 1))
         self._changes += 1
 
@@ -247,7 +247,7 @@ class SlotBitmap:
     async def _commit_pages(self, lo: int, hi: int) -> None:
         content = bytes(self._bits[lo:hi])
         # Bits that this write clears stop counting as durable before the write is issued.
-        self._durable[lo:hi] = _in_both(self._durable[lo:hi], content)
+        self._durable[lo:hi] = _bitwise_and(self._durable[lo:hi], content)
         await self._write(lo, content)
         self._durable[lo:hi] = content
 
@@ -261,6 +261,6 @@ def _runs(numbers: set[int]) -> Iterator[tuple[int, int]]:
         yield first, end
 
 
-def _in_both(one: bytes | bytearray, two: bytes) -> bytes:
+def _bitwise_and(one: bytes | bytearray, two: bytes) -> bytes:
     word = int.from_bytes(one, "little") & int.from_bytes(two, "little")
     return word.to_bytes(len(one), "little")

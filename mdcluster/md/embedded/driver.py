@@ -15,46 +15,48 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Doubt, Member, MemberState, SyncKind
-from mdcluster.core.ranges import Ranges
-from mdcluster.md.activity import Activity, RequestCounts
+from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
+from mdcluster.core.model.changes import FailureKind
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ranges import Ranges
+from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.driver import (
-    LAST_COPY_GONE,
+    LAST_COPY_GONE_MESSAGE,
     ArrayBusyError,
     ArrayStatus,
     BadSectorEvents,
+    DiskIdentity,
     DriverError,
     DriverEvents,
     GateCheck,
-    Identity,
     SourceCheck,
     SyncStep,
 )
 from mdcluster.md.embedded.array import ArraySettings, EmbeddedArray
-from mdcluster.md.embedded.members import Attached
-from mdcluster.md.embedded.sync import BY_BITMAP, Sync, next_dirty
-from mdcluster.md.faults import Faults
+from mdcluster.md.embedded.members import AttachedMember
+from mdcluster.md.embedded.sync import BITMAP_KINDS, SyncCopier, next_dirty
+from mdcluster.md.faults import FaultInjector
 from mdcluster.md.io_counters import IoCounters
-from mdcluster.md.member_io import IoSettings, LateWrites, MemberIo
+from mdcluster.md.member_io import IoSettings, MemberIo, TimedOutWrites
 from mdcluster.md.nbd.protocol import NbdError
 from mdcluster.md.nbd.server import NbdServer
 from mdcluster.md.raid import GeometryError, geometry_of
 
 DRAIN_S: Final = 1.0
 """How long a stop waits for the reads and flushes in flight."""
-TELL_S: Final = 5.0
+SLOW_STOP_WARNING_S: Final = 5.0
 """The time after which an unfinished stop logs a warning."""
 _LOG = logging.getLogger(__name__)
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:+-]{0,63}")
 
 
 @dataclass(eq=False, slots=True)
-class _Running:
+class _AssembledArray:
     """An assembled array with its sync and its NBD server."""
 
     array: EmbeddedArray
     socket: Path
-    sync: Sync | None = None
+    sync: SyncCopier | None = None
     server: NbdServer | None = None
 
     @property
@@ -78,10 +80,10 @@ class EmbeddedDriver:
         gate_check: GateCheck,
         *,
         write_deadline_ms: int = 10_000,
-        faults: Faults | None = None,
+        injector: FaultInjector | None = None,
         bitmap_clear_ms: int = 5_000,
-        alone: Callable[[], bool] = lambda: True,
-        before_write: Callable[[str, Identity], None] | None = None,
+        is_only_daemon: Callable[[], bool] = lambda: True,
+        before_write: Callable[[str, DiskIdentity], None] | None = None,
     ) -> None:
         if write_deadline_ms < 1 or bitmap_clear_ms < 1:
             raise ValueError("deadline and clear time must be positive")
@@ -89,9 +91,11 @@ class EmbeddedDriver:
         self._gate_check = gate_check
         self._find_foreign_write: SourceCheck | None = None
         self._clear_after_s = bitmap_clear_ms / 1000
-        self._io = IoSettings(write_deadline_ms, LateWrites(), faults, alone, before_write)
+        self._io = IoSettings(
+            write_deadline_ms, TimedOutWrites(), injector, is_only_daemon, before_write
+        )
         self._listeners: list[DriverEvents] = []
-        self._arrays: dict[ArrayId, _Running] = {}
+        self._arrays: dict[ArrayId, _AssembledArray] = {}
         self._read_leases: dict[ArrayId, int] = {}
 
     # --- starting and stopping arrays -------------------------------------------------------
@@ -101,23 +105,25 @@ class EmbeddedDriver:
         return ()
 
     @property
-    def in_use(self) -> dict[DeviceId, Identity]:
+    def in_use(self) -> dict[DeviceId, DiskIdentity]:
         return dict(pair for array in self._arrays for pair in self.in_use_by(array).items())
 
-    def in_use_by(self, array: ArrayId) -> dict[DeviceId, Identity]:
-        running = self._arrays.get(array)
-        members = running.array.members if running else ()
+    def in_use_by(self, array: ArrayId) -> dict[DeviceId, DiskIdentity]:
+        assembled_array = self._arrays.get(array)
+        members = assembled_array.array.members if assembled_array else ()
         return {m.entry.device: m.io.identity for m in members if not m.faulty}
 
     def io_counters(self) -> Iterator[tuple[ArrayId, DeviceId, IoCounters]]:
-        for array, running in self._arrays.items():
-            yield from ((array, m.entry.device, m.io.counters) for m in running.array.members)
+        for array, assembled_array in self._arrays.items():
+            yield from (
+                (array, m.entry.device, m.io.counters) for m in assembled_array.array.members
+            )
 
-    def activity(self, array: ArrayId) -> Activity:
-        running = self._of(array)
-        return Activity(
-            running.server.counts.copy() if running.server else RequestCounts(),
-            {m.entry.device: copy(m.io.counters) for m in running.array.members},
+    def activity(self, array: ArrayId) -> ActivitySample:
+        assembled_array = self._assembled(array)
+        return ActivitySample(
+            assembled_array.server.counts.copy() if assembled_array.server else RequestCounts(),
+            {m.entry.device: copy(m.io.counters) for m in assembled_array.array.members},
         )
 
     @property
@@ -140,41 +146,41 @@ class EmbeddedDriver:
             raise DriverError(f"array {state.name} is already assembled")
         socket = self._socket_of(state)
         read_only = read_only or slot_offset_sectors < 0
-        members: list[Attached] = []
+        members: list[AttachedMember] = []
         try:
             geometry_of(state)
             for entry in state.writable:
                 if entry.device in paths:
                     members.append(await self._open(entry, paths[entry.device], read_only, members))
-            array = self._array_of(state, members, slot_offset_sectors, read_only)
+            array = self._build_array(state, members, slot_offset_sectors, read_only)
             if slot_offset_sectors >= 0 and array.has_bitmap:
                 await array.load_bits()
         except (DriverError, GeometryError, OSError) as error:
             await _close(members)
             raise DriverError(f"array {state.name} cannot be assembled: {error}") from error
-        self._arrays[state.uuid] = _Running(array, socket)
+        self._arrays[state.uuid] = _AssembledArray(array, socket)
 
     def _socket_of(self, state: ArrayState) -> Path:
         socket = self._nbd_dir / f"{state.name}.sock"
         if not _NAME.fullmatch(state.name) or len(str(socket).encode()) > 107:
             raise DriverError(f"{socket} is not a valid socket name; rename array {state.name!r}")
-        if any(running.socket == socket for running in self._arrays.values()):
+        if any(array.socket == socket for array in self._arrays.values()):
             raise DriverError(f"another array with the name {state.name} is assembled here")
         return socket
 
     async def _open(
-        self, entry: Member, path: str, read_only: bool, beside: Iterable[Attached] = ()
-    ) -> Attached:
+        self, entry: Member, path: str, read_only: bool, beside: Iterable[AttachedMember] = ()
+    ) -> AttachedMember:
         io = await MemberIo.open(path, self._io, read_only=read_only)
         used = [*beside, *(m for r in self._arrays.values() for m in r.array.members)]
         for other in used:
             if other.io.identity == io.identity:
                 await io.close()
                 raise DriverError(f"{path} is already in use as {other.io.path}")
-        return Attached(entry, io, in_sync=entry.state is MemberState.IN_SYNC)
+        return AttachedMember(entry, io, in_sync=entry.state is MemberState.IN_SYNC)
 
-    def _array_of(
-        self, state: ArrayState, members: list[Attached], slot: int, read_only: bool
+    def _build_array(
+        self, state: ArrayState, members: list[AttachedMember], slot: int, read_only: bool
     ) -> EmbeddedArray:
         def report(device: DeviceId, why: str) -> None:
             for listener in list(self._listeners):
@@ -187,107 +193,109 @@ class EmbeddedDriver:
 
         def report_refusal(device: DeviceId, why: str) -> None:
             for listener in list(self._listeners):
-                listener.member_failed(state.uuid, device, why, Doubt.REFUSED)
+                listener.member_failed(state.uuid, device, why, FailureKind.REFUSED)
 
         reports = report, report_bad_sectors, report_refusal
         settings = ArraySettings(slot, read_only, self._clear_after_s, *reports)
         array = EmbeddedArray(state, members, settings)
         array.reads_until_ms = self._read_leases.get(state.uuid)
         for member in members:
-            array.check(member)
+            array.check_member(member)
         good = {member.role for member in members if member.in_sync}
-        for group in array.geometry.groups:
+        for group in array.geometry.mirror_sets:
             if group.isdisjoint(good):
                 raise DriverError(f"no member in sync has any of the roles {sorted(group)}")
         return array
 
     async def run(self, array: ArrayId) -> None:
         """Start the array's NBD server, unless it is running or the array exposes no data."""
-        running = self._of(array)
-        if running.server is not None or not running.array.shown_sectors:
+        assembled_array = self._assembled(array)
+        if assembled_array.server is not None or not assembled_array.array.visible_sectors:
             return
         server = NbdServer(
-            running.socket,
-            running.array.name,
-            running.array,
-            align_bytes=running.array.align_bytes,
+            assembled_array.socket,
+            assembled_array.array.name,
+            assembled_array.array,
+            align_bytes=assembled_array.array.align_bytes,
         )
         try:
             await server.start()
         except NbdError as error:
-            raise DriverError(f"array {running.array.name} cannot run: {error}") from error
-        running.server = server
+            raise DriverError(f"array {assembled_array.array.name} cannot run: {error}") from error
+        assembled_array.server = server
 
     async def set_read_only(self, array: ArrayId, on: bool) -> None:
         """Set or clear read-only mode. NBD clients see the new flag when they next connect."""
-        running = self._of(array)
-        if on and not running.array.shut:
-            _refuse_in_use(running)
-        running.array.shut = on
-        if on and running.sync is not None:
-            await running.sync.stop()
-            running.sync = None
+        assembled_array = self._assembled(array)
+        if on and not assembled_array.array.admin_read_only:
+            _refuse_in_use(assembled_array)
+        assembled_array.array.admin_read_only = on
+        if on and assembled_array.sync is not None:
+            await assembled_array.sync.stop()
+            assembled_array.sync = None
 
     async def why_in_use(self, array: ArrayId) -> str:
-        running = self._of(array)
-        if running.array.members.failure_pending and not running.array.spectated:
+        assembled_array = self._assembled(array)
+        if assembled_array.array.members.failure_pending and not assembled_array.array.is_spectator:
             await asyncio.sleep(DRAIN_S)  # A committed failure should be unblocked by then.
         try:
-            _refuse_in_use(running)
+            _refuse_in_use(assembled_array)
         except ArrayBusyError as error:
             return str(error)
         return ""
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
         """Stop the NBD server, flush, clear the bits of clean chunks, and close the members."""
-        running = self._of(array)
+        assembled_array = self._assembled(array)
         if not force:
-            _refuse_in_use(running)
-        return await self._shut(array, running)
+            _refuse_in_use(assembled_array)
+        return await self._shut_down(array, assembled_array)
 
-    async def _shut(self, array: ArrayId, running: _Running) -> bool:
+    async def _shut_down(self, array: ArrayId, assembled_array: _AssembledArray) -> bool:
         """Quiesce the array and close its members. A cancelled call can safely be repeated."""
         tell = asyncio.get_running_loop().call_later(
-            TELL_S,
+            SLOW_STOP_WARNING_S,
             _LOG.warning,
             "array %s: not stopped yet: I/O to a member is still in flight",
-            running.array.name,
+            assembled_array.array.name,
         )
         try:
-            await self._quiesce(running)
+            await self._quiesce(assembled_array)
         finally:
             tell.cancel()
-        if self._arrays.get(array) is running:
+        if self._arrays.get(array) is assembled_array:
             del self._arrays[array]
-        await _close(running.array.members)
-        return running.array.finished_everywhere
+        await _close(assembled_array.array.members)
+        return assembled_array.array.all_writes_complete
 
-    async def _quiesce(self, running: _Running) -> None:
+    async def _quiesce(self, array: _AssembledArray) -> None:
         """Disconnect all users, and wait until no write can still reach a member."""
-        target = running.array
+        target = array.array
         target.writes.close()
-        await target.writes.finished()
-        if running.server is not None:
-            await running.server.stop(DRAIN_S)
-        if running.sync is not None:
-            await running.sync.stop()
+        await target.writes.wait_until_finished()
+        if array.server is not None:
+            await array.server.stop(DRAIN_S)
+        if array.sync is not None:
+            await array.sync.stop()
         await target.bitmap.close()
         with suppress(OSError):  # The member error is already reported. Extra bits are harmless.
             await target.bitmap.clear_idle(all_idle=True)
-        await target.members.writes_returned()
+        await target.members.wait_for_writes()
 
     async def close(self) -> None:
         """Force-stop all arrays, and wait until no write can still reach a member."""
-        await asyncio.gather(*(self._shut(*item) for item in list(self._arrays.items())))
+        await asyncio.gather(*(self._shut_down(*item) for item in list(self._arrays.items())))
 
     # --- member changes ---------------------------------------------------------------------
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
         """Set a member faulty and interrupt any sync. Only a spectator may fail its last copy."""
-        running = self._of(array)
-        failed = running.array.members.fail(device, even_last=running.array.spectated)
-        if failed and running.sync is not None:
-            running.sync.interrupt()
+        assembled_array = self._assembled(array)
+        failed = assembled_array.array.members.fail(
+            device, even_last=assembled_array.array.is_spectator
+        )
+        if failed and assembled_array.sync is not None:
+            assembled_array.sync.interrupt()
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
         """Call `fail`, which in this driver already blocks every write in flight."""
@@ -297,25 +305,25 @@ class EmbeddedDriver:
         """Do nothing, because `fail` never waits in this driver."""
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None:
-        self._of(array).array.members.unblock(device)
+        self._assembled(array).array.members.unblock(device)
 
     async def activate(self, array: ArrayId) -> None:
         """Unblock all writes, unless a member is still blocked."""
-        self._of(array).array.members.activate()
+        self._assembled(array).array.members.activate()
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
-        await self._of(array).array.members.remove(device)
+        await self._assembled(array).array.members.remove(device)
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
         """Raise DriverError if the member does not fit, or has a timed-out write in flight."""
-        running = self._of(array)
-        target = running.array
-        if running.sync is not None:
-            running.sync.interrupt()
+        assembled_array = self._assembled(array)
+        target = assembled_array.array
+        if assembled_array.sync is not None:
+            assembled_array.sync.interrupt()
         here = {one.entry.device: one for one in target.members}
         if member.device in here and here[member.device].entry.role < 0 <= member.role:
             await self.remove(array, member.device)  # A spare is reattached to give it a role.
-        attached = await self._open(member, path, target.spectated)
+        attached = await self._open(member, path, target.is_spectator)
         try:
             await target.attach(attached)
         except DriverError:
@@ -323,83 +331,85 @@ class EmbeddedDriver:
             raise
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
-        members = self._of(array).array.members
+        members = self._assembled(array).array.members
         for member in members:
             if members.is_last_good(member) and member.io.is_gone:
-                return LAST_COPY_GONE.format(member.io.path)
+                return LAST_COPY_GONE_MESSAGE.format(member.io.path)
             if reshape and member.faulty and member.io.writes_in_flight:
                 return f"a write to {member.io.path} has not returned yet"
         return ""
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         for device in devices:
-            self._of(array).array.members.take_in(device)
+            self._assembled(array).array.members.mark_in_sync(device)
 
     # --- reshaping ----------------------------------------------------------------------------
 
     async def set_raid_disks(self, array: ArrayId, raid_disks: int) -> None:
-        self._refuse_in_sync(array, "its number of members")
-        await self._of(array).array.set_raid_disks(raid_disks)
+        self._refuse_during_sync(array, "its number of members")
+        await self._assembled(array).array.set_raid_disks(raid_disks)
 
-    async def set_size(self, array: ArrayId, size_sectors: int, shown_sectors: int) -> None:
+    async def set_size(self, array: ArrayId, size_sectors: int, visible_sectors: int) -> None:
         """Resize the array. NBD clients see the new size only when they reconnect."""
-        if size_sectors != self._of(array).array.geometry.size_sectors:
-            self._refuse_in_sync(array, "its size")
-        await self._of(array).array.set_size(size_sectors, shown_sectors)
+        if size_sectors != self._assembled(array).array.geometry.size_sectors:
+            self._refuse_during_sync(array, "its size")
+        await self._assembled(array).array.set_size(size_sectors, visible_sectors)
 
     async def set_bitmap(
         self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
     ) -> None:
-        self._refuse_in_sync(array, "its bitmap")
-        await self._of(array).array.set_bitmap(slot_offset_sectors, chunk_sectors)
+        self._refuse_during_sync(array, "its bitmap")
+        await self._assembled(array).array.set_bitmap(slot_offset_sectors, chunk_sectors)
 
-    def _refuse_in_sync(self, array: ArrayId, what: str) -> None:
-        running = self._of(array)
-        if running.sync is not None:
+    def _refuse_during_sync(self, array: ArrayId, what: str) -> None:
+        assembled_array = self._assembled(array)
+        if assembled_array.sync is not None:
             raise DriverError(
-                f"array {running.array.name}: {what} cannot change during a {running.sync.kind}"
+                f"array {assembled_array.array.name}: {what} cannot change during a {assembled_array.sync.kind}"
             )
 
     # --- suspended ranges, read selection and bitmaps -----------------------------------------
 
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
-        self._of(array).array.bad_sectors.set_unreadable(unreadable)
+        self._assembled(array).array.bad_sectors.set_unreadable(unreadable)
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         """Suspend writes to these array sectors. The caller must then check `ArrayStatus.clean`."""
-        writes = self._of(array).array.writes
-        writes.suspend(lo_sectors, hi_sectors)
+        tracker = self._assembled(array).array.writes
+        tracker.suspend(lo_sectors, hi_sectors)
         if lo_sectors < hi_sectors:
-            await writes.drain()
+            await tracker.drain()
 
     def write_count(self, array: ArrayId) -> int | None:
-        return self._of(array).array.writes.count
+        return self._assembled(array).array.writes.count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
         """Suspend all new writes and drain the writes in flight, or resume writing."""
-        writes = self._of(array).array.writes
-        writes.all_held = on
-        writes.changed()
+        tracker = self._assembled(array).array.writes
+        tracker.all_suspended = on
+        tracker.wake_waiters()
         if on:
-            await writes.drain()
+            await tracker.drain()
 
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        self._of(array).array.avoided = frozenset(devices)
+        self._assembled(array).array.avoided_members = frozenset(devices)
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
         """Read only from the first in-sync member if `on`, otherwise from all members in turn."""
-        self._of(array).array.pinned = on
+        self._assembled(array).array.reads_pinned = on
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
         self._read_leases[array] = until_ms
-        if running := self._arrays.get(array):
-            running.array.reads_until_ms = until_ms
+        if assembled_array := self._arrays.get(array):
+            assembled_array.array.reads_until_ms = until_ms
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         """Mark the chunks that overlap these sync positions for the next sync to copy."""
         target = self._writable(array)
         try:
-            await target.bitmap.need(*target.geometry.array_range(lo_sectors, hi_sectors))
+            await target.bitmap.mark_for_sync(
+                *target.geometry.range_to_suspend(lo_sectors, hi_sectors)
+            )
         except OSError as error:
             raise DriverError(f"array {target.name}: bits cannot be set: {error}") from error
 
@@ -419,9 +429,11 @@ class EmbeddedDriver:
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         """Raise DriverError if the array is read-only, already syncing or needs recovery first."""
-        running, target = self._of(array), self._writable(array)
-        if running.sync is not None:
-            raise DriverError(f"array {target.name}: a {running.sync.kind} was already started")
+        assembled_array, target = self._assembled(array), self._writable(array)
+        if assembled_array.sync is not None:
+            raise DriverError(
+                f"array {target.name}: a {assembled_array.sync.kind} was already started"
+            )
         goes_first = kind in (SyncKind.RECOVER, SyncKind.BITMAP, SyncKind.REPAIR)
         if target.members.recovering and not goes_first:
             first = target.members.recovering[0].entry.device
@@ -430,58 +442,62 @@ class EmbeddedDriver:
             )
         if not 0 <= position_sectors <= target.geometry.size_sectors:
             raise DriverError(f"array {target.name}: invalid sync position {position_sectors}")
-        below = target.geometry.array_range(position_sectors, target.geometry.size_sectors)[0]
-        if kind in BY_BITMAP and target.has_bitmap and any(target.bitmap.needed(0, below)):
+        below = target.geometry.range_to_suspend(position_sectors, target.geometry.size_sectors)[0]
+        if (
+            kind in BITMAP_KINDS
+            and target.has_bitmap
+            and any(target.bitmap.extents_to_sync(0, below))
+        ):
             raise DriverError(
                 f"array {target.name}: the bitmap has dirty chunks below position "
                 f"{position_sectors} of the {kind}"
             )
         find = self._find_foreign_write and partial(self._find_foreign_write, array)
-        running.sync = Sync(target, kind, position_sectors, self._gate_check, find)
+        assembled_array.sync = SyncCopier(target, kind, position_sectors, self._gate_check, find)
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
-        sync = self._of(array).sync
+        sync = self._assembled(array).sync
         if sync is None:
-            raise DriverError(f"array {self._of(array).array.name}: no sync was started")
-        return await sync.limit(hi_sectors)
+            raise DriverError(f"array {self._assembled(array).array.name}: no sync was started")
+        return await sync.copy_up_to(hi_sectors)
 
     async def stop_sync(self, array: ArrayId) -> None:
-        running = self._of(array)
-        sync = running.sync
+        assembled_array = self._assembled(array)
+        sync = assembled_array.sync
         if sync is not None:
             await sync.stop()
-            if running.sync is sync:
-                running.sync = None
+            if assembled_array.sync is sync:
+                assembled_array.sync = None
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
         """Return the next sync position to copy. If no sync is running, the bitmap decides."""
-        running = self._of(array)
-        if running.sync is not None:
-            return running.sync.next_dirty(from_sectors)
-        return next_dirty(running.array, from_sectors)
+        assembled_array = self._assembled(array)
+        if assembled_array.sync is not None:
+            return assembled_array.sync.next_dirty(from_sectors)
+        return next_dirty(assembled_array.array, from_sectors)
 
     # --- queries ------------------------------------------------------------------------------
 
     def status(self, array: ArrayId) -> ArrayStatus:
-        running = self._of(array)
-        target, sync = running.array, running.sync
+        assembled_array = self._assembled(array)
+        target, sync = assembled_array.array, assembled_array.sync
         return ArrayStatus(
             array=array,
             members=target.members.status(),
-            write_pending=target.writes.pending,
+            write_pending=target.writes.failure_pending,
             thread_idle=target.thread_idle,
             writes_in_flight=target.members.writes_in_flight,
             suspend_lo_sectors=target.writes.suspend_lo_sectors,
             suspend_hi_sectors=target.writes.suspend_hi_sectors,
             sync_kind=sync.kind if sync else None,
             sync_completed_sectors=sync.position_sectors if sync else 0,
-            openers=running.openers,
+            openers=assembled_array.openers,
             raid_disks=target.geometry.raid_disks,
             size_sectors=target.geometry.size_sectors,
-            shown_sectors=target.shown_sectors,
-            shut=target.shut,
-            bitmap=target.has_bitmap,
-            nbd_socket=str(running.socket) if target.shown_sectors else "",
+            visible_sectors=target.visible_sectors,
+            read_only=target.admin_read_only,
+            has_bitmap=target.has_bitmap,
+            nbd_socket=str(assembled_array.socket) if target.visible_sectors else "",
             block_bytes=target.align_bytes,
             unreadable=target.bad_sectors.unreadable,
         )
@@ -491,36 +507,36 @@ class EmbeddedDriver:
 
     def backend(self, array: ArrayId) -> EmbeddedArray:
         """Return the array as a `BlockBackend`, for I/O from this process without NBD."""
-        return self._of(array).array
+        return self._assembled(array).array
 
     def listen(self, events: DriverEvents) -> None:
         self._listeners.append(events)
 
-    def _of(self, array: ArrayId) -> _Running:
-        running = self._arrays.get(array)
-        if running is None:
+    def _assembled(self, array: ArrayId) -> _AssembledArray:
+        assembled_array = self._arrays.get(array)
+        if assembled_array is None:
             raise DriverError(f"array {array} is not assembled on this node")
-        return running
+        return assembled_array
 
     def _writable(self, array: ArrayId) -> EmbeddedArray:
-        target = self._of(array).array
+        target = self._assembled(array).array
         if target.read_only:
             raise DriverError(f"array {target.name} is read-only on this node")
         return target
 
 
-async def _close(members: Iterable[Attached]) -> None:
+async def _close(members: Iterable[AttachedMember]) -> None:
     await asyncio.gather(*(member.io.close() for member in members))
 
 
-def _refuse_in_use(running: _Running) -> None:
-    target = running.array
-    if running.openers or target.writes.in_flight:
+def _refuse_in_use(array: _AssembledArray) -> None:
+    target = array.array
+    if array.openers or target.writes.in_flight:
         raise ArrayBusyError(
-            f"array {target.name} is in use: {running.openers} NBD client(s),"
+            f"array {target.name} is in use: {array.openers} NBD client(s),"
             f" {target.writes.in_flight} write(s) not finished"
         )
-    if target.members.failure_pending and not target.spectated:  # A spectator has no writes.
+    if target.members.failure_pending and not target.is_spectator:  # A spectator has no writes.
         raise ArrayBusyError(
             f"array {target.name}: a member failure has not been applied on every node yet"
         )

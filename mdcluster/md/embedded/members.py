@@ -9,23 +9,20 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
-from mdcluster.core import ranges
-from mdcluster.core.model import DeviceId, MemberState
-from mdcluster.core.model import Member as MemberEntry
-from mdcluster.core.ranges import Range, Ranges
-from mdcluster.gate import boottime_ms
+from mdcluster.core.model import ranges
+from mdcluster.core.model.array import Member as MemberEntry
+from mdcluster.core.model.array import MemberState
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.md.buffers import aligned_buffer
 from mdcluster.md.driver import DriverError, MemberLostError, MemberStatus
-from mdcluster.md.embedded.writes import Writes
+from mdcluster.md.embedded.writes import WriteTracker
 from mdcluster.md.faults import Purpose
-from mdcluster.md.member_io import (
-    ALIGN_MAX_BYTES,
-    SECTOR_BYTES,
-    LateError,
-    MemberIo,
-    aligned_buffer,
-)
+from mdcluster.md.io_queue import RequestTimeoutError
+from mdcluster.md.member_io import ALIGN_MAX_BYTES, SECTOR_BYTES, MemberIo
 from mdcluster.md.raid import Copy, Geometry
 from mdcluster.md.salvage import MEDIUM_ERRORS
+from mdcluster.write_gate import boottime_ms
 
 _LOG = logging.getLogger(__name__)
 _T = TypeVar("_T")
@@ -33,7 +30,7 @@ BAD_RANGES_MAX: Final = 20
 """A member with more bad ranges than this in an hour is failed, like md's max_read_errors."""
 REFUSAL_REPORT_MS: Final = 10_000
 _HOUR_MS: Final = 3_600_000
-_REFUSALS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENODATA, errno.EILSEQ)
+_REQUEST_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENODATA, errno.EILSEQ)
 """Errors that affect only one request, and that any other node would also get."""
 
 
@@ -42,7 +39,7 @@ class BadSectorError(OSError):
 
 
 @dataclass(eq=False, slots=True)
-class Attached:
+class AttachedMember:
     """A member that is attached to an array on this node."""
 
     entry: MemberEntry
@@ -53,7 +50,7 @@ class Attached:
     blocked: bool = False
     unacknowledged_errors: int = 0
     reported: bool = False
-    bad: Ranges = ()  # the member sectors whose reads have failed since `bad_since_ms`
+    bad_ranges: Ranges = ()  # the member sectors whose reads have failed since `bad_since_ms`
     bad_since_ms: int = 0
 
     @property
@@ -65,7 +62,7 @@ class Attached:
     def readable(self) -> bool:
         return self.in_sync and not self.failed
 
-    def at(self, copy: Copy) -> int:
+    def sector_of(self, copy: Copy) -> int:
         """Return the member sector at which `copy` starts."""
         return self.entry.data_offset_sectors + copy.offset_sectors
 
@@ -81,10 +78,10 @@ class MemberSet:
         self,
         name: str,
         geometry: Geometry,
-        members: Iterable[Attached],
-        writes: Writes,
+        members: Iterable[AttachedMember],
+        tracker: WriteTracker,
         *,
-        report: Callable[[DeviceId, str], None],
+        report_failure: Callable[[DeviceId, str], None],
         on_failure: Callable[[], None],
         report_refusal: Callable[[DeviceId, str], None] = lambda *_: None,
     ) -> None:
@@ -93,48 +90,48 @@ class MemberSet:
         self.name = name
         self.geometry = geometry
         self._members = {member.entry.device: member for member in members}
-        self._writes = writes
+        self._writes = tracker
         self._detached: list[MemberIo] = []  # detached members that still have writes in flight
-        self._report = report
+        self._report = report_failure
         self._on_failure = on_failure
 
-    def __iter__(self) -> Iterator[Attached]:
+    def __iter__(self) -> Iterator[AttachedMember]:
         return iter(list(self._members.values()))
 
     def __contains__(self, device: DeviceId) -> bool:
         return device in self._members
 
-    def put(self, member: Attached) -> None:
+    def attach(self, member: AttachedMember) -> None:
         self._members[member.entry.device] = member
 
-    def drop(self, member: Attached) -> None:
-        """Detach a member. `writes_returned` still waits for its outstanding writes."""
+    def detach(self, member: AttachedMember) -> None:
+        """Detach a member. `wait_for_writes` still waits for its outstanding writes."""
         member.failed = True  # Writes in progress must count as having missed this member.
         del self._members[member.entry.device]
         self._detached = [io for io in (*self._detached, member.io) if io.writes_in_flight]
-        self._writes.changed()
+        self._writes.wake_waiters()
 
-    async def writes_returned(self) -> None:
+    async def wait_for_writes(self) -> None:
         """Wait without a deadline until no write can reach any attached or detached member."""
         for io in (*(member.io for member in self), *self._detached):
-            await io.writes_returned()
+            await io.wait_for_writes()
 
     async def read(
-        self, member: Attached, at: int, into: memoryview, purpose: Purpose = Purpose.DATA
+        self, member: AttachedMember, at: int, into: memoryview, purpose: Purpose = Purpose.DATA
     ) -> None:
-        """Read through `tried`. A bad sector raises BadSectorError and does not fail the member."""
+        """Read through `await_access`. A bad sector raises BadSectorError and does not fail the member."""
         reading = member.io.start_read(at, into, purpose).future
         span = at, at + len(into) // SECTOR_BYTES
-        await self.tried(member, reading, f"read of sector {at}", (span, purpose))
+        await self.await_access(member, reading, f"read of sector {at}", (span, purpose))
 
-    async def _has_bad_sector(self, member: Attached, span: Range, purpose: Purpose) -> bool:
+    async def _has_bad_sector(self, member: AttachedMember, span: Range, purpose: Purpose) -> bool:
         try:
             await member.io.read(0, aligned_buffer(ALIGN_MAX_BYTES), purpose)
         except OSError:
             return False
         if boottime_ms() >= member.bad_since_ms + _HOUR_MS:
-            member.bad, member.bad_since_ms = (), boottime_ms()
-        if ranges.difference([span], member.bad):
+            member.bad_ranges, member.bad_since_ms = (), boottime_ms()
+        if ranges.difference([span], member.bad_ranges):
             _LOG.warning(
                 "array %s: %s: cannot read %d sector(s) at %d",
                 self.name,
@@ -142,14 +139,16 @@ class MemberSet:
                 span[1] - span[0],
                 span[0],
             )
-        member.bad = ranges.coarsened(ranges.union(member.bad, [span]), BAD_RANGES_MAX + 1)
+        member.bad_ranges = ranges.coarsened(
+            ranges.union(member.bad_ranges, [span]), BAD_RANGES_MAX + 1
+        )
         # A sync never fails a member for bad sectors. It repairs them, or is replacing the member.
-        tolerated = len(member.bad) <= BAD_RANGES_MAX or purpose is Purpose.COPY
+        tolerated = len(member.bad_ranges) <= BAD_RANGES_MAX or purpose is Purpose.COPY
         return tolerated or self.is_last_good(member)
 
-    async def tried(
+    async def await_access(
         self,
-        member: Attached,
+        member: AttachedMember,
         access: Awaitable[_T],
         what: str,
         reads: tuple[Range, Purpose] | None = None,
@@ -161,11 +160,11 @@ class MemberSet:
         """
         try:
             return await access
-        except LateError as late:
-            self.failed(member, f"{what}: {late.strerror}")
+        except RequestTimeoutError as late:
+            self.note_error(member, f"{what}: {late.strerror}")
             if member.failed:
                 raise
-            answer: _T = await late.landed()
+            answer: _T = await late.final_result()
             return answer
         except OSError as error:
             why = f"{what}: {error.strerror or error}"
@@ -175,19 +174,19 @@ class MemberSet:
                 and await self._has_bad_sector(member, *reads)
             ):
                 raise BadSectorError(errno.EIO, why, member.io.path) from error
-            if error.errno in _REFUSALS and self.is_last_good(member):
+            if error.errno in _REQUEST_ERRORS and self.is_last_good(member):
                 if boottime_ms() >= self._report_refusal_ms:
                     self._report_refusal_ms = boottime_ms() + REFUSAL_REPORT_MS
                     self._report_refusal(member.entry.device, why)
             else:
-                self.failed(member, why)
+                self.note_error(member, why)
             raise
 
-    def of_role(self, role: int) -> list[Attached]:
+    def of_role(self, role: int) -> list[AttachedMember]:
         """Return the working members in this role. There are two during a replacement."""
         return [m for m in self._members.values() if m.role == role and not m.failed]
 
-    def close_ranks(self, shape: Geometry) -> None:
+    def compact_roles(self, shape: Geometry) -> None:
         """Move the members that have a role to the roles 0, 1, ... of `shape`, keeping order."""
         ranked = sorted((m for m in self if m.role >= 0), key=lambda m: m.role)
         if len(ranked) > shape.raid_disks:
@@ -205,13 +204,13 @@ class MemberSet:
         return not roles.issuperset(range(self.geometry.raid_disks))
 
     @property
-    def incomplete(self) -> bool:
+    def has_vacant_role(self) -> bool:
         """Whether some role has no member that receives writes, not even a recovering member."""
         roles = {m.role for m in self._members.values() if not m.failed}
         return not roles.issuperset(range(self.geometry.raid_disks))
 
     @property
-    def recovering(self) -> list[Attached]:
+    def recovering(self) -> list[AttachedMember]:
         """The working members that have a role and are not yet in sync."""
         members = self._members.values()
         return [m for m in members if m.role >= 0 and not m.in_sync and not m.failed]
@@ -219,27 +218,27 @@ class MemberSet:
     @property
     def failure_pending(self) -> bool:
         """Whether a member failure has yet to be committed, applied and unblocked."""
-        return self._writes.pending or any(m.blocked for m in self._members.values())
+        return self._writes.failure_pending or any(m.blocked for m in self._members.values())
 
     @property
     def writes_in_flight(self) -> int:
         """The number of outstanding writes on the members that are not faulty."""
         return sum(m.io.writes_in_flight for m in self._members.values() if not m.faulty)
 
-    def is_last_good(self, member: Attached) -> bool:
+    def is_last_good(self, member: AttachedMember) -> bool:
         """Whether the member holds the only readable copy of some data."""
         good = {m.role for m in self._members.values() if m.readable and m is not member}
         return member.readable and any(
-            member.role in group and group.isdisjoint(good) for group in self.geometry.groups
+            member.role in group and group.isdisjoint(good) for group in self.geometry.mirror_sets
         )
 
-    def failed(self, member: Attached, why: str) -> None:
+    def note_error(self, member: AttachedMember, why: str) -> None:
         """Report a failed access. Unless the member is a last copy, drop it and block writes."""
         if member.failed:
             return
         last = self.is_last_good(member)
         if not last:
-            self._take_out(member)
+            self._stop_using(member)
             member.unacknowledged_errors += 1
         if not (last and member.reported):
             member.reported = True
@@ -247,17 +246,17 @@ class MemberSet:
             _LOG.warning("array %s: %s failed: %s%s", self.name, member.io.path, why, kept)
             self._report(member.entry.device, why)
 
-    def _take_out(self, member: Attached) -> None:
+    def _stop_using(self, member: AttachedMember) -> None:
         member.failed = True
-        member.io.give_up()
+        member.io.shut_down()
         if member.role >= 0:
             member.blocked = True
             self._on_failure()
-        self._writes.changed()
+        self._writes.wake_waiters()
 
     def fail(self, device: DeviceId, *, even_last: bool = False) -> bool:
         """Set a member faulty and block writes. Return False if it was already faulty."""
-        member = self.attached(device)
+        member = self.get(device)
         if member.faulty:
             return False
         if self.is_last_good(member) and not even_last:
@@ -265,7 +264,7 @@ class MemberSet:
                 f"array {self.name}: {member.io.path} is the last good member, it cannot be failed"
             )
         if not member.failed:
-            self._take_out(member)
+            self._stop_using(member)
         member.faulty, member.in_sync = True, False
         member.unacknowledged_errors = 0
         return True
@@ -280,25 +279,27 @@ class MemberSet:
                 f"array {self.name}: {member.io.path} is not faulty; its writes stay blocked"
             )
         member.blocked = False
-        self._writes.changed()
+        self._writes.wake_waiters()
 
     def activate(self) -> None:
         """Admit new writes and unblock the waiting writes, unless a member is still blocked."""
-        self._writes.starting = False
-        self._writes.pending = any(m.blocked and m.role >= 0 for m in self._members.values())
-        self._writes.changed()
+        self._writes.awaiting_activation = False
+        self._writes.failure_pending = any(
+            m.blocked and m.role >= 0 for m in self._members.values()
+        )
+        self._writes.wake_waiters()
 
     async def remove(self, device: DeviceId) -> None:
         """Detach a faulty member or a spare."""
-        member = self.attached(device)
+        member = self.get(device)
         if member.role >= 0 and not member.faulty:
             raise DriverError(f"array {self.name}: {member.io.path} is in use, fail it first")
-        self.drop(member)
+        self.detach(member)
         await member.io.close()
 
-    def take_in(self, device: DeviceId) -> None:
+    def mark_in_sync(self, device: DeviceId) -> None:
         """Mark a recovered member as in sync, so that reads may use it."""
-        member = self.attached(device)
+        member = self.get(device)
         if member.failed:
             raise MemberLostError(f"array {self.name}: {member.io.path} is failed, not recovered")
         if member.role < 0:
@@ -306,7 +307,7 @@ class MemberSet:
         member.in_sync = True
         member.entry = replace(member.entry, state=MemberState.IN_SYNC)
 
-    def attached(self, device: DeviceId) -> Attached:
+    def get(self, device: DeviceId) -> AttachedMember:
         """Return the member, or raise DriverError if it is not attached on this node."""
         member = self._members.get(device)
         if member is None:

@@ -14,23 +14,25 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from contextlib import suppress
 from typing import Final
 
-from mdcluster.core.model import LOOKING, DeviceId, SyncKind
-from mdcluster.core.ranges import Ranges, difference, union
+from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.ranges import Ranges, difference, union
+from mdcluster.md.buffers import aligned_buffer, as_aligned
 from mdcluster.md.driver import DriverError, GateCheck, SyncStep
 from mdcluster.md.embedded.array import EmbeddedArray
-from mdcluster.md.embedded.members import Attached, BadSectorError
+from mdcluster.md.embedded.members import AttachedMember, BadSectorError
 from mdcluster.md.faults import Purpose
-from mdcluster.md.member_io import SECTOR_BYTES, MemberIo, aligned, aligned_buffer
+from mdcluster.md.member_io import SECTOR_BYTES, MemberIo
 from mdcluster.md.raid import Piece, differing_sectors
-from mdcluster.md.salvage import for_recovering, salvage
+from mdcluster.md.salvage import ranges_for_recovering_member, salvage
 
-STRETCH_SECTORS: Final = 2048
-DEPTH: Final = 2
-BY_BITMAP: Final = (SyncKind.RESYNC, SyncKind.BITMAP)
+BATCH_SECTORS: Final = 2048
+PARALLEL_BATCHES: Final = 2
+BITMAP_KINDS: Final = (SyncKind.RESYNC, SyncKind.BITMAP)
 _EQUALIZING: Final = (SyncKind.RESYNC, SyncKind.BITMAP, SyncKind.REPAIR)
 
 
-class Sync:
+class SyncCopier:
     """A running sync. Its positions are sync positions, as defined in `mdcluster.md.raid`."""
 
     def __init__(
@@ -50,15 +52,15 @@ class Sync:
         self._array = array
         self._gate_check = gate_check
         self._stopping = False
-        self._broken = False
+        self._step_failed = False
         self._running: asyncio.Task[SyncStep] | None = None
-        self._used: set[MemberIo] = set()
+        self._written_members: set[MemberIo] = set()
         self._copied = 0
         self._mismatched = 0
         self._unreadable: Ranges = ()
         array.resyncing = kind in _EQUALIZING
 
-    async def limit(self, hi_sectors: int) -> SyncStep:
+    async def copy_up_to(self, hi_sectors: int) -> SyncStep:
         """Copy up to `hi_sectors`. Raise DriverError on an error or stop, or GateShutError."""
         if self._running is not None and not self._running.done():
             raise DriverError(f"array {self._array.name}: the sync is already running")
@@ -75,8 +77,8 @@ class Sync:
         self._stopping = True
         if self._running is not None:
             await asyncio.gather(self._running, return_exceptions=True)
-        for io in self._used:
-            await io.copies_returned()
+        for io in self._written_members:
+            await io.wait_for_sync_writes()
         self._array.resyncing = False
 
     def next_dirty(self, from_sectors: int) -> int:
@@ -91,39 +93,39 @@ class Sync:
         """Whether the sync copies only the chunks that are dirty in this node's bitmap slot."""
         if self.kind is SyncKind.RECOVER:
             targets = self._array.members.recovering
-            return bool(targets) and all(m.entry.by_bitmap for m in targets)
-        return self.kind in BY_BITMAP and self._array.has_bitmap
+            return bool(targets) and all(m.entry.bitmap_covered for m in targets)
+        return self.kind in BITMAP_KINDS and self._array.has_bitmap
 
     @property
-    def _poisons(self) -> bool:
+    def _writes_poison(self) -> bool:
         """Whether some member gets poison for the sectors that no member can supply."""
-        return self.kind not in LOOKING and bool(self._array.members.recovering)
+        return self.kind not in SCRUB_KINDS and bool(self._array.members.recovering)
 
     # --- copying one step ---------------------------------------------------------------------
 
     async def _copy_to(self, hi_sectors: int) -> SyncStep:
-        lo, hi = self._array.geometry.copy_range(self.position_sectors, hi_sectors)
+        lo, hi = self._array.geometry.range_to_copy(self.position_sectors, hi_sectors)
         plan = list(self._extents(lo, hi))
-        planned = sum(_length(stretch) for stretch in self._stretches(plan))
-        self._broken, self._copied, self._mismatched = False, 0, 0
+        planned = sum(_length(stretch) for stretch in self._batches(plan))
+        self._step_failed, self._copied, self._mismatched = False, 0, 0
         self._unreadable = ()
         listed = self._array.bad_sectors.unreadable  # The step may skip ranges listed after this.
         self._refuse_if_pending()
-        stretches = self._stretches(plan)
-        await _all_of(self._work(stretches) for _ in range(DEPTH))
+        stretches = self._batches(plan)
+        await _gather_all(self._work(stretches) for _ in range(PARALLEL_BATCHES))
         self._refuse_if_stopped()
-        if self._poisons and difference(self._unreadable, listed):
+        if self._writes_poison and difference(self._unreadable, listed):
             at = self.position_sectors
             return SyncStep(at, planned, 0, at, unreadable=self._unreadable)
         if self.kind is not SyncKind.CHECK:
             await self._flush()
-            reaches_all = self.kind not in LOOKING or not self._array.members.recovering
+            reaches_all = self.kind not in SCRUB_KINDS or not self._array.members.recovering
             if (
                 reaches_all
-                and self._array.finished_everywhere
-                and not self._array.members.incomplete
+                and self._array.all_writes_complete
+                and not self._array.members.has_vacant_role
             ):
-                self._array.bitmap.copied(lo, hi)
+                self._array.bitmap.mark_synced(lo, hi)
                 with suppress(OSError):  # The error is already reported. Extra bits are harmless.
                     await self._array.bitmap.clear_idle()
         self.position_sectors = max(self.position_sectors, hi_sectors)
@@ -133,15 +135,15 @@ class Sync:
 
     def _extents(self, lo: int, hi: int) -> Iterator[tuple[int, int]]:
         if self.by_bitmap:
-            yield from self._array.bitmap.needed(lo, hi)
+            yield from self._array.bitmap.extents_to_sync(lo, hi)
         elif lo < hi:
             yield lo, hi
 
-    def _stretches(self, extents: list[tuple[int, int]]) -> Iterator[list[Piece]]:
+    def _batches(self, extents: list[tuple[int, int]]) -> Iterator[list[Piece]]:
         """Split the extents into lists of pieces to copy, each of which fits one buffer."""
         for lo, hi in extents:
-            for at in range(lo, hi, STRETCH_SECTORS):
-                pieces = self._array.geometry.pieces(at, min(at + STRETCH_SECTORS, hi))
+            for at in range(lo, hi, BATCH_SECTORS):
+                pieces = self._array.geometry.pieces(at, min(at + BATCH_SECTORS, hi))
                 # A repair also reads pieces without a mirror, since they may have a bad sector.
                 every = self.kind is SyncKind.REPAIR
                 if stretch := [piece for piece in pieces if every or self._targets(piece)]:
@@ -149,27 +151,29 @@ class Sync:
 
     async def _work(self, stretches: Iterator[list[Piece]]) -> None:
         """Copy stretches from the shared iterator. The buffer is never reused after an error."""
-        buffer = aligned_buffer(STRETCH_SECTORS * SECTOR_BYTES)
+        buffer = aligned_buffer(BATCH_SECTORS * SECTOR_BYTES)
         for stretch in stretches:
-            if self._stopping or self._broken:
+            if self._stopping or self._step_failed:
                 return
             lo, hi = stretch[0].lo_sectors, stretch[-1].hi_sectors
             try:
                 async with self._array.writes.locked(lo, hi):
                     self._refuse_if_pending()
-                    await _all_of(
+                    await _gather_all(
                         self._sync(piece, buffer[(piece.lo_sectors - lo) * SECTOR_BYTES :])
                         for piece in stretch
                     )
             except BaseException:
-                self._broken = True
+                self._step_failed = True
                 raise
             self._copied += _length(stretch)
 
     async def _sync(self, piece: Piece, buffer: memoryview) -> None:
         if not self._array.bad_sectors.may_have_poison(piece):
             with suppress(BadSectorError):
-                await (self._compare(piece) if self.kind in LOOKING else self._copy(piece, buffer))
+                await (
+                    self._compare(piece) if self.kind in SCRUB_KINDS else self._copy(piece, buffer)
+                )
                 return
         await self._salvage(piece)
 
@@ -188,11 +192,15 @@ class Sync:
         found = salvage(lo, [data for *_, data in copies], self.kind, unit, listed)
         self._mismatched += found.mismatched_sectors
         self._unreadable = union(self._unreadable, found.unreadable)
-        if self._poisons and difference(found.unreadable, listed):
+        if self._writes_poison and difference(found.unreadable, listed):
             return
         writes = [(m, at, spans) for (m, at, _), spans in zip(copies, found.writes, strict=True)]
         writes += [
-            (member, member.at(copy), for_recovering(lo, found, self.kind, unit))
+            (
+                member,
+                member.sector_of(copy),
+                ranges_for_recovering_member(lo, found, self.kind, unit),
+            )
             for copy in piece.copies
             for member in array.members.of_role(copy.role)
             if not member.in_sync
@@ -201,14 +209,14 @@ class Sync:
         for member, at, spans in writes:
             for first, end in spans:
                 part = found.data[(first - lo) * SECTOR_BYTES : (end - lo) * SECTOR_BYTES]
-                await self._write(member, at + first - lo, aligned(part))
+                await self._write(member, at + first - lo, as_aligned(part))
 
     async def _copy(self, piece: Piece, buffer: memoryview) -> None:
         source, at = self._source(piece)
         data = await self._read(source, at, piece, buffer)
         await self._check_sources()
         targets = self._targets(piece)
-        await _all_of(self._write(member, at, data) for member, at in targets)
+        await _gather_all(self._write(member, at, data) for member, at in targets)
 
     async def _compare(self, piece: Piece) -> None:
         """Count mismatches. A repair rewrites the differing copies, as md's process_checks does."""
@@ -232,19 +240,19 @@ class Sync:
                     raise DriverError(f"array {self._array.name}: {why}")
                 self._last_clean_check = self._checks_begun
 
-    def _source(self, piece: Piece) -> tuple[Attached, int]:
-        found = self._array.choose(piece, first=True)
+    def _source(self, piece: Piece) -> tuple[AttachedMember, int]:
+        found = self._array.choose_source(piece, first=True)
         if found is None:
             raise DriverError(
                 f"array {self._array.name}: no member in sync to copy sector"
                 f" {piece.lo_sectors} from"
             )
         self._sources.add(found[0].entry.device)
-        return found[0], found[0].at(found[1])
+        return found[0], found[0].sector_of(found[1])
 
-    def _targets(self, piece: Piece) -> list[tuple[Attached, int]]:
+    def _targets(self, piece: Piece) -> list[tuple[AttachedMember, int]]:
         """Return (member, member sector) for each copy to write, or to compare with the source."""
-        source = self._array.choose(piece, first=True)
+        source = self._array.choose_source(piece, first=True)
         targets = []
         for copy in piece.copies:
             for member in self._array.members.of_role(copy.role):
@@ -252,13 +260,13 @@ class Sync:
                     continue
                 if self.kind is SyncKind.RECOVER and member.in_sync:
                     continue
-                if self.kind in LOOKING and not member.in_sync:
+                if self.kind in SCRUB_KINDS and not member.in_sync:
                     continue
-                targets.append((member, member.at(copy)))
+                targets.append((member, member.sector_of(copy)))
         return targets
 
     async def _read(
-        self, member: Attached, at: int, piece: Piece, into: memoryview | None = None
+        self, member: AttachedMember, at: int, piece: Piece, into: memoryview | None = None
     ) -> memoryview:
         length_bytes = piece.length_sectors * SECTOR_BYTES
         buffer = aligned_buffer(length_bytes) if into is None else into[:length_bytes]
@@ -267,32 +275,32 @@ class Sync:
         except BadSectorError:
             raise
         except OSError as error:
-            raise self._failed(member, f"read of sector {at}", error) from error
+            raise self._fail_member(member, f"read of sector {at}", error) from error
         return buffer
 
-    async def _write(self, member: Attached, at: int, data: memoryview) -> None:
-        self._used.add(member.io)
+    async def _write(self, member: AttachedMember, at: int, data: memoryview) -> None:
+        self._written_members.add(member.io)
         try:
             await member.io.write(at, data, Purpose.COPY, check=self._gate_check)
         except OSError as error:
-            raise self._failed(member, f"write of sector {at}", error) from error
+            raise self._fail_member(member, f"write of sector {at}", error) from error
 
     async def _flush(self) -> None:
         targets = [m for m in self._array.members if m.role >= 0 and not m.failed]
 
-        async def flush(member: Attached) -> None:
+        async def flush(member: AttachedMember) -> None:
             try:
                 await member.io.flush(Purpose.COPY)
             except OSError as error:
-                raise self._failed(member, "flush", error) from error
+                raise self._fail_member(member, "flush", error) from error
 
-        await _all_of(flush(member) for member in targets)
+        await _gather_all(flush(member) for member in targets)
         self._refuse_if_pending()
         self._refuse_if_stopped()  # A member that was added during the step lacks the copied data.
 
-    def _failed(self, member: Attached, what: str, error: OSError) -> DriverError:
+    def _fail_member(self, member: AttachedMember, what: str, error: OSError) -> DriverError:
         why = f"{what}: {error.strerror or error}"
-        self._array.members.failed(member, why)
+        self._array.members.note_error(member, why)
         return DriverError(f"array {self._array.name}: {member.io.path}: {why}")
 
     def _refuse_if_stopped(self) -> None:
@@ -310,14 +318,14 @@ class Sync:
 def next_dirty(array: EmbeddedArray, from_sectors: int) -> int:
     """Return the next dirty sync position in the bitmap, or the component size if none is left."""
     geometry = array.geometry
-    lo, hi = geometry.copy_range(from_sectors, geometry.size_sectors)
-    found = next(array.bitmap.needed(lo, hi), None)
+    lo, hi = geometry.range_to_copy(from_sectors, geometry.size_sectors)
+    found = next(array.bitmap.extents_to_sync(lo, hi), None)
     if found is None:
         return geometry.size_sectors
     return max(from_sectors, geometry.sync_position(found[0]))
 
 
-async def _all_of(calls: Iterable[Coroutine[None, None, None]]) -> None:
+async def _gather_all(calls: Iterable[Coroutine[None, None, None]]) -> None:
     """Wait for all calls before raising the first error, so that no I/O is left running."""
     for result in await asyncio.gather(*calls, return_exceptions=True):
         if isinstance(result, BaseException):

@@ -16,12 +16,12 @@ from dataclasses import dataclass
 
 
 @dataclass(eq=False, slots=True)
-class Ticket:
+class AdmittedWrite:
     """One admitted write to the array sectors [lo, hi)."""
 
     lo_sectors: int
     hi_sectors: int
-    held: bool = False
+    blocked: bool = False
 
     def overlaps(self, lo_sectors: int, hi_sectors: int) -> bool:
         return self.lo_sectors < hi_sectors and lo_sectors < self.hi_sectors
@@ -33,7 +33,7 @@ class _Signal:
     def __init__(self) -> None:
         self._given: asyncio.Event | None = None
 
-    def give(self) -> None:
+    def notify(self) -> None:
         if self._given is not None:
             self._given.set()
             self._given = None
@@ -43,19 +43,19 @@ class _Signal:
         await self._given.wait()
 
 
-class Writes:
+class WriteTracker:
     """Admission control for the writes of one array. Use it only on the event loop's thread."""
 
     def __init__(self) -> None:
         self.suspend_lo_sectors = 0
         self.suspend_hi_sectors = 0
-        self.all_held = False
-        self.pending = False
-        self.starting = True
+        self.all_suspended = False
+        self.failure_pending = False
+        self.awaiting_activation = True
         self.count = 0
         self._closed = False
         self._locked: set[tuple[int, int]] = set()
-        self._in_flight: set[Ticket] = set()
+        self._in_flight: set[AdmittedWrite] = set()
         self._changed = _Signal()
         self._settled = _Signal()  # signalled when a write finishes or a failure blocks it
 
@@ -64,47 +64,49 @@ class Writes:
         """The number of admitted writes that have not finished, including blocked writes."""
         return len(self._in_flight)
 
-    async def enter(self, lo_sectors: int, hi_sectors: int) -> Ticket:
+    async def admit(self, lo_sectors: int, hi_sectors: int) -> AdmittedWrite:
         """Wait until a write to [lo, hi) may be issued. Raise OSError if the array is closed.
 
         Overlapping writes are issued one at a time, or members could apply them in different order.
         """
-        while (shut := self._is_shut(lo_sectors, hi_sectors)) or self.meets(lo_sectors, hi_sectors):
+        while (shut := self._must_wait(lo_sectors, hi_sectors)) or self.overlaps_in_flight(
+            lo_sectors, hi_sectors
+        ):
             await (self._changed if shut else self._settled).wait()
-        ticket = Ticket(lo_sectors, hi_sectors)
-        self._in_flight.add(ticket)
+        write = AdmittedWrite(lo_sectors, hi_sectors)
+        self._in_flight.add(write)
         self.count += 1
-        return ticket
+        return write
 
-    def leave(self, ticket: Ticket) -> None:
+    def finish(self, write: AdmittedWrite) -> None:
         """Mark an admitted write as finished."""
-        self._in_flight.discard(ticket)
-        self._settled.give()
+        self._in_flight.discard(write)
+        self._settled.notify()
 
-    async def released(self, ticket: Ticket | None = None) -> None:
-        """Wait while a member failure is `pending`, and mark `ticket` as blocked by the failure."""
-        if ticket is not None and self.pending:
-            ticket.held = True
-            self._settled.give()
-        while self.pending:
+    async def wait_until_unblocked(self, write: AdmittedWrite | None = None) -> None:
+        """Wait while a member failure is `failure_pending`, and mark `write` as blocked by the failure."""
+        if write is not None and self.failure_pending:
+            write.blocked = True
+            self._settled.notify()
+        while self.failure_pending:
             self.refuse_if_closed()
             await self._changed.wait()
 
-    def changed(self) -> None:
+    def wake_waiters(self) -> None:
         """Wake the waiting writes, so that they check their conditions again."""
-        self._changed.give()
+        self._changed.notify()
 
     def suspend(self, lo_sectors: int, hi_sectors: int) -> None:
         """Suspend new writes to [lo, hi), replacing the previous suspended range."""
         empty = lo_sectors >= hi_sectors
         self.suspend_lo_sectors = 0 if empty else lo_sectors
         self.suspend_hi_sectors = 0 if empty else hi_sectors
-        self.changed()
+        self.wake_waiters()
 
-    def meets(self, lo_sectors: int, hi_sectors: int) -> bool:
+    def overlaps_in_flight(self, lo_sectors: int, hi_sectors: int) -> bool:
         """Whether a write in flight overlaps [lo, hi)."""
-        for ticket in self._in_flight:  # This runs for every request, so `overlaps` is inlined.
-            if ticket.lo_sectors < hi_sectors and lo_sectors < ticket.hi_sectors:
+        for write in self._in_flight:  # This runs for every request, so `overlaps` is inlined.
+            if write.lo_sectors < hi_sectors and lo_sectors < write.hi_sectors:
                 return True
         return False
 
@@ -113,7 +115,7 @@ class Writes:
         waiting = {
             t for t in self._in_flight if hi_sectors is None or t.overlaps(lo_sectors, hi_sectors)
         }
-        while any(not ticket.held for ticket in waiting & self._in_flight):
+        while any(not write.blocked for write in waiting & self._in_flight):
             await self._settled.wait()
 
     @asynccontextmanager
@@ -126,14 +128,14 @@ class Writes:
             yield
         finally:
             self._locked.discard(stretch)
-            self.changed()
+            self.wake_waiters()
 
     def close(self) -> None:
         """Fail all waiting and future writes, so that none of them is acknowledged."""
         self._closed = True
-        self.changed()
+        self.wake_waiters()
 
-    async def finished(self) -> None:
+    async def wait_until_finished(self) -> None:
         """Wait without a deadline until all admitted writes have finished.
 
         Call `close` first, which stops admission and fails the writes that a failure has blocked.
@@ -145,10 +147,10 @@ class Writes:
         if self._closed:
             raise OSError(errno.ESHUTDOWN, "the array was closed")
 
-    def _is_shut(self, lo_sectors: int, hi_sectors: int) -> bool:
+    def _must_wait(self, lo_sectors: int, hi_sectors: int) -> bool:
         """Whether a new write to [lo, hi) must wait, apart from overlapping a write in flight."""
         self.refuse_if_closed()
-        if self.starting or self.pending or self.all_held:
+        if self.awaiting_activation or self.failure_pending or self.all_suspended:
             return True
         if lo_sectors < self.suspend_hi_sectors and self.suspend_lo_sectors < hi_sectors:
             return True

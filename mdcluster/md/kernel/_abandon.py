@@ -11,24 +11,24 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from mdcluster.blockdev import GATE_PREFIX, attribute, is_gate
+from mdcluster.blockdev import ERROR_GATE_PREFIX, attribute, is_error_gate
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.gate_device import GateDevice
-from mdcluster.md.kernel.sysfs import ArrayDir, MemberDir
+from mdcluster.md.kernel.error_gates.device import GateDevice
+from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir
 
 
 def gates_of(array: ArrayDir) -> list[GateDevice]:
-    return [_gate(member.block) for member in array.members() if is_gate(member.block)]
+    return [_gate(member.block) for member in array.members() if is_error_gate(member.block)]
 
 
 def _gate(device: Path) -> GateDevice:
-    major, minor = attribute(device, "dm/name").removeprefix(GATE_PREFIX).split("_")
+    major, minor = attribute(device, "dm/name").removeprefix(ERROR_GATE_PREFIX).split("_")
     gate = GateDevice((int(major), int(minor)))
     gate.find()
     return gate
 
 
-def holds_io(array: ArrayDir) -> bool:
+def blocks_io(array: ArrayDir) -> bool:
     """Return whether a request to the array might have to wait for the daemon."""
     if array.state in ("clear", "inactive"):
         return False
@@ -38,11 +38,11 @@ def holds_io(array: ArrayDir) -> bool:
     members = [member for member in array.members() if member.slot >= 0]
     if any("blocked" in member.flags for member in members):
         return True
-    gated = (m.block for m in members if is_gate(m.block) and "faulty" not in m.flags)
+    gated = (m.block for m in members if is_error_gate(m.block) and "faulty" not in m.flags)
     return any(_gate(device).failed_paths()[0] for device in gated)
 
 
-class Abandonment:
+class ForcedIoFailure:
     """A forced failure of all I/O. The steps run in threads, since they may wait for each other."""
 
     def __init__(self, arrays: tuple[ArrayDir, ...]) -> None:
@@ -71,22 +71,22 @@ class Abandonment:
         for member in members:
             if "faulty" not in member.flags or "blocked" in member.flags:
                 self._start(member.path, "state", partial(_fail, array, member))
-        is_cut_off = all(is_gate(m.block) or "faulty" in m.flags for m in members)
+        is_cut_off = all(is_error_gate(m.block) or "faulty" in m.flags for m in members)
         if is_cut_off and array.state == "write-pending":
             self._start(array.path, "array_state", partial(array.write, "array_state", "active"))
         if is_cut_off and array.suspended_sectors[1]:
             self._start(array.path, "suspend_hi", partial(array.write, "suspend_hi", 0))
         return is_cut_off and not any(member.writes_in_flight for member in members)
 
-    def _start(self, place: Path, name: str, step: Callable[[], None]) -> None:
+    def _start(self, directory: Path, name: str, step: Callable[[], None]) -> None:
         def attempt() -> None:
             with suppress(DriverError):
                 step()
 
-        before = self._steps.get((place, name))
+        before = self._steps.get((directory, name))
         if before is None or not before.is_alive():
-            self._steps[place, name] = threading.Thread(target=attempt, daemon=True)
-            self._steps[place, name].start()
+            self._steps[directory, name] = threading.Thread(target=attempt, daemon=True)
+            self._steps[directory, name].start()
 
 
 def _fail(array: ArrayDir, member: MemberDir) -> None:

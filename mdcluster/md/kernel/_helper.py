@@ -102,7 +102,7 @@ _helpers: list[_Helper] = []
 
 
 @contextmanager
-def running() -> Iterator[None]:
+def helper_process() -> Iterator[None]:
     """Run the helper process while this context is open.
 
     Call this from the main thread, because the helper dies with the thread that started it. Later

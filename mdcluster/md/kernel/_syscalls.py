@@ -45,7 +45,7 @@ def write(path: str, data: bytes) -> None:
         os.close(fd)
 
 
-def claim(path: str) -> None:
+def probe_exclusive(path: str) -> None:
     """Raise OSError (EBUSY) if the device is mounted or otherwise open exclusively."""
     os.close(os.open(path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
 
@@ -79,7 +79,7 @@ def _file(handle: int) -> _File:
 
 _CALLS: Final[dict[str, Callable[..., Any]]] = {
     call.__name__: call
-    for call in (write, claim, open_device, close_device, ioctl, drop_page_cache)
+    for call in (write, probe_exclusive, open_device, close_device, ioctl, drop_page_cache)
 }
 
 

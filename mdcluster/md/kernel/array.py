@@ -22,50 +22,50 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from mdcluster.blockdev import attribute
-from mdcluster.core.model import ArrayState, DeviceId, Member, MemberState
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel import _helper, _syscalls
-from mdcluster.md.kernel.admission import Admission, PendingError
-from mdcluster.md.kernel.attached import Attached, flush
-from mdcluster.md.kernel.bad_blocks import BadBlocks
-from mdcluster.md.kernel.bitmap import Bitmap
-from mdcluster.md.kernel.bits import OwnSlot
-from mdcluster.md.kernel.block_size import start_readonly
-from mdcluster.md.kernel.blocked import BlockedWrites
-from mdcluster.md.kernel.failing import Failures
-from mdcluster.md.kernel.failure import GatePolicy, Position
-from mdcluster.md.kernel.freezer import Freezer
-from mdcluster.md.kernel.gates import Gates
-from mdcluster.md.kernel.holds import SuspendedRanges
-from mdcluster.md.kernel.ioctl import MdDevice
-from mdcluster.md.kernel.link import NameLink
-from mdcluster.md.kernel.members import Roles
-from mdcluster.md.kernel.notes import Notes
-from mdcluster.md.kernel.read_only import set_faulty
-from mdcluster.md.kernel.reads import ReadPolicy
-from mdcluster.md.kernel.record import Record
-from mdcluster.md.kernel.released import add_flat_names
-from mdcluster.md.kernel.shape import Shape
-from mdcluster.md.kernel.state import DEV, FIRST_ASKS, ArrayDevice
-from mdcluster.md.kernel.sysfs import SYS, ArrayDir, AttributeFault, MemberDir, write_attribute
-from mdcluster.md.kernel.table import MemberTable
+from mdcluster.md.kernel.device.array_device import DEV, WRITE_BLOCKING_STATES, ArrayDevice
+from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_disk
+from mdcluster.md.kernel.device.block_size import start_readonly
+from mdcluster.md.kernel.device.link import NameLink
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.device.takeover_file import TakeoverNotes
+from mdcluster.md.kernel.device.takeover_state import TakeoverState
+from mdcluster.md.kernel.error_gates.gates import ErrorGates
+from mdcluster.md.kernel.error_gates.state import GatePolicy, GatePosition
+from mdcluster.md.kernel.linux.ioctl import MdDevice
+from mdcluster.md.kernel.linux.sysfs import SYS, ArrayDir, MemberDir, SysfsError, write_attribute
+from mdcluster.md.kernel.parts.admission import WriteAdmission, WritesBlockedError
+from mdcluster.md.kernel.parts.bad_blocks import BadBlocks
+from mdcluster.md.kernel.parts.bitmap import Bitmap
+from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
+from mdcluster.md.kernel.parts.freezer import Freezer
+from mdcluster.md.kernel.parts.local_slot import LocalBitmapSlot
+from mdcluster.md.kernel.parts.member_failures import MemberFailures
+from mdcluster.md.kernel.parts.read_only import set_faulty
+from mdcluster.md.kernel.parts.read_policy import ReadPolicy
+from mdcluster.md.kernel.parts.roles import MemberRoles
+from mdcluster.md.kernel.parts.shape import ArrayShape
+from mdcluster.md.kernel.parts.suspended_ranges import SuspendedRanges
 from mdcluster.md.raid import geometry_of
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
-KIND: Final = "mdcluster"
+METADATA_TYPE: Final = "mdcluster"
 NAME_MAX: Final = 31
 """The longest device name: DISK_NAME_LEN of include/linux/blkdev.h, minus the final NUL."""
 
-SPEED_KIB: Final = 10_000_000
+UNTHROTTLED_SPEED_KIB: Final = 10_000_000
 """A sync speed that disables md's throttle, which would sleep while ranges are suspended."""
-PROBED_S: Final = 3.0
+CLOSE_WAIT_S: Final = 3.0
 """How long a stop waits for a program, such as udev, that has the array open only to probe it."""
-PROBED_TRY_S: Final = 0.2
+CLOSE_RETRY_S: Final = 0.2
 """The pause between attempts to stop an open array. The kernel logs each attempt."""
-STOPPING_S: Final = 1.0
+STOP_STALL_S: Final = 1.0
 """A stop that takes this long has found the array unused, and is waiting for a member."""
 
 
@@ -76,9 +76,9 @@ class KernelArray:
     daemon. `root` is sysfs, and `dev` has the device nodes. `gates=None` disables error gates.
     """
 
-    _bitmap_due = False
+    _adds_bitmap_after_start = False
     """Whether the bitmap must be added after the array has started (since Linux 6.18)."""
-    _due: tuple[tuple[Member, str], ...] = ()
+    _deferred_members: tuple[tuple[Member, str], ...] = ()
     """The members, with their paths, that are attached only after the bitmap has been added."""
 
     def __init__(
@@ -90,28 +90,34 @@ class KernelArray:
         notes_dir: Path,
         root: Path = SYS,
         dev: Path = DEV,
-        gates: Gates | None = None,
+        gates: ErrorGates | None = None,
     ) -> None:
         md = self.md = ArrayDevice(
             state, read_only=read_only, kernel_name=kernel_name, root=root, dev=dev
         )
         table = self.table = MemberTable(md, gates)
-        record = self.record = Record(md, table, notes_dir)
-        admission = self.admission = Admission(md, table, record)
+        takeover_state = self.record = TakeoverState(md, table, notes_dir)
+        admission = self.admission = WriteAdmission(md, table, takeover_state)
         blocked = self.blocked = BlockedWrites(md, table)
         ranges = self.ranges = SuspendedRanges(md, table, admission, blocked)
         freezer = self.freezer = Freezer(md, table, blocked)
         reads = self.reads = ReadPolicy(md, table, admission, ranges, freezer)
-        bitmap = self.bitmap = Bitmap(md, table, record, reads)
-        self.failures = Failures(md, table, record, admission, blocked, freezer, reads, bitmap)
-        bad = self.bad_blocks = BadBlocks(md, table, state.unreadable, None, bool(state.suspect))
-        roles = self.roles = Roles(
-            md, table, record, admission, ranges, freezer, reads, bitmap, bad
+        bitmap = self.bitmap = Bitmap(md, table, takeover_state, reads)
+        self.failures = MemberFailures(
+            md, table, takeover_state, admission, blocked, freezer, reads, bitmap
         )
-        self.shape = Shape(md, table, record, admission, ranges, freezer, reads, bitmap, roles)
+        bad = self.bad_blocks = BadBlocks(
+            md, table, state.unreadable, None, bool(state.suspect_ranges)
+        )
+        roles = self.roles = MemberRoles(
+            md, table, takeover_state, admission, ranges, freezer, reads, bitmap, bad
+        )
+        self.shape = ArrayShape(
+            md, table, takeover_state, admission, ranges, freezer, reads, bitmap, roles
+        )
         self.link = NameLink(md)
-        # After `inherit`, this is False until `settle` has suspended writes and stopped the sync.
-        self.settled = True
+        # After `inherit`, this is False until `quiesce` has suspended writes and stopped the sync.
+        self.quiesced = True
 
     # --- start and stop ------------------------------------------------------------------------
 
@@ -122,19 +128,21 @@ class KernelArray:
         try:
             self._configure()
             found = [(m, paths[m.device]) for m in self.md.state.writable if m.device in paths]
-            if self._bitmap_due:
-                self._due = tuple(x for x in found if x[0].state is not MemberState.IN_SYNC)
+            if self._adds_bitmap_after_start:
+                self._deferred_members = tuple(
+                    x for x in found if x[0].state is not MemberState.IN_SYNC
+                )
             for entry, path in found:
-                if (entry, path) not in self._due:
+                if (entry, path) not in self._deferred_members:
                     self.roles.attach(entry, path)
-            self._need_every_copy()
-            roles = {m.entry.role for m in self.table.members.values() if m.good}
+            self._require_complete_data()
+            roles = {m.entry.role for m in self.table.members.values() if m.committed_in_sync}
             self.table.was_degraded = len(roles) < self.md.state.raid_disks
             if not self.md.read_only and self.md.state.writes_bitmap:
-                self.bitmap.configure(slot_offset_sectors, has_head=self._bitmap_due)
-                if not self._bitmap_due:
+                self.bitmap.configure(slot_offset_sectors, has_header=self._adds_bitmap_after_start)
+                if not self._adds_bitmap_after_start:
                     self.md.dir.write("bitmap/location", f"+{slot_offset_sectors}")
-            self.md.dir.write("resync_start", "none" if self._bitmap_due else 0)
+            self.md.dir.write("resync_start", "none" if self._adds_bitmap_after_start else 0)
         except DriverError:
             self._clear()
             self._remove_gates()
@@ -154,7 +162,7 @@ class KernelArray:
         taken = [place for place in places if not _is_free(place)]
         free = [place for place in places if place not in taken]
         for place in taken:
-            if not free or place.read("metadata_version") == f"external:{KIND}":
+            if not free or place.read("metadata_version") == f"external:{METADATA_TYPE}":
                 raise DriverError(
                     f"array {self.md.name}: the kernel already has an array {place.name}, in state "
                     f"{place.state}; stop it (mdadm --stop {self.md.dev / place.name})"
@@ -167,7 +175,7 @@ class KernelArray:
         self._clear()
         try:
             write_attribute(self._parameters / "new_array", self.md.dir.name)
-        except AttributeFault as error:  # Newer kernels keep a stopped array under its name.
+        except SysfsError as error:  # Newer kernels keep a stopped array under its name.
             if error.errno != errno.EEXIST or not _is_free(self.md.dir):
                 raise
 
@@ -177,9 +185,9 @@ class KernelArray:
 
     def _configure(self) -> None:
         state, put = self.md.state, self.md.dir.write
-        put("metadata_version", f"external:{KIND}")
+        put("metadata_version", f"external:{METADATA_TYPE}")
         wants_head = not self.md.read_only and not (self.md.dir.path / "bitmap").is_dir()
-        self._bitmap_due = wants_head and state.writes_bitmap
+        self._adds_bitmap_after_start = wants_head and state.writes_bitmap
         if wants_head:  # With the default version, 0.90, md fixes the location of the bitmap.
             with MdDevice(self.md.device_path) as array:
                 array.set_version(1, 2)
@@ -189,12 +197,12 @@ class KernelArray:
             put("layout", state.layout)
             put("chunk_size", state.chunk_sectors * 512)
         put("component_size", state.size_sectors // 2)
-        if not self.md.shown_sectors:  # Hide the data from udev and LVM before the array starts.
+        if not self.md.visible_sectors:  # Hide the data from udev and LVM before the array starts.
             put("array_size", 0)
 
-    def _need_every_copy(self) -> None:
-        good = {m.entry.role for m in self.table.members.values() if m.good}
-        for roles in self.md.geometry.groups:
+    def _require_complete_data(self) -> None:
+        good = {m.entry.role for m in self.table.members.values() if m.committed_in_sync}
+        for roles in self.md.geometry.mirror_sets:
             if roles.isdisjoint(good):
                 raise DriverError(
                     f"array {self.md.name}: no member in sync has any of the roles {sorted(roles)}"
@@ -204,17 +212,19 @@ class KernelArray:
         """Start the array. Suspended ranges and read pinning take effect before the first write."""
         if self.md.dir.state not in ("inactive", "clear"):
             return
-        start_readonly(self.md.dir, self.md.state.block_bytes, (path for _, path in self._due))
+        start_readonly(
+            self.md.dir, self.md.state.block_bytes, (path for _, path in self._deferred_members)
+        )
         if self.md.read_only:
             self._set_up()
         else:
             with self.ranges.all_suspended():
-                if self._bitmap_due:
-                    self._take_bitmap()
+                if self._adds_bitmap_after_start:
+                    self._add_bitmap()
                 self._set_up()
                 self.md.dir.write("safe_mode_delay", 0)
                 self.prepare_syncs()
-                if not self.md.shut and self.md.dir.state == "readonly":
+                if not self.md.rejects_writes and self.md.dir.state == "readonly":
                     self.md.dir.write("array_state", "active")
         self.md.thread = self.md.find_thread()
         if not self.md.read_only and self.md.dir.state == "broken":
@@ -223,11 +233,11 @@ class KernelArray:
                 "member; reboot this host",
                 self.md.name,
             )
-        if self.md.shown_sectors:
+        if self.md.visible_sectors:
             self.link.create()
         self.md.keep_open()
 
-    def _take_bitmap(self) -> None:
+    def _add_bitmap(self) -> None:
         """Add the bitmap, which needs a writable array. The caller must suspend all writes."""
         assert self.bitmap.slot is not None
         self.md.dir.write("array_state", "active")
@@ -236,77 +246,79 @@ class KernelArray:
                 f"array {self.md.name}: this kernel cannot add a bitmap to an array; boot one with "
                 "commit f2926a533d03 (Linux 7.1), or one before 6.18"
             )
-        self.table.retry(
+        self.table.retry_while_busy(
             partial(self.md.dir.write, "bitmap/location", f"+{self.bitmap.slot.offset_sectors}")
         )
-        if self.md.shut:
-            self._once_unused(partial(self.md.dir.write, "array_state", "readonly"), PROBED_S)
+        if self.md.rejects_writes:
+            self._retry_while_open(
+                partial(self.md.dir.write, "array_state", "readonly"), CLOSE_WAIT_S
+            )
 
     def _set_up(self) -> None:
         """Freeze the started array, attach the remaining members, and set its size and reads."""
         self.freezer.freeze()
-        for entry, path in self._due:
+        for entry, path in self._deferred_members:
             self.roles.attach(entry, path)
-        if self._bitmap_due and self.bitmap.slot is not None:
-            self.bitmap.slot.tell_needed()
-        self.reads.balance()  # Otherwise a raid1 may read from a recovering member.
+        if self._adds_bitmap_after_start and self.bitmap.slot is not None:
+            self.bitmap.slot.mark_needed_again()
+        self.reads.clear_resync_start()  # Otherwise a raid1 may read from a recovering member.
         for member in self.table.members.values():
             if member.entry.state is MemberState.RECOVERING:
                 self.roles.give_role(member, 0)
-        if self.md.shown_sectors != self.md.state.size_sectors:
-            self.shape.show(self.md.shown_sectors)
+        if self.md.visible_sectors != self.md.state.size_sectors:
+            self.shape.set_visible_size(self.md.visible_sectors)
         self.reads.apply()
 
     def drop_page_cache(self) -> None:
         if (opened := self.md.opened) is not None:
             opened.drop_page_cache()
 
-    def let_go(self) -> None:
+    def close_device(self) -> None:
         """Close the daemon's descriptor of the array. The array keeps running."""
         self.md.close()
 
     def prepare_syncs(self) -> None:
         """Let syncs run at full speed, without waiting for other arrays on the same disks."""
-        self.md.dir.write("sync_speed_max", SPEED_KIB)
-        self.md.dir.write("sync_speed_min", SPEED_KIB)
+        self.md.dir.write("sync_speed_max", UNTHROTTLED_SPEED_KIB)
+        self.md.dir.write("sync_speed_min", UNTHROTTLED_SPEED_KIB)
         self.md.dir.write("sync_force_parallel", 1)
 
-    def set_read_only(self, on: bool, patience_s: float = PROBED_S) -> None:
+    def set_read_only(self, on: bool, timeout_s: float = CLOSE_WAIT_S) -> None:
         """Make the array read-only for applications, or writable again.
 
         md refuses while the array is open, and unfreezes it on success (md.c, md_set_readonly).
         Writes resume at once if the array was activated and no failure is pending.
         """
         if not on:
-            with self.admission.answering:
-                self.md.shut = False
-                again = self.admission.activated and not self.table.held_by_failure()
+            with self.admission.activation_lock:
+                self.md.rejects_writes = False
+                again = self.admission.activated and not self.table.pending_failure()
                 if again and self.md.dir.state == "readonly":
                     self.md.dir.write("array_state", "active")
             return
-        if self.table.held_by_failure():
+        if self.table.pending_failure():
             raise ArrayBusyError(
                 f"array {self.md.name}: a member failure has not been applied on every node yet"
             )
-        self.let_go()
+        self.close_device()
         try:
-            self._once_unused(self._admit_no_write, patience_s)
+            self._retry_while_open(self._enter_read_only, timeout_s)
         finally:
             self.md.keep_open()
         self.freezer.freeze()
 
-    def _admit_no_write(self) -> None:
-        with self.admission.answering:
+    def _enter_read_only(self) -> None:
+        with self.admission.activation_lock:
             if self.md.dir.state != "readonly":
                 self.md.dir.write("array_state", "readonly")
-            self.md.shut = True
+            self.md.rejects_writes = True
 
-    def stop(self, patience_s: float = PROBED_S) -> bool:
+    def stop(self, timeout_s: float = CLOSE_WAIT_S) -> bool:
         """Stop the array, and return whether no member failure was pending. Raise ArrayBusyError if
-        the array is still open after `patience_s`."""
-        self.let_go()
+        the array is still open after `timeout_s`."""
+        self.close_device()
         try:
-            clean = self._once_unused(self._end, patience_s)
+            clean = self._retry_while_open(self._stop_device, timeout_s)
         except ArrayBusyError:
             if not self.md.dir.exists():
                 return True
@@ -329,63 +341,63 @@ class KernelArray:
                 member.gate.pause(on)
 
     @property
-    def stays_broken(self) -> bool:
+    def keeps_broken_flag(self) -> bool:
         """Whether md would refuse writes until a reboot after losing its last member. Newer kernels
         reuse a stopped array together with its MD_BROKEN flag (md.c, md_clean)."""
         return attribute(self._parameters, "legacy_async_del_gendisk") == "Y"
 
-    def cut_off(self) -> bool:
+    def fail_all_io(self) -> bool:
         """Make all further I/O fail, so that programs can close the array. Return False until all
         writes have drained, because md would acknowledge a write that reached only one member."""
         if (
-            not self.ranges.all_held
+            not self.ranges.all_requested
             or not self.ranges.is_all_suspended()
             or self.md.dir.writes_in_flight
         ):
             return False
         for member in self.table.members.values():
             if member.entry.role >= 0 and not member.failed and not member.in_outage:
-                flush(member.path, member.number)
+                flush_disk(member.path, member.number)
         for member in self.table.members.values():
             member.failed = True
             if member.entry.role >= 0:
                 set_faulty(self.md, member.dir, member.md_number)
             if member.gate:
                 member.gate.release()
-        self.ranges.all_held, self.ranges.held_sectors = False, (0, 0)
+        self.ranges.all_requested, self.ranges.requested_sectors = False, (0, 0)
         self.admission.activate()
         self.ranges.suspend()
         return True
 
-    def _end(self) -> bool:
-        """Stop the array, and keep `Watch` from reporting the released members as failed. Return
+    def _stop_device(self) -> bool:
+        """Stop the array, and keep `ArrayWatcher` from reporting the released members as failed. Return
         whether no member failure was pending."""
-        clean = not self.table.held_by_failure()
+        clean = not self.table.pending_failure()
         members = self.table.members.values()
         for member in members:
-            member.set_changing(True)
+            member.set_in_transition(True)
         try:
-            with self._gates_out_of_the_way():
+            with self._releasing_stalled_gates():
                 self._clear()
-        except AttributeFault:
+        except SysfsError:
             for member in members:
-                member.set_changing(False)
+                member.set_in_transition(False)
             raise
         return clean
 
     @contextmanager
-    def _gates_out_of_the_way(self) -> Iterator[None]:
+    def _releasing_stalled_gates(self) -> Iterator[None]:
         """Release closed error gates that delay a stop. md writes its bitmap as it stops, and no
         commit may come to release them. The errors are harmless once the array has no I/O."""
         gates = [member.gate for member in self.table.members.values() if member.gate]
         ended = threading.Event()
 
         def release() -> None:
-            while not ended.wait(STOPPING_S):
+            while not ended.wait(STOP_STALL_S):
                 for gate in gates:
-                    closed = gate.failure.position is Position.CLOSED
+                    closed = gate.state.position is GatePosition.CLOSED
                     with suppress(DriverError):
-                        if closed and not self.md.dir.is_accessed:
+                        if closed and not self.md.dir.has_io_in_flight:
                             gate.release()
 
         if gates:
@@ -395,29 +407,29 @@ class KernelArray:
         finally:
             ended.set()
 
-    def _once_unused(self, step: Callable[[], T], patience_s: float) -> T:
+    def _retry_while_open(self, step: Callable[[], T], timeout_s: float) -> T:
         """Retry `step` while the array is open, since udev probes it after each close by a writer.
 
         Like mdadm's Manage_stop, give up at once if the array is open exclusively, as by a mount.
         Programs can still write between two attempts.
         """
-        end_s = time.monotonic() + patience_s
+        end_s = time.monotonic() + timeout_s
         while True:
             try:
-                with self.freezer.thawed_by_md():
+                with self.freezer.expecting_unfreeze():
                     return step()
-            except AttributeFault as error:
-                passing = error.errno == errno.EBUSY and not self._is_claimed()
+            except SysfsError as error:
+                passing = error.errno == errno.EBUSY and not self._is_open_exclusively()
                 if not passing or time.monotonic() >= end_s:
                     raise ArrayBusyError(
                         f"array {self.md.name} is in use on this node (mounted, or open by a "
                         f"program): {error}"
                     ) from None
-            time.sleep(PROBED_TRY_S)
+            time.sleep(CLOSE_RETRY_S)
 
-    def _is_claimed(self) -> bool:
+    def _is_open_exclusively(self) -> bool:
         try:
-            _helper.call(_syscalls.claim, self.md.device_path)
+            _helper.call(_syscalls.probe_exclusive, self.md.device_path)
         except OSError:
             return True
         return False
@@ -433,9 +445,9 @@ class KernelArray:
 
     # --- takeover from an earlier daemon -------------------------------------------------------
 
-    def inherit(self, notes: Notes) -> None:
-        """Rebuild the driver's state of an array that is already running. Call `settle` next."""
-        self._find_shape()
+    def inherit(self, notes: TakeoverNotes) -> None:
+        """Rebuild the driver's state of an array that is already running. Call `quiesce` next."""
+        self._read_geometry()
         for place in self.md.dir.members():
             if place.name not in notes.members:
                 if place.slot < 0:
@@ -446,10 +458,10 @@ class KernelArray:
                     f"{self.md.device_path})"
                 )
             number, device, path = notes.members[place.name]
-            member = self._known(device, path, number, place)
-            member.standing_in = device in notes.standing_in
+            member = self._inherited_member(device, path, number, place)
+            member.blocked_as_proxy = device in notes.blocked_as_proxy
             if place.name in notes.gated:
-                self.table.gates = self.table.gates or Gates(GatePolicy(), enabled=False)
+                self.table.gates = self.table.gates or ErrorGates(GatePolicy(), enabled=False)
                 member.gate = self.table.gates.adopt(member.disk, faulty="faulty" in place.flags)
             self.table.add(member)
         self.table.just_failed = tuple(
@@ -457,29 +469,31 @@ class KernelArray:
         )
         if not self.md.read_only and (self.md.state.trusts_bitmap or self.bitmap.is_in_use()):
             raw = self.md.dir.read("bitmap/metadata") == "external"
-            self.bitmap.slot = OwnSlot(self, notes.slot_offset_sectors, has_head=not raw)
+            self.bitmap.slot = LocalBitmapSlot(self, notes.slot_offset_sectors, has_header=not raw)
             self.record.slot_offset_sectors = notes.slot_offset_sectors
         self.bad_blocks.unreadable = ()  # The first commit enters the ranges in md's lists.
         self.table.was_degraded = True  # The array's history is unknown, so assume the worst.
-        self.record.copies_all = notes.copies_all
-        self.md.shut = not self.md.read_only and self.md.dir.state == "readonly"
-        self.ranges.held_sectors = (0, self.md.geometry.array_sectors)
-        self.settled = False
-        if self.md.shown_sectors:
+        self.record.full_sync = notes.full_sync
+        self.md.rejects_writes = not self.md.read_only and self.md.dir.state == "readonly"
+        self.ranges.requested_sectors = (0, self.md.geometry.array_sectors)
+        self.quiesced = False
+        if self.md.visible_sectors:
             self.link.create()
         self.md.keep_open()
 
-    def settle(self) -> None:
+    def quiesce(self) -> None:
         """Suspend all writes of an inherited array and stop its sync. Unblock no failed write."""
-        if not self.md.read_only and self.md.dir.state not in FIRST_ASKS:
-            with suppress(PendingError):  # md blocks writes until `activate`, which suspends first.
+        if not self.md.read_only and self.md.dir.state not in WRITE_BLOCKING_STATES:
+            with suppress(
+                WritesBlockedError
+            ):  # md blocks writes until `activate`, which suspends first.
                 # Suspend before freezing, because md can enter write-pending when its sync ends.
                 self.ranges.suspend_unless_pending()
         self.freezer.freeze()
         self.reads.apply()
-        self.settled = True
+        self.quiesced = True
 
-    def _find_shape(self) -> None:
+    def _read_geometry(self) -> None:
         """Read md's geometry, since the earlier daemon may not have applied the last commit."""
         self.md.state = replace(
             self.md.state,
@@ -489,13 +503,13 @@ class KernelArray:
         self.md.geometry = geometry_of(self.md.state)
         shown, whole = self.md.dir.read("array_size"), self.md.state.size_sectors
         if shown == "default":
-            self.md.shown_sectors = whole
+            self.md.visible_sectors = whole
         else:
-            self.md.shown_sectors = self.md.geometry.sync_position(2 * int(shown))
+            self.md.visible_sectors = self.md.geometry.sync_position(2 * int(shown))
 
-    def _known(
+    def _inherited_member(
         self, device: DeviceId, path: str, number: tuple[int, int], place: MemberDir
-    ) -> Attached:
+    ) -> AttachedMember:
         """Describe an inherited member. It is in sync only if md and the committed state agree."""
         flags, slot = place.flags, place.slot
         listed = self.md.state.member(device)
@@ -505,28 +519,13 @@ class KernelArray:
         )
         good = "in_sync" in flags and entry.state is MemberState.IN_SYNC
         failed = "faulty" in flags and "blocked" not in flags
-        return Attached(entry, path, number, place, good, failed)
+        return AttachedMember(entry, path, number, place, good, failed)
 
 
 def _is_free(place: ArrayDir) -> bool:
     """Return whether the name is unused, or belongs to an inactive leftover of a killed daemon."""
     if not place.exists() or place.state == "clear":
         return True
-    return place.state == "inactive" and place.read("metadata_version") == f"external:{KIND}"
-
-
-add_flat_names(
-    KernelArray,
-    md=ArrayDevice,
-    table=MemberTable,
-    record=Record,
-    admission=Admission,
-    blocked=BlockedWrites,
-    ranges=SuspendedRanges,
-    freezer=Freezer,
-    reads=ReadPolicy,
-    bitmap=Bitmap,
-    failures=Failures,
-    roles=Roles,
-    shape=Shape,
-)
+    return (
+        place.state == "inactive" and place.read("metadata_version") == f"external:{METADATA_TYPE}"
+    )

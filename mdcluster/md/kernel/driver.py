@@ -18,50 +18,44 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from mdcluster.blockdev import attribute
-from mdcluster.core.model import (
-    ARRAYS_MAX,
-    ArrayId,
-    ArrayState,
-    DeviceId,
-    Doubt,
-    Member,
-    SyncKind,
-)
-from mdcluster.core.ranges import Ranges
-from mdcluster.core.rules.bad_sectors import span_of
-from mdcluster.core.rules.crash_repair import is_repairing
-from mdcluster.md.activity import Activity, RequestCounts
+from mdcluster.core.model.array import ArrayState, Member, SyncKind
+from mdcluster.core.model.changes import FailureKind
+from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, DeviceId
+from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.rules.sync.bad_sectors import range_in_repair
+from mdcluster.core.rules.sync.crash_repair import is_repairing
+from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.driver import (
-    LAST_COPY_GONE,
+    LAST_COPY_GONE_MESSAGE,
     ArrayBusyError,
     ArrayStatus,
     BadSectorEvents,
+    DiskIdentity,
     DriverError,
     DriverEvents,
     GateCheck,
     HungError,
-    Identity,
     SyncStep,
 )
 from mdcluster.md.io_counters import IoCounters, disk_counters
-from mdcluster.md.kernel.admission import PendingError
-from mdcluster.md.kernel.array import KIND, PROBED_S, PROBED_TRY_S, KernelArray
-from mdcluster.md.kernel.block_size import block_bytes_of
-from mdcluster.md.kernel.closes import CloseWatch
-from mdcluster.md.kernel.failure import GatePolicy, Phase
-from mdcluster.md.kernel.flushes import FlushMonitor
-from mdcluster.md.kernel.gate_device import remove_unused_gates
-from mdcluster.md.kernel.gates import Gates
-from mdcluster.md.kernel.notes import read_notes
-from mdcluster.md.kernel.openers import find_opener
-from mdcluster.md.kernel.read_only import block_reads
-from mdcluster.md.kernel.sentinel import Sentinel
-from mdcluster.md.kernel.state import DEVICES_S, kernel_version
+from mdcluster.md.kernel.array import CLOSE_RETRY_S, CLOSE_WAIT_S, METADATA_TYPE, KernelArray
+from mdcluster.md.kernel.array_watcher import ArrayWatcher, FailureCallback
+from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, kernel_version
+from mdcluster.md.kernel.device.block_size import block_bytes_of
+from mdcluster.md.kernel.device.takeover_file import read_notes
+from mdcluster.md.kernel.error_gates.device import remove_unused_gates
+from mdcluster.md.kernel.error_gates.gates import ErrorGates
+from mdcluster.md.kernel.error_gates.state import GatePhase, GatePolicy
+from mdcluster.md.kernel.flush_monitor import FlushMonitor
+from mdcluster.md.kernel.linux.close_watch import CloseWatch
+from mdcluster.md.kernel.linux.openers import find_opener
+from mdcluster.md.kernel.linux.sysfs import SYS, ArrayDir, external_arrays
+from mdcluster.md.kernel.parts.admission import WritesBlockedError
+from mdcluster.md.kernel.parts.read_only import block_reads
+from mdcluster.md.kernel.poll_thread import PollThread
 from mdcluster.md.kernel.sync import KernelSync, next_dirty
-from mdcluster.md.kernel.sysfs import SYS, ArrayDir, external_arrays
-from mdcluster.md.kernel.watch import Report, Watch
 from mdcluster.md.raid import GeometryError
-from mdcluster.workers import AccessLateError, Workers
+from mdcluster.workers import IoTimeoutError, Workers
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -74,21 +68,21 @@ CALLS_MAX: Final = 8
 They are an ordinary call, a range move, a sync step, `hasten`, a member check, `settle`, and a
 pause and a release of error gates. One hanging disk can block them all, and none may be refused.
 """
-LOOK_S: Final = 0.02
+POLL_S: Final = 0.02
 DRAIN_S: Final = 1.0
 """How long a node that has lost its I/O lease lets writes finish before it closes error gates."""
 ADD_GATE_MS: Final = 60_000
-STOP_AGAIN_S: Final = 0.5
-STOP_AGAIN_MAX_S: Final = 16.0
+STOP_RETRY_S: Final = 0.5
+STOP_RETRY_MAX_S: Final = 16.0
 MODULES: Final = ("md_mod", "raid1", "raid10")
 _REFUSED: Final = "the last copy has refused a write"
 _BROKEN: Final = "md has given up on the last copy; restart the array on this node"
 
 
 @dataclass(eq=False, slots=True)
-class _Running:
+class _RunningArray:
     array: KernelArray
-    watch: Watch
+    watch: ArrayWatcher
     sync: KernelSync | None = None
     paused: bool = False  # This node has no I/O lease, so the error gates must hold all I/O.
     after_crash: bool = False  # The committed sync is the repair after a crash.
@@ -105,7 +99,7 @@ class KernelDriver:
     """The `MdDriver` for the kernel's md. It needs root, and belongs to one event loop.
 
     `gate_check` checks the write gate before each sync step. `hold_deadline_ms` limits a move of a
-    suspended range, and `write_deadline_ms` any other call. Both are extended, up to `DEVICES_S`,
+    suspended range, and `write_deadline_ms` any other call. Both are extended, up to `DISK_TIMEOUT_S`,
     while md waits for a disk. `gates=None` disables error gates.
     """
 
@@ -114,28 +108,28 @@ class KernelDriver:
         gate_check: GateCheck,
         *,
         write_deadline_ms: int = 10_000,
-        hold_deadline_ms: int = 5_000,
+        suspend_deadline_ms: int = 5_000,
         notes_dir: Path = Path("/run/mdcluster"),
         root: Path = SYS,
-        gates: Gates | None = None,
+        gates: ErrorGates | None = None,
     ) -> None:
-        self._gates = gates or Gates(GatePolicy(), enabled=False)
+        self._gates = gates or ErrorGates(GatePolicy(), enabled=False)
         self._gate_check = gate_check
         self._deadline_ms = write_deadline_ms
-        self._hold_deadline_ms = hold_deadline_ms
+        self._suspend_deadline_ms = suspend_deadline_ms
         self._notes_dir, self._root = notes_dir, root
         self._workers = Workers(CALLS_MAX * ARRAYS_MAX)
-        self._arrays: dict[ArrayId, _Running] = {}
+        self._arrays: dict[ArrayId, _RunningArray] = {}
         self._read_leases: dict[ArrayId, int] = {}
-        self._strangers: tuple[ArrayDir, ...] = ()
+        self._unknown_arrays: tuple[ArrayDir, ...] = ()
         self._listeners: list[DriverEvents] = []
-        self._unwatched: list[Watch] = []
+        self._unwatched: list[ArrayWatcher] = []
         self._tasks: set[asyncio.Task[None]] = set()
-        self._sentinel = Sentinel()
+        self._sentinel = PollThread()
         self._closes = CloseWatch()
         self._flushes = FlushMonitor(
             lambda: (running.array for running in self._arrays.values()),
-            lambda array, device, why: self._reporter(array)(device, why, Doubt.NONE),
+            lambda array, device, why: self._reporter(array)(device, why, FailureKind.NONE),
             write_deadline_ms,
             lambda array: self._run(array, array.shape.reload_gates),
         )
@@ -147,10 +141,10 @@ class KernelDriver:
         return kernel_version() < (6, 7)
 
     @property
-    def _patience_s(self) -> float:
+    def _close_wait_s(self) -> float:
         """How long to wait for programs to close an array. This is less than the call's deadline,
         so that a stop cannot take effect after its caller has given up."""
-        return min(PROBED_S, self._deadline_ms / 2000)
+        return min(CLOSE_WAIT_S, self._deadline_ms / 2000)
 
     # --- takeover from an earlier daemon -------------------------------------------------------
 
@@ -160,13 +154,13 @@ class KernelDriver:
 
     @property
     def strangers(self) -> tuple[str, ...]:
-        return tuple(place.name for place in self._strangers if place.exists())
+        return tuple(place.name for place in self._unknown_arrays if place.exists())
 
     @property
-    def in_use(self) -> dict[DeviceId, Identity]:
+    def in_use(self) -> dict[DeviceId, DiskIdentity]:
         return dict(pair for array in self._arrays for pair in self.in_use_by(array).items())
 
-    def in_use_by(self, array: ArrayId) -> dict[DeviceId, Identity]:
+    def in_use_by(self, array: ArrayId) -> dict[DeviceId, DiskIdentity]:
         running = self._arrays.get(array)
         members = running.array.table.members.values() if running else ()
         return {m.device: (0, os.makedev(*m.number)) for m in members if not m.failed}
@@ -177,7 +171,7 @@ class KernelDriver:
         Raise DriverError for an array without notes. It could be in `states`, and seem stopped.
         """
         known = {state.uuid: state for state in states}
-        for place in external_arrays(KIND, self._root):
+        for place in external_arrays(METADATA_TYPE, self._root):
             if place.state in ("clear", "inactive"):
                 continue
             notes = read_notes(self._notes_dir / f"{place.name}.json")
@@ -194,7 +188,7 @@ class KernelDriver:
                     place.name,
                     place.name,
                 )
-                self._strangers += (place,)
+                self._unknown_arrays += (place,)
                 continue
             array = self._array(state, notes.read_only, place.name)
             needs_bitmap = state.trusts_bitmap and not notes.read_only
@@ -203,23 +197,25 @@ class KernelDriver:
                 await self._run(array, array.stop)
                 continue
             await self._run(array, partial(array.inherit, notes))
-            running = _Running(array, self._watch(array))
+            running = _RunningArray(array, self._watch(array))
             self._arrays[state.uuid] = running
             self._unwatched.append(running.watch)
             self._closes.watch(array.md.device_path, running.drop_shared_cache)
             self._flushes.start()
         if self._gates.enabled:
             await asyncio.to_thread(remove_unused_gates)
-        await asyncio.gather(*(self._settle(running.array) for running in self._arrays.values()))
+        await asyncio.gather(
+            *(self._try_quiesce(running.array) for running in self._arrays.values())
+        )
         return tuple(self._arrays)
 
-    async def _settle(self, target: KernelArray) -> None:
+    async def _try_quiesce(self, target: KernelArray) -> None:
         """Suspend an inherited array's writes and stop its sync. If a disk delays that, leave it to
         `stop_sync`, because a node that stayed silent for so long would be fenced."""
         try:
-            await self._workers.run(_settling(target), self._hold_deadline_ms, target.settle)
-        except AccessLateError:
-            if not target.table.has_reason_to_wait:
+            await self._workers.run(_quiesce_key(target), self._suspend_deadline_ms, target.quiesce)
+        except IoTimeoutError:
+            if not target.table.is_delay_explained:
                 raise
             log.warning(
                 "array %s: taken over, but md is waiting for an unresponsive or failed disk; "
@@ -227,12 +223,15 @@ class KernelDriver:
                 target.md.name,
             )
 
-    async def _settled(self, target: KernelArray) -> None:
-        while not await self._comes_back(_settling(target)):
+    async def _ensure_quiesced(self, target: KernelArray) -> None:
+        while not await self._wait_for_late_call(_quiesce_key(target)):
             continue
-        if not target.settled:
+        if not target.quiesced:
             await self._workers.run(
-                _settling(target), self._deadline_ms, target.settle, _devices_first(target)
+                _quiesce_key(target),
+                self._deadline_ms,
+                target.quiesce,
+                _extend_for_slow_disks(target),
             )
 
     # --- start and stop ------------------------------------------------------------------------
@@ -253,10 +252,10 @@ class KernelDriver:
         except GeometryError as error:
             raise DriverError(f"array {state.name} cannot be assembled: {error}") from error
         await self._run(array, lambda: _assemble(array, paths, slot_offset_sectors, self._root))
-        running = _Running(array, self._watch(array))
+        running = _RunningArray(array, self._watch(array))
         self._arrays[state.uuid] = running
         # Watch at the first failure, because `run` blocks if an error gate closes during the start.
-        array.table.failure_due = running.watch.start
+        array.table.on_failure_due = running.watch.start
 
     def _array(self, state: ArrayState, read_only: bool, kernel_name: str = "") -> KernelArray:
         return KernelArray(
@@ -268,7 +267,7 @@ class KernelDriver:
             gates=self._gates,
         )
 
-    def _watch(self, target: KernelArray) -> Watch:
+    def _watch(self, target: KernelArray) -> ArrayWatcher:
         loop, array = asyncio.get_running_loop(), target.md.state.uuid
 
         def tell(found: Ranges, device: DeviceId | None) -> None:
@@ -276,24 +275,24 @@ class KernelDriver:
                 if isinstance(listener, BadSectorEvents):
                     listener.bad_sectors(array, found, device)
 
-        return Watch(
+        return ArrayWatcher(
             target,
             self._reporter(array),
             lambda *report: _in_loop(loop, partial(tell, *report)),
             self._sentinel,
         )
 
-    def _reporter(self, array: ArrayId) -> Report:
+    def _reporter(self, array: ArrayId) -> FailureCallback:
         loop = asyncio.get_running_loop()
 
-        def tell(device: DeviceId, why: str, doubt: Doubt) -> None:
+        def tell(device: DeviceId, why: str, kind: FailureKind) -> None:
             for listener in list(self._listeners):
-                listener.member_failed(array, device, why, doubt)
+                listener.member_failed(array, device, why, kind)
 
-        return lambda device, why, doubt: _in_loop(loop, partial(tell, device, why, doubt))
+        return lambda device, why, kind: _in_loop(loop, partial(tell, device, why, kind))
 
     async def run(self, array: ArrayId) -> None:
-        running = self._of(array)
+        running = self._running_array(array)
         await self._run(running.array, running.array.run)
         self._flushes.start()
         self._closes.watch(running.array.md.device_path, running.drop_shared_cache)
@@ -303,49 +302,49 @@ class KernelDriver:
             await self._block_reads(running.array)
 
     async def set_read_only(self, array: ArrayId, on: bool) -> None:
-        running = self._of(array)
+        running = self._running_array(array)
         target = running.array
-        if target.md.read_only or target.md.shut == on:
+        if target.md.read_only or target.md.rejects_writes == on:
             return
         if on and running.sync is not None:
             await self._run(target, running.sync.interrupt)
-        await self._run(target, lambda: target.set_read_only(on, self._patience_s))
+        await self._run(target, lambda: target.set_read_only(on, self._close_wait_s))
 
     async def why_in_use(self, array: ArrayId) -> str:
         """Return why `stop` would be refused, or ''. Like `stop`, wait for brief probes to end."""
-        target = self._of(array).array
-        end_s = time.monotonic() + self._patience_s
+        target = self._running_array(array).array
+        end_s = time.monotonic() + self._close_wait_s
         key = f"openers of {target.md.dir.name}"
         find = partial(find_opener, target.md.device_path, self._root)
         while True:
             opener = await self._workers.run(key, self._deadline_ms, find)
-            why = opener.text if opener else target.table.held_by_failure()
-            if not why or (opener and opener.lasting) or time.monotonic() >= end_s:
+            why = opener.text if opener else target.table.pending_failure()
+            if not why or (opener and opener.is_persistent) or time.monotonic() >= end_s:
                 return why and f"array {target.md.name} is in use on this node ({why})"
-            await asyncio.sleep(PROBED_TRY_S)
+            await asyncio.sleep(CLOSE_RETRY_S)
 
     async def set_bitmap(
         self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
     ) -> None:
-        target = self._of(array).array
+        target = self._running_array(array).array
         await self._run(target, lambda: target.shape.set_bitmap(slot_offset_sectors, chunk_sectors))
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
         """Stop the array. `force` suspends new writes, lets the others drain, and then fails all
         I/O if this kernel allows that. The array stops once its users have closed it."""
-        running = self._of(array)
+        running = self._running_array(array)
         target = running.array
-        if not force and target.table.held_by_failure():
+        if not force and target.table.pending_failure():
             raise ArrayBusyError(
                 f"array {target.md.name}: a member failure has not been applied on every node yet"
             )
         if running.sync is not None:
             await self.stop_sync(array)
         if force:
-            await self._hold_for_good(running)
-        again_s = STOP_AGAIN_S
-        stop = partial(self._stop, running, 0 if force else self._patience_s)
-        cut_off = target.md.read_only or target.md.shut or target.stays_broken
+            await self._suspend_for_stop(running)
+        again_s = STOP_RETRY_S
+        stop = partial(self._stop, running, 0 if force else self._close_wait_s)
+        cut_off = target.md.read_only or target.md.rejects_writes or target.keeps_broken_flag
         while True:
             try:
                 clean = await self._run(target, stop)
@@ -353,52 +352,52 @@ class KernelDriver:
             except ArrayBusyError as error:
                 if not force:
                     raise
-                if again_s == STOP_AGAIN_S:
-                    await self._block_reads_for_good(target)
+                if again_s == STOP_RETRY_S:
+                    await self._try_block_reads(target)
                     log.warning(
                         "%s; its I/O fails or waits, and it will be stopped once it is closed",
                         error,
                     )
-                cut_off = cut_off or await self._cut_off(running)
+                cut_off = cut_off or await self._fail_all_io(running)
                 await asyncio.sleep(again_s)  # Back off, because the kernel logs each attempt.
-                again_s = min(2 * again_s, STOP_AGAIN_MAX_S)
+                again_s = min(2 * again_s, STOP_RETRY_MAX_S)
         running.watch.stop()
         del self._arrays[array]
         return clean
 
-    def _stop(self, running: _Running, patience_s: float) -> bool:
+    def _stop(self, running: _RunningArray, timeout_s: float) -> bool:
         """Stop the array. If it is unused, open paused error gates so md can write its bitmap."""
         target = running.array
         if running.paused and find_opener(target.md.device_path, self._root) is None:
             target.pause_gates(False)
         try:
-            return target.stop(patience_s)
+            return target.stop(timeout_s)
         except ArrayBusyError:
             target.pause_gates(running.paused)
             raise
 
-    async def _cut_off(self, running: _Running) -> bool:
-        running.array.ranges.all_held = True
+    async def _fail_all_io(self, running: _RunningArray) -> bool:
+        running.array.ranges.all_requested = True
         if not running.array.table.waits_at_gate:
-            self._hold_again(running.array)
+            self._suspend_in_background(running.array)
         try:
-            return await self._run(running.array, running.array.cut_off)
+            return await self._run(running.array, running.array.fail_all_io)
         except DriverError as error:
             log.error("array %s: cannot make its I/O fail: %s", running.array.md.name, error)
             return False
 
-    async def _hold_for_good(self, running: _Running) -> None:
+    async def _suspend_for_stop(self, running: _RunningArray) -> None:
         target = running.array
         for member in target.table.members.values():
             if member.gate:
-                member.gate.withdraw()
+                member.gate.stop_proposing()
         # The I/O may wait for ever, and an unused array can be stopped without draining it.
         if target.table.waits_at_gate:
-            target.ranges.all_held = True
-            self._hold_again(target)
+            target.ranges.all_requested = True
+            self._suspend_in_background(target)
             return
         try:
-            await self._hold_writes(target, True)
+            await self._suspend_all_writes(target, True)
         except DriverError as error:
             # A warning is enough, because md's write-pending state blocks the writes too.
             log.warning("array %s: %s", running.array.md.name, error)
@@ -406,7 +405,7 @@ class KernelDriver:
     async def close(self) -> None:
         """Stop managing the arrays, which keep running. On a spectator, reads fail from now on."""
         leased = [one.array for array, one in self._arrays.items() if array in self._read_leases]
-        await asyncio.gather(*map(self._block_reads_for_good, leased))
+        await asyncio.gather(*map(self._try_block_reads, leased))
         for running in self._arrays.values():
             running.watch.stop()
         arrays = [running.array for running in self._arrays.values()]
@@ -414,7 +413,7 @@ class KernelDriver:
         self._flushes.stop()
         self._closes.close()
         self._gates.close()
-        await asyncio.gather(*(asyncio.to_thread(array.let_go) for array in arrays))
+        await asyncio.gather(*(asyncio.to_thread(array.close_device) for array in arrays))
 
     # --- members -------------------------------------------------------------------------------
 
@@ -424,69 +423,71 @@ class KernelDriver:
     def committed(self, state: ArrayState) -> None:
         if running := self._arrays.get(state.uuid):
             running.exclusive = state.exclusive
-            running.after_crash = is_repairing(state) and not span_of(state)
-            running.array.bad_blocks.suspected = bool(state.suspect)
-            running.array.failures.committed(state)
+            running.after_crash = is_repairing(state) and not range_in_repair(state)
+            running.array.bad_blocks.repair_pending = bool(state.suspect_ranges)
+            running.array.failures.close_dropped_gates(state)
 
     async def release_gates(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        target = self._of(array).array
+        target = self._running_array(array).array
         members = (target.table.members.get(device) for device in devices)
         if held := [m.device for m in members if m and m.failed and m.held_at_gate]:
             key = f"release of {target.md.dir.name}"  # The worker of `hasten` may still be blocked.
-            release = partial(target.failures.hasten, frozenset(held), free=True)
-            await self._workers.run(key, self._deadline_ms, release, _move_goes_on(target))
+            release = partial(target.failures.fail_early, frozenset(held), applied_everywhere=True)
+            await self._workers.run(key, self._deadline_ms, release, _extend_for_range_move(target))
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
-        target = self._of(array).array
-        await self._run(target, lambda: target.failures.fail(device, DEVICES_S))
+        target = self._running_array(array).array
+        await self._run(target, lambda: target.failures.fail(device, DISK_TIMEOUT_S))
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
         """Drain all writes, then fail the member. Otherwise md would acknowledge a write that was
         still queued for the member, without sending it there."""
-        target = self._of(array).array
+        target = self._running_array(array).array
 
         def drain_and_fail() -> None:
             with ExitStack() as suspended:
-                with suppress(PendingError):  # md is already blocking writes.
+                with suppress(WritesBlockedError):  # md is already blocking writes.
                     suspended.enter_context(target.ranges.all_suspended())
-                target.failures.fail(device, DEVICES_S)
+                target.failures.fail(device, DISK_TIMEOUT_S)
 
         await self._run(target, drain_and_fail)
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
-        target, failed = self._of(array).array, frozenset(failed)
+        target, failed = self._running_array(array).array, frozenset(failed)
         if free:
             target.blocked.add_failed(failed)
-        hasten = partial(target.failures.hasten, failed, free=free)
+        hasten = partial(target.failures.fail_early, failed, applied_everywhere=free)
         key = f"hasten {target.md.dir.name}"
-        if self._workers.is_late(key):  # The blocked earlier call does not know of newer failures.
-            target.failures.release_awaited_gates(failed, free=free)
+        if self._workers.is_overdue(
+            key
+        ):  # The blocked earlier call does not know of newer failures.
+            target.failures.release_awaited_gates(failed, applied_everywhere=free)
         else:
-            await self._workers.run(key, self._hold_deadline_ms, hasten)
+            await self._workers.run(key, self._suspend_deadline_ms, hasten)
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None:
-        target = self._of(array).array
+        target = self._running_array(array).array
         await self._run(target, lambda: target.failures.unblock(device))
 
     async def activate(self, array: ArrayId) -> None:
         """Admit writes, after starting any suspension that a pending failure has delayed."""
-        target = self._of(array).array
-        self._hold_again(target)
+        target = self._running_array(array).array
+        self._suspend_in_background(target)
         await self._run(target, target.admission.activate)
-        for member in target.roles.replaced():
-            with suppress(PendingError):  # The next `activate` tries again.
-                await self._run(target, partial(target.roles.vacate, member))
+        for member in target.roles.replaced_members():
+            with suppress(WritesBlockedError):  # The next `activate` tries again.
+                await self._run(target, partial(target.roles.vacate_role, member))
         await self.add_gates(array)
 
     async def add_gates(self, array: ArrayId) -> None:
-        running = self._of(array)
+        running = self._running_array(array)
         target = running.array
         due = target.table.ungated if self._gates.may_create() else []
         if not target.md.read_only:
-            due += [m for m in target.bad_blocks.outdated() if m not in due]
+            due += [m for m in target.bad_blocks.members_with_stale_entries() if m not in due]
         for member in due:
             busy = running.sync or target.table.recovering or target.table.in_outage
-            if busy or running.paused or target.md.shut or not target.admission.activated:
+            if busy or running.paused or target.md.rejects_writes or not target.admission.activated:
                 return
             try:
                 await self._run(target, partial(target.roles.reattach, member), ADD_GATE_MS)
@@ -495,48 +496,48 @@ class KernelDriver:
                 return
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
-        target = self._of(array).array
+        target = self._running_array(array).array
         await self._run(target, lambda: target.roles.remove(device))
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
-        running = self._of(array)
+        running = self._running_array(array)
         target = running.array
         if running.sync is not None:
             await self._run(target, running.sync.interrupt)
         await self._run(target, lambda: target.roles.add(member, path))
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
-        target = self._of(array).array
+        target = self._running_array(array).array
         for member in [*target.table.members.values()]:
             if target.table.is_last_good(member) and member.is_gone:
-                return LAST_COPY_GONE.format(member.path)
+                return LAST_COPY_GONE_MESSAGE.format(member.path)
         if target.md.is_old_md and not reshape:
             return ""
         key = f"members of {target.md.dir.name}"  # A separate worker does not delay other calls.
         return await self._workers.run(key, self._deadline_ms, target.table.why_not_change)
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        target, devices = self._of(array).array, tuple(devices)
-        await self._run(target, lambda: target.roles.take_in(devices))
+        target, devices = self._running_array(array).array, tuple(devices)
+        await self._run(target, lambda: target.roles.mark_in_sync(devices))
 
     async def set_raid_disks(self, array: ArrayId, raid_disks: int) -> None:
-        target = self._of(array).array
+        target = self._running_array(array).array
         await self._run(target, lambda: target.shape.set_raid_disks(raid_disks))
 
-    async def set_size(self, array: ArrayId, size_sectors: int, shown_sectors: int) -> None:
-        target = self._of(array).array
-        await self._run(target, lambda: target.shape.set_size(size_sectors, shown_sectors))
+    async def set_size(self, array: ArrayId, size_sectors: int, visible_sectors: int) -> None:
+        target = self._running_array(array).array
+        await self._run(target, lambda: target.shape.set_size(size_sectors, visible_sectors))
 
     # --- suspended ranges, reads and bitmaps -----------------------------------------------------
 
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
-        target = self._of(array).array
+        target = self._running_array(array).array
         await self._run(target, lambda: target.bad_blocks.set_unreadable(unreadable))
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        target = self._of(array).array
+        target = self._running_array(array).array
         empty = lo_sectors >= hi_sectors
-        target.ranges.held_sectors = (0, 0) if empty else (lo_sectors, hi_sectors)
+        target.ranges.requested_sectors = (0, 0) if empty else (lo_sectors, hi_sectors)
         # Moving the range would wait for blocked writes, before Linux 6.7 under md's lock.
         why = target.admission.why_writes_wait
         if why and not empty:
@@ -545,15 +546,15 @@ class KernelDriver:
             await self._suspend(target)
 
     def write_count(self, array: ArrayId) -> int | None:
-        return self._of(array).array.md.dir.write_count
+        return self._running_array(array).array.md.dir.write_count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
         """Suspend or resume all I/O. The error gates close last, so md can finish its writes."""
-        running = self._of(array)
+        running = self._running_array(array)
         running.paused = on
         if not on:
             await self._pause_gates(running)
-        holding = asyncio.create_task(self._hold_writes(running.array, on))
+        holding = asyncio.create_task(self._suspend_all_writes(running.array, on))
         if on:
             await asyncio.wait([holding], timeout=DRAIN_S)
             await self._pause_gates(running)
@@ -562,7 +563,7 @@ class KernelDriver:
         else:  # The task ends only when a later call opens the error gates.
             self._in_background(running.array, holding)
 
-    async def _pause_gates(self, running: _Running) -> None:
+    async def _pause_gates(self, running: _RunningArray) -> None:
         """Pause or resume the error gates. Skip an inactive array, which must read its bitmap."""
         target = running.array
         if any(m.gate for m in target.table.members.values()) and target.md.dir.state != "inactive":
@@ -571,8 +572,8 @@ class KernelDriver:
                 key, self._deadline_ms, lambda: target.pause_gates(running.paused), lambda: True
             )
 
-    async def _hold_writes(self, target: KernelArray, on: bool) -> None:
-        target.ranges.all_held = on
+    async def _suspend_all_writes(self, target: KernelArray, on: bool) -> None:
+        target.ranges.all_requested = on
         if not target.admission.why_writes_wait:  # Otherwise `activate` moves the range.
             await self._suspend(target)
 
@@ -584,29 +585,29 @@ class KernelDriver:
         try:
             await self._workers.run(
                 key,
-                self._hold_deadline_ms,
-                partial(target.ranges.suspend, self._hold_deadline_ms / 1000),
-                _move_goes_on(target),
+                self._suspend_deadline_ms,
+                partial(target.ranges.suspend, self._suspend_deadline_ms / 1000),
+                _extend_for_range_move(target),
             )
-        except AccessLateError as error:
-            if why := target.table.held_by_failure() or target.admission.why_writes_wait:
+        except IoTimeoutError as error:
+            if why := target.table.pending_failure() or target.admission.why_writes_wait:
                 raise DriverError(f"array {target.md.name}: failure pending: {why}") from None
-            if not await self._comes_back(key):
+            if not await self._wait_for_late_call(key):
                 raise HungError(
                     f"array {target.md.name}: md hung while moving a suspended range: {error}"
                 ) from None
             await self._suspend(target)
 
-    async def _comes_back(self, key: str) -> bool:
+    async def _wait_for_late_call(self, key: str) -> bool:
         """Wait one more deadline for the late call under `key`, and return whether it has ended."""
-        end_s = time.monotonic() + self._hold_deadline_ms / 1000
-        while self._workers.is_late(key):
+        end_s = time.monotonic() + self._suspend_deadline_ms / 1000
+        while self._workers.is_overdue(key):
             if time.monotonic() >= end_s:
                 return False
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         return True
 
-    def _hold_again(self, target: KernelArray) -> None:
+    def _suspend_in_background(self, target: KernelArray) -> None:
         """Move the suspended range in a background task if it differs from the requested range.
         On Linux 6.12, the move does not return until the array is active again."""
         if target.md.read_only or target.ranges.is_as_requested:
@@ -625,13 +626,13 @@ class KernelDriver:
         task.add_done_callback(self._tasks.discard)
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
-        target = self._of(array).array
+        target = self._running_array(array).array
         target.reads.pinned = on
         if target.md.dir.state != "inactive":
             await self._run(target, target.reads.apply)
 
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        self._of(array).array.reads.avoided = frozenset(devices)
+        self._running_array(array).array.reads.avoided = frozenset(devices)
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
         self._read_leases[array] = until_ms
@@ -648,22 +649,22 @@ class KernelDriver:
             key = f"reads of {target.md.dir.name}"
             await self._workers.run(key, self._deadline_ms, partial(block_reads, target.table))
 
-    async def _block_reads_for_good(self, target: KernelArray) -> None:
+    async def _try_block_reads(self, target: KernelArray) -> None:
         try:
             await self._block_reads(target)
-        except (DriverError, AccessLateError, OSError) as error:
+        except (DriverError, IoTimeoutError, OSError) as error:
             log.error("array %s: cannot block its reads: %s", target.md.name, error)
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         target = self._writable(array)
-        lo, hi = target.md.geometry.array_range(lo_sectors, hi_sectors)
+        lo, hi = target.md.geometry.range_to_suspend(lo_sectors, hi_sectors)
         slot = target.bitmap.slot
         assert slot is not None
 
         def mark() -> None:
-            with target.roles.marking():
+            with target.roles.setting_bits():
                 slot.set(lo, hi)
-                target.bitmap.mark_what_md_copies()
+                target.bitmap.mark_implicit_chunks()
 
         await self._run(target, mark)
 
@@ -674,16 +675,16 @@ class KernelDriver:
         assert slot is not None
 
         def merge() -> None:
-            with target.roles.marking():
+            with target.roles.setting_bits():
                 slot.merge(slot_offsets_sectors)
-                target.bitmap.mark_what_md_copies()
+                target.bitmap.mark_implicit_chunks()
 
         await self._run(target, merge)
 
     # --- syncs -----------------------------------------------------------------------------------
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
-        running, target = self._of(array), self._writable(array)
+        running, target = self._running_array(array), self._writable(array)
         if running.sync is not None:
             raise DriverError(f"array {target.md.name}: a {running.sync.kind} was already started")
         if not 0 <= position_sectors <= target.md.geometry.size_sectors:
@@ -697,17 +698,19 @@ class KernelDriver:
         return await self.slide_sync(array, hi_sectors, 0)
 
     async def slide_sync(self, array: ArrayId, hi_sectors: int, lead_sectors: int) -> SyncStep:
-        sync = self._of(array).sync
+        sync = self._running_array(array).sync
         if sync is None:
-            raise DriverError(f"array {self._of(array).array.md.name}: no sync was started")
-        key = f"copying of {self._of(array).array.md.dir.name}"
+            raise DriverError(
+                f"array {self._running_array(array).array.md.name}: no sync was started"
+            )
+        key = f"copying of {self._running_array(array).array.md.dir.name}"
         return await self._workers.run(
-            key, SYNC_DEADLINE_MS, lambda: sync.limit(hi_sectors, lead_sectors)
+            key, SYNC_DEADLINE_MS, lambda: sync.copy_up_to(hi_sectors, lead_sectors)
         )
 
     async def stop_sync(self, array: ArrayId) -> None:
-        running = self._of(array)
-        await self._settled(running.array)
+        running = self._running_array(array)
+        await self._ensure_quiesced(running.array)
         sync = running.sync
         if sync is not None:
             await self._stop_copying(running.array, sync)
@@ -718,14 +721,14 @@ class KernelDriver:
         """Stop the sync. Raise HungError if md hangs, because all other nodes are waiting."""
         try:
             await self._run(target, sync.stop)
-        except AccessLateError as error:
-            if not await self._comes_back(target.md.dir.name):
+        except IoTimeoutError as error:
+            if not await self._wait_for_late_call(target.md.dir.name):
                 text = f"array {target.md.name}: md hung while stopping a sync: {error}"
                 raise HungError(text) from None
             await self._run(target, sync.stop)
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
-        running = self._of(array)
+        running = self._running_array(array)
         if running.sync is not None:
             return running.sync.next_dirty(from_sectors)
         return next_dirty(running.array, from_sectors)
@@ -733,7 +736,7 @@ class KernelDriver:
     # --- status ----------------------------------------------------------------------------------
 
     def status(self, array: ArrayId) -> ArrayStatus:
-        running = self._of(array)
+        running = self._running_array(array)
         target, sync = running.array, running.sync
         lo, hi = target.md.suspended_sectors
         members = target.table.members.values()
@@ -750,9 +753,9 @@ class KernelDriver:
             openers=target.md.holders,
             raid_disks=target.md.state.raid_disks,
             size_sectors=target.md.state.size_sectors,
-            shown_sectors=target.md.shown_sectors,
-            shut=target.md.shut,
-            bitmap=target.bitmap.slot is not None,
+            visible_sectors=target.md.visible_sectors,
+            read_only=target.md.rejects_writes,
+            has_bitmap=target.bitmap.slot is not None,
             device=target.md.dir.name,
             block_bytes=block_bytes_of(target.md.dir),
             unreadable=target.bad_blocks.unreadable,
@@ -763,7 +766,7 @@ class KernelDriver:
             (array, member.device)
             for array, running in self._arrays.items()
             for member in running.array.table.members.values()
-            if member.in_outage or member.phase is Phase.FAILING
+            if member.in_outage or member.phase is GatePhase.FAILING
         ]
 
     def ungated(self) -> list[tuple[ArrayId, DeviceId]]:
@@ -775,14 +778,14 @@ class KernelDriver:
                 errors = member.gate.path_errors if member.gate else 0
                 yield array, member.device, disk_counters(member.number, errors)
 
-    def activity(self, array: ArrayId) -> Activity:
+    def activity(self, array: ArrayId) -> ActivitySample:
         """Return request counts. md counts no errors, so a last copy's failed reads are missing."""
-        target = self._of(array).array
+        target = self._running_array(array).array
         place, members = target.md.dir, [*target.table.members.values()]
         counts = RequestCounts(*place.request_counts, target.failures.refused_writes, _REFUSED)
         is_broken = not target.md.read_only and place.state == "broken"
         counters = {m.device: disk_counters(m.number, 0) for m in members if not m.failed}
-        return Activity(counts, counters, _BROKEN * is_broken)
+        return ActivitySample(counts, counters, _BROKEN * is_broken)
 
     def arrays(self) -> tuple[ArrayId, ...]:
         return tuple(self._arrays)
@@ -795,19 +798,19 @@ class KernelDriver:
             watch.start()
 
     def device_path(self, array: ArrayId) -> str:
-        return self._of(array).array.md.device_path
+        return self._running_array(array).array.md.device_path
 
     # --- helpers ---------------------------------------------------------------------------------
 
-    def _of(self, array: ArrayId) -> _Running:
+    def _running_array(self, array: ArrayId) -> _RunningArray:
         running = self._arrays.get(array)
         if running is None:
             raise DriverError(f"array {array} is not assembled on this node")
         return running
 
     def _writable(self, array: ArrayId) -> KernelArray:
-        target = self._of(array).array
-        if target.md.read_only or target.md.shut:
+        target = self._running_array(array).array
+        if target.md.read_only or target.md.rejects_writes:
             raise DriverError(f"array {target.md.name} is read-only on this node")
         return target
 
@@ -815,34 +818,37 @@ class KernelDriver:
         self, target: KernelArray, call: Callable[[], T], deadline_ms: int | None = None
     ) -> T:
         return await self._workers.run(
-            target.md.dir.name, deadline_ms or self._deadline_ms, call, _devices_first(target)
+            target.md.dir.name,
+            deadline_ms or self._deadline_ms,
+            call,
+            _extend_for_slow_disks(target),
         )
 
 
-def _settling(target: KernelArray) -> str:
+def _quiesce_key(target: KernelArray) -> str:
     return f"taking over {target.md.dir.name}"
 
 
-def _devices_first(target: KernelArray) -> Callable[[], bool]:
+def _extend_for_slow_disks(target: KernelArray) -> Callable[[], bool]:
     """Return a test for whether to extend a deadline. A dying disk can delay md for minutes on all
     hosts, and each host that reported md as hung would be fenced."""
-    end_s = time.monotonic() + DEVICES_S
+    end_s = time.monotonic() + DISK_TIMEOUT_S
     return lambda: (
         target.table.waits_at_gate or (time.monotonic() < end_s and target.table.waits_for_devices)
     )
 
 
-def _move_goes_on(target: KernelArray) -> Callable[[], bool]:
-    """Like `_devices_first`, but also extend the deadline while a failed write blocks a range move.
+def _extend_for_range_move(target: KernelArray) -> Callable[[], bool]:
+    """Like `_extend_for_slow_disks`, but also extend the deadline while a failed write blocks a range move.
     Any reply would let the next node move its range, and two blocked nodes would deadlock."""
-    end_s = time.monotonic() + DEVICES_S
+    end_s = time.monotonic() + DISK_TIMEOUT_S
     return lambda: (
         target.table.waits_at_gate
         or (
             time.monotonic() < end_s
             and (
                 target.table.waits_for_devices
-                or (target.blocked.md_waits and bool(target.table.held_by_failure()))
+                or (target.blocked.md_waits and bool(target.table.pending_failure()))
             )
         )
     )

@@ -12,7 +12,7 @@ Guarantee: md copies only where all other nodes have suspended their writes.
 * md skips clean chunks regardless of `sync_max`, so it can finish in any step after which no chunk
   is marked. The array is then frozen at once, or md would start its next sync by itself.
 
-The driver copies in user space (`copy.py`) where md would go wrong:
+The driver copies in user space (`userspace_copy.py`) where md would go wrong:
 
 * md ends a degraded raid10's resync at the first range with one copy (raid10.c, chunks_skipped).
 * md gives a vacant role to any spare and recovers that instead (md.c, remove_and_add_spares).
@@ -36,15 +36,16 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
-from mdcluster.core.model import LOOKING, DeviceId, SyncKind
-from mdcluster.core.ranges import Ranges, difference, union
+from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.ranges import Ranges, difference, union
 from mdcluster.md.driver import DriverError, GateCheck, SyncStep
 from mdcluster.md.kernel.array import KernelArray
-from mdcluster.md.kernel.attached import Attached
-from mdcluster.md.kernel.copy import RefusedError, copy_range, is_readable
-from mdcluster.md.kernel.flush_all import flush_all
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.linux.flush_all import flush_all
+from mdcluster.md.kernel.parts.userspace_copy import MemberIoError, copy_range, is_readable
 
-LOOK_MS: Final = 20
+POLL_MIN_MS: Final = 20
 """The first polling interval, in case md does not signal `sync_completed`. Later intervals grow to
 `CHECK_S`, because each poll takes CPU time from the sync."""
 CHECK_S: Final = 0.2
@@ -74,15 +75,19 @@ class KernelSync:
         self._gate_check = gate_check
         self._end = array.md.geometry.size_sectors
         # This is md's position in array sectors. Everything below it is complete.
-        self._at_sectors = array.md.geometry.array_range(position_sectors, self._end)[0]
-        self._read_sectors = self._at_sectors  # the end of the trial reads of the source
+        self._position_array_sectors = array.md.geometry.range_to_suspend(
+            position_sectors, self._end
+        )[0]
+        self._read_sectors = (
+            self._position_array_sectors
+        )  # the end of the trial reads of the source
         self._mismatched_sectors = 0
         # If md may have run ahead, this is the I/O counter value from which the next step counts.
-        self._moved_before: int | None = None
+        self._io_baseline_sectors: int | None = None
         self._stopping = False
         self._finished = False
         # If the driver copies instead of md, these members had a role at the start of the sync.
-        self._here: frozenset[DeviceId] = frozenset()
+        self._userspace_members: frozenset[DeviceId] = frozenset()
         self._copying = threading.Lock()  # held while the driver copies in user space
 
     @property
@@ -90,7 +95,7 @@ class KernelSync:
         """Whether md copies only what its bitmap marks."""
         if self.kind is SyncKind.RECOVER:
             recovering = self._array.table.recovering
-            return bool(recovering) and all(m.entry.by_bitmap for m in recovering)
+            return bool(recovering) and all(m.entry.bitmap_covered for m in recovering)
         return self.kind in _BY_BITMAP and self._array.bitmap.slot is not None
 
     def start(self) -> None:
@@ -103,17 +108,17 @@ class KernelSync:
             )
         self._set_recovery_start()
         if self.kind is SyncKind.RECOVER and array.bitmap.slot is not None and self.by_bitmap:
-            with array.roles.marking():
+            with array.roles.setting_bits():
                 array.bitmap.slot.merge_own()  # Mark every write that the members have missed.
-        here = self._goes_astray()
-        if self._passes_dirty(by_md=not here):
+        here = self._needs_userspace_copy()
+        if self._would_copy_below_start(by_md=not here):
             raise DriverError(
                 f"array {array.md.name}: the bitmap has dirty chunks below position "
                 f"{self.position_sectors} of the {self.kind}"
             )
         array.freezer.syncing = True
         if here:
-            self._here = self._in_role()
+            self._userspace_members = self._active_devices()
             return
         try:
             self._begin()
@@ -121,11 +126,11 @@ class KernelSync:
             self.stop()
             raise
 
-    def _goes_astray(self) -> bool:
+    def _needs_userspace_copy(self) -> bool:
         """Return whether the driver must copy instead of md. The file's header lists the cases."""
         array = self._array
         replaces = any(m.entry.replacement for m in array.table.recovering)
-        if array.bad_blocks.any or (replaces and array.md.geometry.level == 10):
+        if array.bad_blocks.has_bad_blocks or (replaces and array.md.geometry.level == 10):
             return True
         # Copying in user space suspends all local writes. That is too costly for the repair after a
         # crash, which runs in the background for hours.
@@ -136,42 +141,44 @@ class KernelSync:
             return True
         has_spare = any(m.entry.role < 0 and not m.failed for m in array.table.members.values())
         if self.kind is SyncKind.RECOVER:
-            takes_spare = has_spare and bool(array.table.vacant)
-            careful = array.md.geometry.level == 10 or array.bad_blocks.suspected
+            takes_spare = has_spare and bool(array.table.vacant_roles)
+            careful = array.md.geometry.level == 10 or array.bad_blocks.repair_pending
             return takes_spare or (self.by_bitmap and careful) or array.bad_blocks.source_failed
-        short = bool(array.table.vacant) and (array.md.geometry.level == 10 or has_spare)
+        short = bool(array.table.vacant_roles) and (array.md.geometry.level == 10 or has_spare)
         return short or bool(array.table.recovering)
 
-    def _in_role(self) -> frozenset[DeviceId]:
-        return frozenset(member.device for member in self._copied())
+    def _active_devices(self) -> frozenset[DeviceId]:
+        return frozenset(member.device for member in self._active_members())
 
     def _begin(self) -> None:
-        self._array.freezer.claim_sync()
-        self._array.roles.protect_spares()
+        self._array.freezer.announce_sync()
+        self._array.roles.prevent_auto_recovery()
         put = self._array.md.dir.write
-        at = self.position_sectors if self.kind is SyncKind.RECOVER else self._at_sectors
+        at = (
+            self.position_sectors if self.kind is SyncKind.RECOVER else self._position_array_sectors
+        )
         if self.kind in _BY_BITMAP:
             put("resync_start", 0 if self.by_bitmap else at)  # Without a bitmap, md starts at `at`.
         else:
-            self._array.reads.balance()
-        if self.kind in LOOKING:
-            self._forget_recovery()
+            self._array.reads.clear_resync_start()
+        if self.kind in SCRUB_KINDS:
+            self._cancel_scheduled_recovery()
         # md briefly reports a running sync whenever it checks whether a sync is due (md.c,
         # md_check_recovery). It refuses to change either limit then, so both writes are retried.
-        self._array.table.retry(partial(put, "sync_min", 0))
-        self._array.table.retry(partial(put, "sync_max", at))
-        if self.kind in LOOKING:  # Without `sync_min`, md would start a check or repair at 0.
-            self._array.table.retry(partial(put, "sync_min", at))
+        self._array.table.retry_while_busy(partial(put, "sync_min", 0))
+        self._array.table.retry_while_busy(partial(put, "sync_max", at))
+        if self.kind in SCRUB_KINDS:  # Without `sync_min`, md would start a check or repair at 0.
+            self._array.table.retry_while_busy(partial(put, "sync_min", at))
         # Unless writes are suspended, md waits for I/O before it reports that the sync has begun.
         with self._array.ranges.all_suspended():
             self._array.freezer.start_action(_ACTIONS[self.kind])
-            self._array.md.until(self._has_begun, f"md did not start the {self.kind}")
+            self._array.md.wait_until(self._has_begun, f"md did not start the {self.kind}")
 
-    def _forget_recovery(self) -> None:
+    def _cancel_scheduled_recovery(self) -> None:
         """Clear the recovery that md schedules after a member fails, even without a spare. Since
         Linux 6.11, md would run that instead of the check (md.c, md_error and md_do_sync)."""
         self._array.md.dir.write("sync_action", "idle")
-        self._array.md.until(
+        self._array.md.wait_until(
             lambda: self._array.md.dir.read("sync_action") == "idle", "md did not become idle"
         )
 
@@ -185,173 +192,182 @@ class KernelSync:
     def _set_recovery_start(self) -> None:
         """Make md resume a recovery at the cluster's position instead of its own. Below that
         position, a raid10 also reads from the recovering members."""
-        wanted = 0 if self.by_bitmap or self.kind in LOOKING else self.position_sectors
+        wanted = 0 if self.by_bitmap or self.kind in SCRUB_KINDS else self.position_sectors
         moved = [m for m in self._array.table.recovering if m.dir.recovery_start_sectors != wanted]
         if moved:
             with self._array.ranges.all_suspended():
-                self._array.roles.change_role(moved, wanted)
+                self._array.roles.set_recovery_start(moved, wanted)
 
-    def _passes_dirty(self, *, by_md: bool) -> bool:
+    def _would_copy_below_start(self, *, by_md: bool) -> bool:
         """Return whether the sync would copy below its start, where no writes are suspended. md may
         also copy unmarked chunks there, if a member has failed since the bits were set."""
-        array, at = self._array, self._at_sectors
+        array, at = self._array, self._position_array_sectors
         if array.bitmap.slot is None or not self.by_bitmap:
             return False
         return array.bitmap.slot.needed_sectors(0, at) > 0 or (
-            by_md and array.record.copies_all and at > 0
+            by_md and array.record.full_sync and at > 0
         )
 
-    def limit(self, hi_sectors: int, lead_sectors: int = 0) -> SyncStep:
+    def copy_up_to(self, hi_sectors: int, lead_sectors: int = 0) -> SyncStep:
         """Copy up to `hi_sectors`. md may go on to `lead_sectors`, where the next call must end.
 
         Raise DriverError if the sync fails or is stopped, and GateShutError from the write gate.
         """
         array, lo, hi = self._array, self.position_sectors, min(hi_sectors, self._end)
-        self._refuse_if_pending()
-        self._refuse_if_stopped()
+        self._raise_if_failure_pending()
+        self._raise_if_stopped()
         if self._finished or hi <= lo:
             self.position_sectors = at = max(lo, hi)
             return SyncStep(at, 0, 0, self.next_dirty(at))
         end_sectors = self._copy_range(lo, hi)[1]
-        if self._here:
-            return self._copy_here(hi, end_sectors)
-        planned = self._planned(lo, hi, end_sectors)
-        before = self._moved() if self._moved_before is None else self._moved_before
+        if self._userspace_members:
+            return self._userspace_step(hi, end_sectors)
+        planned = self._planned_sectors(lo, hi, end_sectors)
+        before = (
+            self._io_sectors() if self._io_baseline_sectors is None else self._io_baseline_sectors
+        )
         slides = hi < lead_sectors and self.next_dirty(lead_sectors) < self._end
         allowed, uncounted = lead_sectors if slides else hi, 0
         allowed_sectors = self._copy_range(lo, allowed)[1]
-        self._read_ahead(allowed_sectors)
+        self._verify_source_readable(allowed_sectors)
         self._gate_check()
-        array.bad_blocks.window = self._at_sectors, allowed_sectors
+        array.bad_blocks.window = self._position_array_sectors, allowed_sectors
         if hi < self._end:
-            self._copy_below(hi, allowed)
+            self._let_md_copy(hi, allowed)
         elif any(m.entry.replacement for m in self._array.table.recovering):
-            uncounted = self._to_the_last_piece(lo)
+            uncounted = self._finish_replacement(lo)
         else:
-            self._to_the_end()
+            self._run_to_end()
         # Measure now, so that I/O in the lead cannot hide sectors that md skipped in this step.
         in_lead = self._copied_in_lead(hi, allowed) if slides else 0
-        after, copies = self._moved(), self._copies()
+        after, copies = self._io_sectors(), self._copies()
         self._flush()
-        self._refuse_if_pending()
-        if array.bad_blocks.any:
+        self._raise_if_failure_pending()
+        if array.bad_blocks.has_bad_blocks:
             raise DriverError(f"array {array.md.name}: md met a bad sector in the {self.kind}")
-        found = self._found()
+        found = self._new_mismatched_sectors()
         moved = max((after - before) // copies + uncounted - in_lead, 0)
         # Surplus I/O counts for the next step, up to the amount that md can have copied ahead.
         lead_max = copies * (allowed_sectors - end_sectors)
-        self._moved_before = max(before + copies * planned, after - lead_max) if slides else None
-        if not all(m.dir.is_counted for m in self._counted()):
+        self._io_baseline_sectors = (
+            max(before + copies * planned, after - lead_max) if slides else None
+        )
+        if not all(m.dir.has_iostats for m in self._measured_members()):
             moved = planned  # Without I/O counters, reaching the limit is the only evidence.
         if array.bitmap.slot is not None and self.kind is not SyncKind.CHECK:
-            array.bitmap.slot.copied(self._at_sectors, end_sectors)
-        self.position_sectors, self._at_sectors = hi, end_sectors
-        return SyncStep(hi, planned, min(moved, planned), self._next_copied(hi), found)
+            array.bitmap.slot.mark_copied(self._position_array_sectors, end_sectors)
+        self.position_sectors, self._position_array_sectors = hi, end_sectors
+        return SyncStep(hi, planned, min(moved, planned), self._next_position_to_copy(hi), found)
 
-    def _read_ahead(self, end_sectors: int) -> None:
+    def _verify_source_readable(self, end_sectors: int) -> None:
         """Raise DriverError if the source of a returning member's next window is unreadable."""
         array, slot = self._array, self._array.bitmap.slot
-        returns = any(m.entry.by_bitmap for m in array.table.recovering)
+        returns = any(m.entry.bitmap_covered for m in array.table.recovering)
         if not returns or end_sectors <= self._read_sectors:
             return
         window, self._read_sectors = (self._read_sectors, end_sectors), end_sectors
         spans: Ranges = (window,)
         if slot is not None and self.by_bitmap:
-            spans = union(slot.needed_in(*window), slot.set_in(*window))
+            spans = union(slot.needed_ranges(*window), slot.dirty_ranges(*window))
         if not all(is_readable(array.table, span) for span in spans):
             array.bad_blocks.source_failed = True
             raise DriverError(f"array {array.md.name}: a read failed in the {self.kind}")
 
-    def _next_copied(self, position: int) -> int:
+    def _next_position_to_copy(self, position: int) -> int:
         """Return the next position that md will copy. A degraded md also copies the chunks that
         this host has written during the sync, and skipping them would make a window unbounded."""
         array, needed = self._array, self.next_dirty(position)
         if (
             needed == position
             or array.bitmap.slot is None
-            or not (array.table.recovering or array.table.vacant)
+            or not (array.table.recovering or array.table.vacant_roles)
         ):
             return needed
-        found = array.bitmap.slot.next_set(self._at_sectors)
+        found = array.bitmap.slot.next_dirty_sector(self._position_array_sectors)
         if found is None:
             return needed
         return min(needed, max(position, array.md.geometry.sync_position(found)))
 
-    def _copy_here(self, hi: int, end_sectors: int) -> SyncStep:
+    def _userspace_step(self, hi: int, end_sectors: int) -> SyncStep:
         slot = self._array.bitmap.slot
-        if self._in_role() != self._here:
+        if self._active_devices() != self._userspace_members:
             raise DriverError(
                 f"array {self._array.md.name}: the members changed during the {self.kind}"
             )
-        extents = [(self._at_sectors, end_sectors)]
+        extents = [(self._position_array_sectors, end_sectors)]
         if slot is not None and self.by_bitmap:
-            extents = list(slot.needed_in(*extents[0]))
+            extents = list(slot.needed_ranges(*extents[0]))
         listed = self._array.bad_blocks.unreadable  # The copy may skip ranges that are added later.
-        copied, found, unreadable = self._copy_held(extents)
-        self._refuse_if_stopped()
-        self._refuse_if_pending()
+        copied, found, unreadable = self._copy_in_userspace(extents)
+        self._raise_if_stopped()
+        self._raise_if_failure_pending()
         recovering = bool(self._array.table.recovering)
-        if recovering and self.kind not in LOOKING and difference(unreadable, listed):
+        if recovering and self.kind not in SCRUB_KINDS and difference(unreadable, listed):
             at = self.position_sectors
             return SyncStep(at, copied, 0, at, unreadable=unreadable)
         partial_repair = recovering and self.kind is SyncKind.REPAIR
         if slot is not None and self.kind is not SyncKind.CHECK and not partial_repair:
-            slot.copied(self._at_sectors, end_sectors)
+            slot.mark_copied(self._position_array_sectors, end_sectors)
         if self.kind is SyncKind.RECOVER and hi == self._end:
             self._array.bad_blocks.source_failed = False
-        self.position_sectors, self._at_sectors = hi, end_sectors
+        self.position_sectors, self._position_array_sectors = hi, end_sectors
         return SyncStep(hi, copied, copied, self.next_dirty(hi), found, unreadable)
 
-    def _copy_held(self, extents: Iterable[tuple[int, int]]) -> tuple[int, int, Ranges]:
+    def _copy_in_userspace(self, extents: Iterable[tuple[int, int]]) -> tuple[int, int, Ranges]:
         """Copy `extents` in user space, with all local writes suspended. The other nodes have
         suspended the window. A member whose I/O fails is reported as failed, as md would do."""
         array = self._array
         try:
             with array.ranges.all_suspended(), self._copying:
-                self._refuse_if_pending()  # The source could lack the data of a blocked write.
+                self._raise_if_failure_pending()  # The source could lack the data of a blocked write.
                 listed = array.bad_blocks.unreadable
                 steps = [
-                    copy_range(array.table, x, self._may_copy, self.kind, listed) for x in extents
+                    copy_range(array.table, x, self._check_may_copy, self.kind, listed)
+                    for x in extents
                 ]
-        except RefusedError as error:
+        except MemberIoError as error:
             array.failures.report(error.member)
             raise DriverError(f"array {array.md.name}: the {self.kind}: {error}") from error
         copied, found = sum(step[0] for step in steps), sum(step[1] for step in steps)
         return copied, found, union(*(step[2] for step in steps))
 
-    def _may_copy(self) -> None:
-        self._refuse_if_stopped()
+    def _check_may_copy(self) -> None:
+        self._raise_if_stopped()
         self._gate_check()
 
-    def _copy_below(self, hi: int, allowed: int) -> None:
+    def _let_md_copy(self, hi: int, allowed: int) -> None:
         limit, end = self._md_position(hi), self._md_position(self._end)
         self._array.md.dir.write("sync_max", self._md_position(allowed))
         self._wait(limit)
         done = self._array.md.dir.sync_completed_sectors
         if done is not None and limit <= done < end:
             return
-        self._refuse_if_stopped()
+        self._raise_if_stopped()
         if limit < end and self.next_dirty(hi) < self._end:
             raise DriverError(
                 f"array {self._array.md.name}: md has ended the {self.kind} before {hi}"
             )
         self._finish()
 
-    def _to_the_last_piece(self, lo: int) -> int:
+    def _finish_replacement(self, lo: int) -> int:
         """Let md copy all but the last piece of a replacement, and copy that piece in user space.
         Return the sectors that bypassed the error gates, and are missing from their counters."""
         array = self._array
         last = self._end - max(LAST_PIECE_SECTORS, array.md.geometry.chunk_sectors)
         if last > lo:
-            self._copy_below(last, last)
+            self._let_md_copy(last, last)
         array.freezer.freeze()
-        *_, unreadable = self._copy_held([array.md.geometry.array_range(max(lo, last), self._end)])
+        *_, unreadable = self._copy_in_userspace(
+            [array.md.geometry.range_to_suspend(max(lo, last), self._end)]
+        )
         if unreadable:
-            array.bad_blocks.avoid(unreadable)  # The repeated step then copies in user space.
+            array.bad_blocks.add_to_all_members(
+                unreadable
+            )  # The repeated step then copies in user space.
         self._finished = True
-        return self._end - max(lo, last) if any(m.gate for m in self._counted()) else 0
+        return self._end - max(lo, last) if any(m.gate for m in self._measured_members()) else 0
 
-    def _to_the_end(self) -> None:
+    def _run_to_end(self) -> None:
         """Let md finish the sync. It then considers the recovered members in sync."""
         self._array.md.dir.write("sync_max", "max")
         self._finish()
@@ -374,9 +390,9 @@ class KernelSync:
             self._finished = False
             raise DriverError(f"array {array.md.name}: md ended the {self.kind} early")
         if self.kind in _BY_BITMAP:
-            array.record.resynced()
+            array.record.mark_resynced()
         elif self.kind is SyncKind.RECOVER:
-            array.record.set_copies_all(False)
+            array.record.set_full_sync(False)
 
     def interrupt(self) -> None:
         """Make the current step and all later steps raise. The caller must call `stop` later."""
@@ -390,7 +406,7 @@ class KernelSync:
     def stop(self) -> None:
         """Stop the sync and freeze the array. Nothing is copied after this returns."""
         self.interrupt()
-        self._array.bad_blocks.excuse_sync_errors()
+        self._array.bad_blocks.clear_sync_read_errors()
         self._array.bad_blocks.window = None
         self._array.freezer.syncing = False
         self._array.reads.apply()
@@ -418,10 +434,10 @@ class KernelSync:
                 if not on_the_way or self._stopping or time.monotonic() >= check_s:
                     if self._is_at(md_sectors):
                         return
-                    self._refuse_if_stopped()
-                    self._refuse_if_pending()
+                    self._raise_if_stopped()
+                    self._raise_if_failure_pending()
                     check_s = time.monotonic() + CHECK_S
-                poller.poll(max(LOOK_MS, 1000 * min(time.monotonic() - began_s, CHECK_S)))
+                poller.poll(max(POLL_MIN_MS, 1000 * min(time.monotonic() - began_s, CHECK_S)))
         finally:
             os.close(fd)
 
@@ -430,28 +446,28 @@ class KernelSync:
         running = self._array.md.dir.read("sync_action") == _ACTIONS[self.kind]
         if md_sectors is None:
             return not running
-        self._refuse_if_stopped()
+        self._raise_if_stopped()
         return not running or (done is not None and done >= md_sectors)
 
-    def _refuse_if_stopped(self) -> None:
+    def _raise_if_stopped(self) -> None:
         if self._stopping:
             raise DriverError(f"array {self._array.md.name}: the {self.kind} was stopped")
 
-    def _refuse_if_pending(self) -> None:
-        self._array.bad_blocks.excuse_sync_errors()
-        if why := self._array.table.held_by_failure():
+    def _raise_if_failure_pending(self) -> None:
+        self._array.bad_blocks.clear_sync_read_errors()
+        if why := self._array.table.pending_failure():
             raise DriverError(
                 f"array {self._array.md.name}: failure pending: copying resumes once every node "
                 f"has set the failed member faulty ({why})"
             )
 
     def _flush(self) -> None:
-        if problem := flush_all([member.path for member in self._copied()]):
+        if problem := flush_all([member.path for member in self._active_members()]):
             raise DriverError(f"array {self._array.md.name}: {problem}")
 
     # --- measuring progress -------------------------------------------------------------------
 
-    def _copied(self) -> list[Attached]:
+    def _active_members(self) -> list[AttachedMember]:
         members = self._array.table.members.values()
         return [m for m in members if m.entry.role >= 0 and not m.failed]
 
@@ -460,11 +476,11 @@ class KernelSync:
         if self.kind is SyncKind.RECOVER:
             return max(1, len(self._array.table.recovering))
         geometry = self._array.md.geometry
-        return len(self._copied()) if geometry.level == 1 else geometry.copies
+        return len(self._active_members()) if geometry.level == 1 else geometry.copies
 
-    def _found(self) -> int:
+    def _new_mismatched_sectors(self) -> int:
         """Return the number of mismatched sectors that md has found since the last call."""
-        if self.kind not in LOOKING:
+        if self.kind not in SCRUB_KINDS:
             return 0
         before, self._mismatched_sectors = (
             self._mismatched_sectors,
@@ -472,18 +488,24 @@ class KernelSync:
         )
         return self._mismatched_sectors - before
 
-    def _moved(self) -> int:
-        return sum(m.dir.sectors_moved for m in self._counted())
+    def _io_sectors(self) -> int:
+        return sum(m.dir.sectors_transferred for m in self._measured_members())
 
-    def _counted(self) -> Iterable[Attached]:
-        return self._array.table.recovering if self.kind is SyncKind.RECOVER else self._copied()
+    def _measured_members(self) -> Iterable[AttachedMember]:
+        return (
+            self._array.table.recovering
+            if self.kind is SyncKind.RECOVER
+            else self._active_members()
+        )
 
-    def _planned(self, lo: int, hi: int, end_sectors: int) -> int:
+    def _planned_sectors(self, lo: int, hi: int, end_sectors: int) -> int:
         """Return the sectors to copy: of each device for a full recovery, else of the array."""
         slot = self._array.bitmap.slot
         if slot is not None and self.by_bitmap:
-            return slot.needed_sectors(self._at_sectors, end_sectors)
-        return hi - lo if self.kind is SyncKind.RECOVER else end_sectors - self._at_sectors
+            return slot.needed_sectors(self._position_array_sectors, end_sectors)
+        return (
+            hi - lo if self.kind is SyncKind.RECOVER else end_sectors - self._position_array_sectors
+        )
 
     def _copied_in_lead(self, hi: int, allowed: int) -> int:
         """Return how many sectors md must have copied beyond `hi`, judging by its position."""
@@ -494,7 +516,7 @@ class KernelSync:
         return slot.needed_sectors(lo, done) if slot is not None and self.by_bitmap else done - lo
 
     def _copy_range(self, lo: int, hi: int) -> tuple[int, int]:
-        return self._array.md.geometry.copy_range(lo, hi)
+        return self._array.md.geometry.range_to_copy(lo, hi)
 
     def _md_position(self, position: int) -> int:
         """Convert a sync position to md's unit: device sectors for recovery, else array sectors."""
@@ -506,6 +528,6 @@ class KernelSync:
 def next_dirty(array: KernelArray, from_sectors: int) -> int:
     """Return the next sync position that the bitmap marks, or the member size if there is none."""
     size = array.md.geometry.size_sectors
-    lo, _ = array.md.geometry.copy_range(from_sectors, size)
+    lo, _ = array.md.geometry.range_to_copy(from_sectors, size)
     found = array.bitmap.slot.next_needed(lo) if array.bitmap.slot is not None else None
     return size if found is None else max(from_sectors, array.md.geometry.sync_position(found))

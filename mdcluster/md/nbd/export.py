@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Protocol, runtime_checkable
 
-from mdcluster.md.member_io import aligned_buffer
+from mdcluster.md.buffers import aligned_buffer
 from mdcluster.md.nbd import protocol as proto
 from mdcluster.md.nbd.protocol import (
     BlockSizes,

@@ -217,7 +217,7 @@ class InfoRequest:
 
 
 def decode_request(data: bytes | memoryview) -> Request:
-    _need(data, REQUEST_BYTES, "request")
+    _check_length(data, REQUEST_BYTES, "request")
     magic, flags, command, cookie, offset_bytes, length_bytes = _REQUEST.unpack(data)
     _check_magic(magic, _REQUEST_MAGIC, "request")
     return Request(command, cookie, offset_bytes, length_bytes, flags)
@@ -228,7 +228,7 @@ def encode_reply(cookie: int, error: int) -> bytes:
 
 
 def decode_reply(data: bytes | memoryview) -> Reply:
-    _need(data, REPLY_BYTES, "reply")
+    _check_length(data, REPLY_BYTES, "reply")
     magic, error, cookie = _REPLY.unpack(data)
     _check_magic(magic, _REPLY_MAGIC, "reply")
     return Reply(cookie, error)
@@ -242,7 +242,7 @@ def encode_greeting() -> bytes:
 
 def decode_greeting(data: bytes | memoryview) -> HandshakeFlag:
     """Return the server's handshake flags. Raise NbdProtocolError unless it is fixed newstyle."""
-    _need(data, GREETING_BYTES, "greeting")
+    _check_length(data, GREETING_BYTES, "greeting")
     magic, style, flags = _GREETING.unpack(data)
     _check_magic(magic, _GREETING_MAGIC, "greeting")
     _check_magic(style, _OPTION_MAGIC, "newstyle greeting")
@@ -257,7 +257,7 @@ def encode_client_flags(flags: HandshakeFlag) -> bytes:
 
 def decode_client_flags(data: bytes | memoryview) -> HandshakeFlag:
     """Return the client's flags. Raise NbdProtocolError for a flag that was not offered."""
-    _need(data, CLIENT_FLAGS_BYTES, "client flags")
+    _check_length(data, CLIENT_FLAGS_BYTES, "client flags")
     (flags,) = _CLIENT_FLAGS.unpack(data)
     known = HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES
     if flags & ~int(known):
@@ -270,7 +270,7 @@ def encode_option(option: int, data: bytes = b"") -> bytes:
 
 
 def decode_option(data: bytes | memoryview) -> OptionHeader:
-    _need(data, OPTION_HEADER_BYTES, "option")
+    _check_length(data, OPTION_HEADER_BYTES, "option")
     magic, option, length_bytes = _OPTION.unpack(data)
     _check_magic(magic, _OPTION_MAGIC, "option")
     return OptionHeader(option, length_bytes)
@@ -281,7 +281,7 @@ def encode_option_reply(option: int, reply: OptionReply, data: bytes = b"") -> b
 
 
 def decode_option_reply(data: bytes | memoryview) -> OptionReplyHeader:
-    _need(data, OPTION_REPLY_HEADER_BYTES, "option reply")
+    _check_length(data, OPTION_REPLY_HEADER_BYTES, "option reply")
     magic, option, reply, length_bytes = _OPTION_REPLY.unpack(data)
     _check_magic(magic, _OPTION_REPLY_MAGIC, "option reply")
     if length_bytes > OPTION_MAX_BYTES:
@@ -291,7 +291,7 @@ def decode_option_reply(data: bytes | memoryview) -> OptionReplyHeader:
 
 def decode_export(data: bytes | memoryview) -> Export:
     """Decode the size and transmission flags. The protocol requires ignoring unknown flags."""
-    _need(data, EXPORT_INFO_BYTES, "export")
+    _check_length(data, EXPORT_INFO_BYTES, "export")
     size_bytes, flags = _EXPORT.unpack(data)
     known = flags & sum(ExportFlag)
     return Export(size_bytes, ExportFlag(known))
@@ -370,7 +370,7 @@ def check_request(request: Request, *, size_bytes: int, read_only: bool, align_b
     if length_bytes > PAYLOAD_MAX_BYTES and command == Command.READ:
         return errno.EINVAL
     if request.offset_bytes + length_bytes > size_bytes:
-        return errno.ENOSPC if command in _GROWING else errno.EINVAL
+        return errno.ENOSPC if command in _WRITE_COMMANDS else errno.EINVAL
     if request.offset_bytes % align_bytes or length_bytes % align_bytes:
         return errno.EINVAL
     return 0
@@ -384,10 +384,10 @@ _ALLOWED_FLAGS: Final[dict[int, int]] = {
     Command.TRIM: FUA,
     Command.WRITE_ZEROES: FUA | int(CommandFlag.NO_HOLE),
 }
-_GROWING: Final = frozenset({Command.WRITE, Command.WRITE_ZEROES})
+_WRITE_COMMANDS: Final = frozenset({Command.WRITE, Command.WRITE_ZEROES})
 
 
-def _need(data: bytes | memoryview, length_bytes: int, what: str) -> None:
+def _check_length(data: bytes | memoryview, length_bytes: int, what: str) -> None:
     if len(data) != length_bytes:
         raise NbdProtocolError(f"a {what} of {len(data)} bytes instead of {length_bytes}")
 

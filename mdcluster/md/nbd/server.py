@@ -36,8 +36,6 @@ from mdcluster.md.nbd.protocol import Command, NbdError, NbdProtocolError, Reque
 from mdcluster.md.nbd.replies import ReplyQueue
 from mdcluster.md.nbd.socket import StreamSocket, accept
 
-__all__ = ["BlockBackend", "NbdLimits", "NbdServer", "NbdServerError"]
-
 _LOG = logging.getLogger(__name__)
 _ACCEPT_PAUSE_S: Final = 0.5
 _CANCEL_S: Final = 1.0
@@ -84,11 +82,11 @@ class _Budget:
         self._payload_bytes += payload_bytes
         return True
 
-    async def freed(self) -> None:
+    async def wait_for_room(self) -> None:
         self._freed.clear()
         await self._freed.wait()
 
-    def give_back(self, payload_bytes: int) -> None:
+    def release(self, payload_bytes: int) -> None:
         self._requests -= 1
         self._payload_bytes -= payload_bytes
         self._freed.set()
@@ -106,14 +104,14 @@ class _Connection:
         self._stream = StreamSocket(sock)
         self._peer = _peer_of(sock)
         self._budget = _Budget(limits)
-        self._replies = ReplyQueue(sock, self._budget.give_back, self._send_failed)
+        self._replies = ReplyQueue(sock, self._budget.release, self._send_failed)
         self._requests: dict[int, asyncio.Task[None]] = {}
         self._reader: asyncio.Task[None] | None = None
         self._ending = False
-        self.met_shutdown = False
+        self.saw_shutdown_error = False
 
     async def run(self) -> None:
-        """Serve until the client disconnects or `end` is called, then finish pending requests."""
+        """Serve until the client disconnects or `stop_reading` is called, then finish pending requests."""
         try:
             if not self._ending:
                 self._reader = asyncio.create_task(self._read())
@@ -127,7 +125,7 @@ class _Connection:
         if self._reader is not None and not self._reader.cancelled():
             self._reader.result()  # Re-raise an unexpected error, so that the server logs it.
 
-    def end(self) -> None:
+    def stop_reading(self) -> None:
         """Stop reading requests. Requests in flight are still answered."""
         self._ending = True
         if self._reader is not None:
@@ -164,13 +162,15 @@ class _Connection:
     async def _read_requests(self) -> None:
         stream, loop = self._stream, asyncio.get_running_loop()
         for number in itertools.count():
-            header = stream.take(proto.REQUEST_BYTES) or await stream.receive(proto.REQUEST_BYTES)
+            header = stream.take_buffered(proto.REQUEST_BYTES) or await stream.receive(
+                proto.REQUEST_BYTES
+            )
             request = proto.decode_request(header)
             if request.command == Command.DISCONNECT:
                 return
             cost_bytes = _in_flight_bytes(request)
             while not self._budget.take(cost_bytes):
-                await self._budget.freed()
+                await self._budget.wait_for_room()
             payload = _NO_PAYLOAD
             if cost_bytes and request.command == Command.WRITE:
                 payload = await self._receive_payload(cost_bytes)
@@ -181,7 +181,7 @@ class _Connection:
     async def _receive_payload(self, length_bytes: int) -> memoryview:
         """Receive a payload into an aligned buffer, so that the array need not copy it again."""
         payload = pooled_buffer(length_bytes)
-        if ahead := self._stream.take(length_bytes):
+        if ahead := self._stream.take_buffered(length_bytes):
             payload[:] = ahead
         else:
             await self._stream.receive_into(payload)
@@ -197,8 +197,8 @@ class _Connection:
             data = await self._export.execute(request, payload, self._stream.has_peer)
         except OSError as failure:
             if failure.errno == errno.ESHUTDOWN:
-                self.met_shutdown = True
-                self.end()
+                self.saw_shutdown_error = True
+                self.stop_reading()
                 return
             error = proto.error_of(failure)
             if failure.errno == errno.EIO:  # Other errors are the client's fault, not the array's.
@@ -264,7 +264,7 @@ class NbdServer:
         """Bind and serve. Replace a stale socket, but raise NbdServerError if it is in use."""
         if self._listener is not None:
             raise NbdServerError(f"the NBD server on {self.path} is already started")
-        _clear_stale(self.path)
+        _remove_stale_socket(self.path)
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             listener.setblocking(False)
@@ -294,7 +294,7 @@ class NbdServer:
             await asyncio.wait([self._accepting])
         listener.close()
         for connection in self._connections.values():
-            connection.end()
+            connection.stop_reading()
         await self._wait_connections(drain_s)
         for connection in self._connections.values():
             connection.cancel()
@@ -328,15 +328,15 @@ class NbdServer:
                 sock.close()
                 continue
             connection = _Connection(self._export, self._limits, sock, self.counts)
-            self._track(connection, connection.run())
+            self._pipeline(connection, connection.run())
 
-    def _track(self, connection: _Connection, run: Coroutine[None, None, None]) -> None:
+    def _pipeline(self, connection: _Connection, run: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(run)
         self._connections[task] = connection
         task.add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        if self._connections.pop(task).met_shutdown and self._accepting is not None:
+        if self._connections.pop(task).saw_shutdown_error and self._accepting is not None:
             self._accepting.cancel()  # Otherwise the client would keep reconnecting until `stop`.
         if not task.cancelled() and (failure := task.exception()) is not None:
             _LOG.error(
@@ -351,7 +351,7 @@ def _in_flight_bytes(request: Request) -> int:
     return request.payload_bytes
 
 
-def _clear_stale(path: Path) -> None:
+def _remove_stale_socket(path: Path) -> None:
     """Remove a dead server's socket. Raise NbdServerError if it is in use or is not a socket."""
     try:
         if not stat.S_ISSOCK(path.lstat().st_mode):

@@ -39,7 +39,7 @@ class StreamSocket:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
         self._sock = sock
         self._loop = asyncio.get_running_loop()
-        self._ahead = aligned_buffer(_AHEAD_BYTES)  # Pages are allocated only on first use.
+        self._read_ahead = aligned_buffer(_AHEAD_BYTES)  # Pages are allocated only on first use.
         self._ahead_lo = self._ahead_hi = 0
         self._burst_bytes = 0
         self._sending = asyncio.Lock()
@@ -49,13 +49,13 @@ class StreamSocket:
         self._hangup = select.poll()
         self._hangup.register(sock, 0)  # poll() always reports POLLHUP and POLLERR.
 
-    def take(self, length_bytes: int) -> memoryview | None:
+    def take_buffered(self, length_bytes: int) -> memoryview | None:
         """Return the next bytes if they are buffered, or None. A receive invalidates the view."""
         lo = self._ahead_lo
         if lo + length_bytes > self._ahead_hi:
             return None
         self._ahead_lo = hi = lo + length_bytes
-        return self._ahead[lo:hi]
+        return self._read_ahead[lo:hi]
 
     async def receive(self, length_bytes: int) -> bytes:
         """Receive exactly `length_bytes`. This copies, so use `receive_into` for payloads."""
@@ -73,9 +73,11 @@ class StreamSocket:
                     continue
                 self._ahead_lo = 0
                 self._ahead_hi = 0
-                self._ahead_hi = await self._fill(self._ahead, target[:filled], len(target))
+                self._ahead_hi = await self._fill(self._read_ahead, target[:filled], len(target))
             taken = min(len(target) - filled, self._ahead_hi - self._ahead_lo)
-            target[filled : filled + taken] = self._ahead[self._ahead_lo : self._ahead_lo + taken]
+            target[filled : filled + taken] = self._read_ahead[
+                self._ahead_lo : self._ahead_lo + taken
+            ]
             self._ahead_lo += taken
             filled += taken
 

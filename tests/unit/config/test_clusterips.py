@@ -17,18 +17,18 @@ from mdcluster.config.clusterips import (
     parse_cluster_file,
     render_line,
 )
-from mdcluster.config.errors import MISTAKES_MAX, ClusterFileError, SelfNotFoundError
+from mdcluster.config.errors import ERRORS_MAX, ClusterFileError, SelfNotFoundError
 from mdcluster.config.localhost import local_addresses, local_hosts
 
 EXAMPLE = Path(__file__).parents[3] / "clusterips.example"
 
 
-def mistakes(text: str | bytes) -> list[str]:
+def errors_in(text: str | bytes) -> list[str]:
     """Return the errors in `text`, each formatted as "line:column: message"."""
     with pytest.raises(ClusterFileError) as caught:
         parse_cluster_file(text, "f")
-    assert str(caught.value) == "\n".join(map(str, caught.value.mistakes))
-    return [str(mistake).removeprefix("f:") for mistake in caught.value.mistakes]
+    assert str(caught.value) == "\n".join(map(str, caught.value.errors))
+    return [str(mistake).removeprefix("f:") for mistake in caught.value.errors]
 
 
 def test_a_bare_list_of_addresses() -> None:
@@ -104,14 +104,14 @@ def test_the_example_is_valid() -> None:
         (",".join(f"10.0.0.{i}" for i in range(1, 10)), 73, "more than 8 addresses"),
     ],
 )
-def test_a_mistake_has_its_column(line: str, place: int, part: str) -> None:
-    found = [m for m in mistakes(f"10.9.9.9\n{line}\n") if part in m]
-    assert len(found) == 1, mistakes(f"10.9.9.9\n{line}\n")
+def test_an_error_has_its_column(line: str, place: int, part: str) -> None:
+    found = [m for m in errors_in(f"10.9.9.9\n{line}\n") if part in m]
+    assert len(found) == 1, errors_in(f"10.9.9.9\n{line}\n")
     assert found[0].startswith(f"2:{place}: ")
 
 
-def test_all_mistakes_at_once() -> None:
-    found = mistakes(b"10.0.0.1 a\n10.0.0.1 b\n10.0.0.2 A\n\xc3\xa4\xff\n10.0.0.999:0 c x=1\n")
+def test_all_errors_are_reported_at_once() -> None:
+    found = errors_in(b"10.0.0.1 a\n10.0.0.1 b\n10.0.0.2 A\n\xc3\xa4\xff\n10.0.0.999:0 c x=1\n")
     assert [text.partition("; give")[0] for text in found] == [
         "2:1: the address 10.0.0.1 is already used on line 1",
         "3:10: the name 'A' is taken by line 1",
@@ -123,9 +123,9 @@ def test_all_mistakes_at_once() -> None:
 
 
 @pytest.mark.parametrize("other", ["127.0.0.1", "[::1]"])
-def test_localhost_is_no_second_address(other: str) -> None:
+def test_localhost_duplicates_a_loopback_address(other: str) -> None:
     for first, second in (("localhost", other), (other, "localhost")):
-        found = mistakes(f"{first} a\n{second} b\n")
+        found = errors_in(f"{first} a\n{second} b\n")
         assert [text.partition(";")[0] for text in found] == [
             f"2:1: the address {second} is already used on line 1"
         ]
@@ -133,16 +133,16 @@ def test_localhost_is_no_second_address(other: str) -> None:
     assert parse_cluster_file("127.0.0.1 a\n[::1] b\n")
 
 
-def test_the_whole_file_is_judged_too() -> None:
-    assert mistakes("# nothing\n")[0].strip().startswith("no node")
-    assert mistakes("10.0.0.1 spectator")[0].startswith("1:1: no voter")
-    assert "longer than" in mistakes("#" * (FILE_BYTES_MAX + 1))[0]
+def test_file_level_errors() -> None:
+    assert errors_in("# nothing\n")[0].strip().startswith("no node")
+    assert errors_in("10.0.0.1 spectator")[0].startswith("1:1: no voter")
+    assert "longer than" in errors_in("#" * (FILE_BYTES_MAX + 1))[0]
     many = [f"10.0.0.{i}" for i in range(1, 35)]
-    assert mistakes("\n".join(many)) == ["33:1: more than 32 nodes", "34:1: more than 32 nodes"]
+    assert errors_in("\n".join(many)) == ["33:1: more than 32 nodes", "34:1: more than 32 nodes"]
 
 
-def test_mistakes_are_bounded() -> None:
-    assert len(mistakes("?\n" * 5000)) == MISTAKES_MAX
+def test_the_number_of_errors_is_bounded() -> None:
+    assert len(errors_in("?\n" * 5000)) == ERRORS_MAX
 
 
 @pytest.mark.parametrize("name", ["missing", "nul\0", "."])
@@ -158,28 +158,28 @@ def test_the_digest_is_of_voters_only() -> None:
     assert re.fullmatch(r"[0-9a-f]{64}", one)
 
 
-THREE = parse_cluster_file("10.0.0.1,10.1.0.1 alpha\n10.0.0.2 beta\n[fe80::3%eth0] gamma\n")
-LOOP = parse_cluster_file("127.0.0.1:1 a\n127.0.0.1:2 b\n")
+THREE_NODES = parse_cluster_file("10.0.0.1,10.1.0.1 alpha\n10.0.0.2 beta\n[fe80::3%eth0] gamma\n")
+LOOPBACK_NODES = parse_cluster_file("127.0.0.1:1 a\n127.0.0.1:2 b\n")
 
 
 def test_a_node_finds_itself() -> None:
-    assert find_self(THREE, None, {"10.1.0.1", "10.0.0.9"}).name == "alpha"
-    assert find_self(THREE, None, {"fe80::3"}).name == "gamma"
-    assert find_self(THREE, "Beta", {"10.0.0.1"}).name == "beta"
-    assert find_self(LOOP, "b", ()).line == 2
+    assert find_self(THREE_NODES, None, {"10.1.0.1", "10.0.0.9"}).name == "alpha"
+    assert find_self(THREE_NODES, None, {"fe80::3"}).name == "gamma"
+    assert find_self(THREE_NODES, "Beta", {"10.0.0.1"}).name == "beta"
+    assert find_self(LOOPBACK_NODES, "b", ()).line == 2
 
 
 @pytest.mark.parametrize(
     ("file", "name", "local", "part"),
     [
-        (THREE, None, {"10.0.0.9"}, "no line of clusterips has an address of this machine"),
-        (THREE, None, {"10.0.0.1", "10.0.0.2"}, "alpha (line 1), beta (line 2)"),
-        (LOOP, None, (), "with --name, for example --name a"),
-        (THREE, "betta", (), "did you mean 'beta'?"),
-        (THREE, "", (), "no line of clusterips is named ''"),
+        (THREE_NODES, None, {"10.0.0.9"}, "no line of clusterips has an address of this machine"),
+        (THREE_NODES, None, {"10.0.0.1", "10.0.0.2"}, "alpha (line 1), beta (line 2)"),
+        (LOOPBACK_NODES, None, (), "with --name, for example --name a"),
+        (THREE_NODES, "betta", (), "did you mean 'beta'?"),
+        (THREE_NODES, "", (), "no line of clusterips is named ''"),
     ],
 )
-def test_a_node_that_cannot_tell(
+def test_a_node_that_cannot_find_its_own_line(
     file: ClusterFile, name: str | None, local: set[str], part: str
 ) -> None:
     with pytest.raises(SelfNotFoundError) as caught:
@@ -195,23 +195,23 @@ def test_this_machine_has_its_loopback() -> None:
 
 
 WORDS = ["10.0.0.1", "[fe80::1%a]", "a", ":", ",", "spectator", "priority=", "[", "]", "%", "1" * 9]
-soup = st.lists(st.sampled_from([*WORDS, " ", "\n", "\t", "#", "\r", "\0", "ä", "=", "."])).map(
-    "".join
-)
+token_mixtures = st.lists(
+    st.sampled_from([*WORDS, " ", "\n", "\t", "#", "\r", "\0", "ä", "=", "."])
+).map("".join)
 
 
-@given(st.one_of(st.binary(max_size=300), st.text(max_size=300), soup))
+@given(st.one_of(st.binary(max_size=300), st.text(max_size=300), token_mixtures))
 def test_any_input_is_a_file_or_an_error(data: bytes | str) -> None:
     try:
         parsed = parse_cluster_file(data)
     except ClusterFileError as error:
-        assert 1 <= len(error.mistakes) <= MISTAKES_MAX
-        assert all(mistake.text for mistake in error.mistakes)
+        assert 1 <= len(error.errors) <= ERRORS_MAX
+        assert all(mistake.text for mistake in error.errors)
     else:
         assert parse_cluster_file("\n".join(map(render_line, parsed.nodes))) == parsed
 
 
-@given(st.one_of(st.text(max_size=60), soup))
+@given(st.one_of(st.text(max_size=60), token_mixtures))
 def test_any_text_is_an_address_or_an_error(text: str) -> None:
     try:
         address = parse_address(text)

@@ -27,5 +27,5 @@ def test_a_valid_line_gets_a_warning(line, meant):
 def test_an_invalid_line_gets_one_error(line, meant):
     with pytest.raises(ClusterFileError) as caught:
         parse_cluster_file(f"localhost a\n{line}\n", "f")
-    (error,) = map(str, caught.value.mistakes)
+    (error,) = map(str, caught.value.errors)
     assert error.startswith("f:2:") and f"'{meant}'" in error

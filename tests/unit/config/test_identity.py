@@ -15,8 +15,14 @@ from hypothesis import strategies as st
 
 from mdcluster.config import identity
 from mdcluster.config.errors import IdentityError, StateInUseError
-from mdcluster.config.identity import LOCK_FILE, NODE_FILE, StateLock, keep, load_or_create
-from mdcluster.daemon.errors import EXIT_STATE_FULL, EXIT_STATE_UNUSABLE, exit_code
+from mdcluster.config.identity import (
+    LOCK_FILE,
+    NODE_FILE,
+    StateLock,
+    finalize_identity,
+    load_or_create,
+)
+from mdcluster.daemon.exit_codes import EXIT_STATE_FULL, EXIT_STATE_UNUSABLE, exit_code
 
 
 def start(state_dir: Path) -> identity.Identity:
@@ -24,11 +30,11 @@ def start(state_dir: Path) -> identity.Identity:
     with StateLock.acquire(state_dir) as lock:
         found = load_or_create(lock)
         if found.new:
-            keep(lock)
+            finalize_identity(lock)
         return found
 
 
-def test_made_once_and_kept(tmp_path: Path) -> None:
+def test_the_identity_is_created_once_and_kept(tmp_path: Path) -> None:
     state_dir = tmp_path / "a" / "b"
     first = start(state_dir)
     second = start(state_dir)
@@ -40,7 +46,7 @@ def test_made_once_and_kept(tmp_path: Path) -> None:
     assert sorted(os.listdir(state_dir)) == [LOCK_FILE, NODE_FILE]
 
 
-def test_a_first_start_that_ended_early_is_gone_on_with(tmp_path: Path) -> None:
+def test_an_interrupted_first_start_is_resumed(tmp_path: Path) -> None:
     """The identity still counts as new, even if the interrupted start created a journal."""
     with StateLock.acquire(tmp_path) as lock:
         begun = load_or_create(lock)
@@ -62,7 +68,7 @@ def test_every_changed_byte_is_noticed(tmp_path: Path) -> None:
 
 
 @given(st.one_of(st.binary(max_size=600), st.uuids().map(lambda u: f"{u}\n".encode())))
-def test_any_content_is_refused(data: bytes) -> None:
+def test_arbitrary_content_is_refused(data: bytes) -> None:
     with pytest.raises(IdentityError, match="restore the file"):
         identity._parse(Path("/s/node"), data)
 
@@ -155,7 +161,7 @@ def test_the_lock_ends_with_its_process(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["file/below", "nul\0", "file"])
-def test_a_state_directory_that_cannot_be(tmp_path: Path, name: str) -> None:
+def test_an_unusable_state_directory_is_refused(tmp_path: Path, name: str) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(IdentityError, match="cannot be used"):
         StateLock.acquire(tmp_path / name)

@@ -7,16 +7,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.config.errors import MISTAKES_MAX, SettingsError
-from mdcluster.config.fencing import Agent, Fencing
-from mdcluster.config.fencing import mistakes as mistakes_of
+from mdcluster.config.errors import ERRORS_MAX, SettingsError
+from mdcluster.config.fencing import AgentSettings, FenceSettings
+from mdcluster.config.fencing import find_conflicts as mistakes_of
 from mdcluster.config.settings import (
     FILE_BYTES_MAX,
-    Driver,
-    Log,
+    DriverSettings,
+    LogSettings,
     Paths,
-    Policy,
-    Resync,
+    PolicySettings,
+    ResyncSettings,
     Settings,
     load_settings,
     parse_settings,
@@ -67,18 +67,20 @@ b = { ip = "10.0.0.2" }
 
 
 AGENT = "[fence.agent]\ncommand = '/usr/sbin/fence_x'\n"
-LONG = "[fence.agent.nodes.a]\n" + "".join(f"x{n} = '{'y' * 250}'\n" for n in range(20))
+OVERSIZED_AGENT_OPTIONS = "[fence.agent.nodes.a]\n" + "".join(
+    f"x{n} = '{'y' * 250}'\n" for n in range(20)
+)
 
 
-def mistakes(text: str | bytes) -> list[str]:
+def errors_in(text: str | bytes) -> list[str]:
     """Return the errors in `text`, each prefixed with "line:column: " if the position is known."""
     with pytest.raises(SettingsError) as caught:
         parse_settings(text, "f")
-    assert str(caught.value) == "\n".join(map(str, caught.value.mistakes))
-    return [str(mistake).removeprefix("f:").lstrip() for mistake in caught.value.mistakes]
+    assert str(caught.value) == "\n".join(map(str, caught.value.errors))
+    return [str(mistake).removeprefix("f:").lstrip() for mistake in caught.value.errors]
 
 
-def test_nothing_means_defaults(tmp_path: Path) -> None:
+def test_an_empty_or_missing_file_gives_defaults(tmp_path: Path) -> None:
     assert parse_settings("") == Settings() == load_settings(tmp_path / "missing")
     assert Settings().cluster_name == "mdcluster"
     assert Settings().timing == Timing()
@@ -97,14 +99,14 @@ def test_every_section() -> None:
             watchdog_ms=10000,
         ),
         paths=Paths(Path("/srv/state"), Path("/srv/run"), Path("/srv/run"), Path("/srv/run/nbd")),
-        driver=Driver("embedded", ("/srv/img/*.img", "/srv/more")),
-        policy=Policy("leave"),
-        resync=Resync(200000, 512, 8192),
-        log=Log("json", "debug"),
-        fence=Fencing(
+        driver=DriverSettings("embedded", ("/srv/img/*.img", "/srv/more")),
+        policy=PolicySettings("leave"),
+        resync=ResyncSettings(200000, 512, 8192),
+        log=LogSettings("json", "debug"),
+        fence=FenceSettings(
             Path("/dev/watchdog"),
             ("watchdog", "agent"),
-            Agent(
+            AgentSettings(
                 Path("/usr/sbin/fence_ipmilan"),
                 {"lanplus": "1", "username": "admin"},
                 {"a": {"ip": "10.0.0.1", "power_wait": "4"}, "b": {"ip": "10.0.0.2"}},
@@ -116,7 +118,7 @@ def test_every_section() -> None:
     )
 
 
-def test_a_byte_order_mark_is_no_mistake() -> None:
+def test_a_byte_order_mark_is_accepted() -> None:
     assert parse_settings(b"\xef\xbb\xbf[log]\nlevel = 'debug'").log.level == "debug"
     with pytest.raises(SettingsError, match=":1:2: unknown section"):
         parse_settings(b"\xef\xbb\xbf[timng]")
@@ -180,7 +182,7 @@ def test_directories_follow_the_run_directory_unless_given() -> None:
         (AGENT + "[fence.agent.nodes.a]\nx = ['hidden']", "printable characters, an integer or a"),
         (AGENT + '[fence.agent.nodes.a]\nx = "hidden\\n"', "for x; found a table"),
         (AGENT + "[fence.agent.nodes]\na = 'hidden'", "expected a table of up to 32 options"),
-        (AGENT + LONG, "the options for a are longer than 3500 bytes in all"),
+        (AGENT + OVERSIZED_AGENT_OPTIONS, "the options for a are longer than 3500 bytes in all"),
         ("log = 1", "1:1: expected a section [log], found an integer, 1"),
         ("[[log]]", "expected a section [log], found an array"),
         ("[log\n", "1:5: not TOML: "),
@@ -191,23 +193,23 @@ def test_directories_follow_the_run_directory_unless_given() -> None:
         ("#" * (FILE_BYTES_MAX + 1), "the file is longer than"),
     ],
 )
-def test_a_mistake_is_told_with_its_place(text: str | bytes, told: str) -> None:
-    found = mistakes(text)
+def test_an_error_is_reported_with_its_position(text: str | bytes, told: str) -> None:
+    found = errors_in(text)
     assert len(found) == 1
     assert told in found[0]
     if told[0].isdigit():
         assert found[0].startswith(told)
 
 
-def test_all_mistakes_at_once() -> None:
-    found = mistakes(
+def test_all_errors_are_reported_at_once() -> None:
+    found = errors_in(
         "a = 1\n[log]\nlevel = 1\nx = 2\n[timing]\nlease_ms = 'a'\nheartbeat_ms = -1\n"
     )
     assert [line.partition(": ")[0] for line in found] == ["1:1", "3:1", "4:1", "6:1", "7:1"]
 
 
 def test_unsafe_timings_are_refused() -> None:
-    found = mistakes("[log]\n[timing]\nlease_ms = 200\nsuspect_ms = 100\n")
+    found = errors_in("[log]\n[timing]\nlease_ms = 200\nsuspect_ms = 100\n")
     assert len(found) == 2
     assert found[0].startswith(
         "2:2: lease survives two lost heartbeats: 3 x heartbeat_ms = 750 <= "
@@ -230,10 +232,10 @@ def render(settings: Settings) -> str:
             for name, kind in (
                 ("timing", Timing),
                 ("paths", Paths),
-                ("driver", Driver),
-                ("policy", Policy),
-                ("resync", Resync),
-                ("log", Log),
+                ("driver", DriverSettings),
+                ("policy", PolicySettings),
+                ("resync", ResyncSettings),
+                ("log", LogSettings),
             )
         },
     }
@@ -266,8 +268,8 @@ def test_rendered_settings_read_back(
         cluster_name=name,
         timing=replace(Timing(), retry_min_ms=retry),
         paths=Paths(*map(Path, directories)),
-        driver=Driver(members=tuple(members)),
-        resync=Resync(speed_max_kib=speed),
+        driver=DriverSettings(members=tuple(members)),
+        resync=ResyncSettings(speed_max_kib=speed),
     )
     assert parse_settings(render(settings)) == settings
 
@@ -286,17 +288,17 @@ KEYS = [
     "{",
     "}",
 ]
-soup = st.lists(
+token_mixtures = st.lists(
     st.sampled_from([*KEYS, "\n", '"', "'", '"""', "1", "-", ":", "1979-05-27", "\\", "\0", "inf"])
 ).map("".join)
 
 
-@given(st.one_of(st.binary(max_size=200), st.text(max_size=200), soup))
+@given(st.one_of(st.binary(max_size=200), st.text(max_size=200), token_mixtures))
 def test_any_input_is_settings_or_an_error(data: bytes | str) -> None:
     try:
         parse_settings(data)
     except SettingsError as error:
-        assert 1 <= len(error.mistakes) <= MISTAKES_MAX
+        assert 1 <= len(error.errors) <= ERRORS_MAX
 
 
 @given(
@@ -307,7 +309,7 @@ def test_a_timing_of_any_size(name: str, value: int) -> None:
     try:
         settings = parse_settings(f"[timing]\n{name} = {value}\n")
     except SettingsError as error:
-        assert error.mistakes[0].line in (1, 2)
+        assert error.errors[0].line in (1, 2)
     else:
         low, high = limits(name)
         assert low <= getattr(settings.timing, name) <= high
@@ -316,41 +318,50 @@ def test_a_timing_of_any_size(name: str, value: int) -> None:
 def test_no_message_repeats_an_option_of_an_agent() -> None:
     for value in ("['hidden']", '"hidden\\n"', f"'{'hidden' * 100}'"):
         for table in ("[fence.agent.options]", "[fence.agent.nodes.a]"):
-            (told,) = mistakes(f"{AGENT}{table}\nx = {value}")
+            (told,) = errors_in(f"{AGENT}{table}\nx = {value}")
             assert "hidden" not in told
 
 
 @pytest.mark.parametrize(
     ("fencing", "kind", "order"),
     [
-        (Fencing(), "embedded", ("process",)),
-        (Fencing(), "kernel", ("reboot",)),
-        (Fencing(Path("/w"), None, Agent(Path("/a"))), "kernel", ("reboot", "agent", "watchdog")),
+        (FenceSettings(), "embedded", ("process",)),
+        (FenceSettings(), "kernel", ("reboot",)),
         (
-            Fencing(Path("/w"), None, Agent(Path("/a"))),
+            FenceSettings(Path("/w"), None, AgentSettings(Path("/a"))),
+            "kernel",
+            ("reboot", "agent", "watchdog"),
+        ),
+        (
+            FenceSettings(Path("/w"), None, AgentSettings(Path("/a"))),
             "embedded",
             ("process", "agent", "watchdog"),
         ),
-        (Fencing(Path("/w"), ("watchdog",)), "kernel", ("watchdog",)),
-        (Fencing(None, ()), "kernel", ()),
+        (FenceSettings(Path("/w"), ("watchdog",)), "kernel", ("watchdog",)),
+        (FenceSettings(None, ()), "kernel", ()),
     ],
 )
 def test_the_order_follows_the_driver_unless_given(
-    fencing: Fencing, kind: str, order: tuple[str, ...]
+    fencing: FenceSettings, kind: str, order: tuple[str, ...]
 ) -> None:
     assert fencing.providers(kind) == order
     timing = Timing(watchdog_ms=10_000 if fencing.watchdog else 0)
     assert list(mistakes_of(fencing, timing, kind)) == []
 
 
-def test_what_would_prove_nothing_is_refused_for_arrays_of_the_kernel() -> None:
-    ((section, key, text),) = mistakes_of(Fencing(None, ("process",)), Timing(), "kernel")
+def test_process_fencing_is_refused_with_the_kernel_driver() -> None:
+    ((section, key, text),) = mistakes_of(FenceSettings(None, ("process",)), Timing(), "kernel")
     assert (section, key) == ("fence", "order")
     assert "kernel arrays keep running" in text
 
 
-def test_what_is_set_up_is_also_used() -> None:
-    told = [text for _, _, text in mistakes_of(Fencing(None, (), Agent(Path("/a"))), Timing(), "")]
+def test_a_configured_agent_must_be_in_the_fence_order() -> None:
+    told = [
+        text
+        for _, _, text in mistakes_of(
+            FenceSettings(None, (), AgentSettings(Path("/a"))), Timing(), ""
+        )
+    ]
     assert told == ['fence.agent is set, but fence.order does not name "agent"']
 
 

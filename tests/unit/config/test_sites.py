@@ -7,7 +7,7 @@ from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import parse_settings
 from mdcluster.daemon.sites import site_warnings
 
-TWO = "10.0.0.1 a site=east preferred\n10.0.0.2 b site=west\n"
+TWO_SITES = "10.0.0.1 a site=east preferred\n10.0.0.2 b site=west\n"
 
 
 @pytest.fixture
@@ -24,24 +24,24 @@ def warnings(tmp_path):
     return check
 
 
-def test_a_third_place_draws_no_warning(warnings):
-    assert warnings(TWO, quorum='disk = "{}/quorum"') == ""
-    assert warnings(TWO + "10.0.0.3 c site=third\n") == ""
+def test_a_vote_at_a_third_site_gives_no_warning(warnings):
+    assert warnings(TWO_SITES, quorum='disk = "{}/quorum"') == ""
+    assert warnings(TWO_SITES + "10.0.0.3 c site=third\n") == ""
 
 
 @pytest.mark.parametrize(
     ("nodes", "options", "words"),
     [
-        (TWO, {}, "site east would leave 1 of 2 voters"),
-        (TWO + "10.0.0.3 c site=east\n", {}, "site east would leave 1 of 3 voters"),
-        (TWO, {"quorum": 'disk = "{}/e1"'}, "witness would be lost with site east"),
-        (TWO, {"quorum": 'etcd = ["http://10.0.0.2:2379"]'}, "lost with site west"),
-        (TWO, {"east": "?1"}, "w1 at east and west"),
-        (TWO.replace("west", "wset"), {}, "no node has site=west"),
-        (TWO + "10.0.0.3 c\n", {}, "no site to c"),
+        (TWO_SITES, {}, "site east would leave 1 of 2 voters"),
+        (TWO_SITES + "10.0.0.3 c site=east\n", {}, "site east would leave 1 of 3 voters"),
+        (TWO_SITES, {"quorum": 'disk = "{}/e1"'}, "witness would be lost with site east"),
+        (TWO_SITES, {"quorum": 'etcd = ["http://10.0.0.2:2379"]'}, "lost with site west"),
+        (TWO_SITES, {"east": "?1"}, "w1 at east and west"),
+        (TWO_SITES.replace("west", "wset"), {}, "no node has site=west"),
+        (TWO_SITES + "10.0.0.3 c\n", {}, "no site to c"),
     ],
 )
-def test_what_one_site_would_take_with_it(warnings, nodes, options, words):
+def test_unsafe_site_layouts_get_a_warning(warnings, nodes, options, words):
     assert words in warnings(nodes, **options)
 
 
@@ -51,15 +51,15 @@ def test_what_one_site_would_take_with_it(warnings, nodes, options, words):
         ("10.0.0.1 a preferred\n", "add site=NAME"),
         ("10.0.0.1 a site=\n", "expected a site name"),
         ("10.0.0.1 a site=x site=y\n", "listed twice"),
-        (TWO.replace("west", "west preferred"), "only one site can be preferred"),
+        (TWO_SITES.replace("west", "west preferred"), "only one site can be preferred"),
     ],
 )
-def test_mistakes_in_clusterips(warnings, nodes, words):
+def test_errors_in_clusterips(warnings, nodes, words):
     with pytest.raises(ConfigError, match=words):
         warnings(nodes)
 
 
 @pytest.mark.parametrize("text", ["sites = 1", '[sites]\n"a b" = ["/x"]', "[sites]\neast = 1"])
-def test_mistakes_in_the_settings(text):
+def test_errors_in_the_settings(text):
     with pytest.raises(ConfigError, match="expected"):
         parse_settings(text)

@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import Any
 
 from mdcluster.control.protocol import Request
-from mdcluster.control.server import ControlServer, Handler, ReplySink
+from mdcluster.control.server import ControlServer, ReplySink, RequestHandler
 
 READY_MAX_S = 60.0
 
@@ -16,7 +16,7 @@ READY_MAX_S = 60.0
 class FakeDaemon:
     """A context manager that serves `handler` on `path` and records all requests in `requests`."""
 
-    def __init__(self, path: Path, handler: Handler, keepalive_s: float = 5.0) -> None:
+    def __init__(self, path: Path, handler: RequestHandler, keepalive_s: float = 5.0) -> None:
         self.path = path
         self.requests: list[Request] = []
         self._handler = handler
@@ -60,7 +60,7 @@ class FakeDaemon:
         await self._handler(request, sink)
 
 
-def answers(given: dict[str, Any]) -> Handler:
+def canned_handler(given: dict[str, Any]) -> RequestHandler:
     """Return a handler that replies with `given[verb]`: data, `[refusal text]`, or a handler."""
 
     async def handle(request: Request, sink: ReplySink) -> None:

@@ -1,35 +1,29 @@
 """Sample replies of a small cluster, for round-trip tests and expected outputs."""
 
 from mdcluster.control.arrays import (
-    ArrayBrief,
     ArrayDetail,
     ArrayList,
-    ArrayWord,
+    ArrayStateName,
+    ArraySummary,
     BitmapInfo,
     MdstatArray,
     MdstatData,
     MemberInfo,
-    MemberWord,
+    MemberStateName,
     SyncInfo,
+    SyncKindName,
     SyncState,
-    SyncWord,
-    Waiting,
+    WaitInfo,
 )
-from mdcluster.control.status import (
-    ClusterStatus,
-    LinkInfo,
-    NodeInfo,
-    NodeRole,
-    Quorum,
-)
+from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, QuorumInfo
 
 MEMBERS = (
-    MemberInfo(0, 0, MemberWord.IN_SYNC, "d0", "/dev/sda", 8, 0),
-    MemberInfo(3, 1, MemberWord.RECOVERING, "d3", "/dev/sdd", 8, 48),
-    MemberInfo(1, -1, MemberWord.FAULTY, "d1", "/dev/sdb", 8, 16),
-    MemberInfo(2, -1, MemberWord.SPARE, "d2", "", 0, 0),
+    MemberInfo(0, 0, MemberStateName.IN_SYNC, "d0", "/dev/sda", 8, 0),
+    MemberInfo(3, 1, MemberStateName.RECOVERING, "d3", "/dev/sdd", 8, 48),
+    MemberInfo(1, -1, MemberStateName.FAULTY, "d1", "/dev/sdb", 8, 16),
+    MemberInfo(2, -1, MemberStateName.SPARE, "d2", "", 0, 0),
 )
-SYNC = SyncInfo(SyncWord.RECOVER, SyncState.RUNNING, 264_192, 2_093_056, 132_096, 7)
+SYNC = SyncInfo(SyncKindName.RECOVER, SyncState.RUNNING, 264_192, 2_093_056, 132_096, 7)
 BITMAP = BitmapInfo(chunk_sectors=131_072, chunks=16, slots=3, slots_dirty=1)
 DETAIL = ArrayDetail(
     name="data",
@@ -40,7 +34,7 @@ DETAIL = ArrayDetail(
     raid_disks=2,
     size_sectors=2_093_056,
     array_sectors=2_093_056,
-    state=ArrayWord.ACTIVE,
+    state=ArrayStateName.ACTIVE,
     members=MEMBERS,
     events=12_884_901_898,
     created_s=1_700_000_000,
@@ -49,13 +43,13 @@ DETAIL = ArrayDetail(
     sync=SYNC,
     bitmap=BITMAP,
     running=("a", "b", "c"),
-    waiting=(Waiting("resync", "window of node c", 1500),),
+    waiting=(WaitInfo("resync", "window of node c", 1500),),
 )
 MDSTAT = MdstatData(
     (
         MdstatArray(
             device="md_data",
-            state=ArrayWord.ACTIVE,
+            state=ArrayStateName.ACTIVE,
             level=1,
             layout=0,
             chunk_sectors=0,
@@ -67,33 +61,33 @@ MDSTAT = MdstatData(
         ),
         MdstatArray(
             device="md_logs",
-            state=ArrayWord.ACTIVE,
+            state=ArrayStateName.ACTIVE,
             level=10,
             layout=0x102,
             chunk_sectors=1024,
             raid_disks=4,
             array_sectors=4_186_112,
             members=tuple(
-                MemberInfo(n, n, MemberWord.IN_SYNC, f"e{n}", f"/dev/sd{letter}", 8, 16 * n)
+                MemberInfo(n, n, MemberStateName.IN_SYNC, f"e{n}", f"/dev/sd{letter}", 8, 16 * n)
                 for n, letter in enumerate("efgh")
             ),
         ),
         MdstatArray(
             device="md_old",
-            state=ArrayWord.INACTIVE,
+            state=ArrayStateName.INACTIVE,
             level=1,
             layout=0,
             chunk_sectors=0,
             raid_disks=2,
             array_sectors=1000,
-            members=(MemberInfo(0, 0, MemberWord.IN_SYNC, "f0", "/tmp/my disk.img"),),
+            members=(MemberInfo(0, 0, MemberStateName.IN_SYNC, "f0", "/tmp/my disk.img"),),
         ),
     )
 )
 ARRAYS = ArrayList(
     (
-        ArrayBrief("data", DETAIL.uuid, 1, 2, active=True, running=3, degraded=1),
-        ArrayBrief("old", "11111111-2222-3333-4444-555555555555", 1, 2, active=False),
+        ArraySummary("data", DETAIL.uuid, 1, 2, active=True, running=3, degraded=1),
+        ArraySummary("old", "11111111-2222-3333-4444-555555555555", 1, 2, active=False),
     )
 )
 STATUS = ClusterStatus(
@@ -105,7 +99,7 @@ STATUS = ClusterStatus(
     writer="b",
     term=3,
     lease_ms_left=412,
-    quorum=Quorum(3, 2, 2),
+    quorum=QuorumInfo(3, 2, 2),
     nodes=(
         NodeInfo("a", "na", NodeRole.VOTER, True, False, "boot-a", 1_700_000_000),
         NodeInfo(
@@ -124,7 +118,7 @@ STATUS = ClusterStatus(
         NodeInfo("c", "nc", NodeRole.UNKNOWN, False),
     ),
     waiting=(
-        Waiting(
+        WaitInfo(
             "data",
             "c has not applied the change",
             1500,

@@ -4,12 +4,12 @@ import asyncio
 import json
 import os
 
-from mdcluster.control.access import READ_ONLY_VERBS, READERS_MAX, Caller, group_warnings
+from mdcluster.control.access import READ_ONLY_CLIENTS_MAX, READ_ONLY_VERBS, Caller, group_warnings
 from mdcluster.control.credentials import Credentials
 from mdcluster.control.server import ControlServer
 from mdcluster.control.verbs import ARGS, PROPOSAL_MAX_BYTES
-from mdcluster.runtime.asking import asker, verified
-from tests.unit.control.fake import answers
+from mdcluster.runtime.attribution import proposer_of, verified_proposal_id
+from tests.unit.control.fake import canned_handler
 
 ANN, BOB = Caller("root", "ann"), Caller("root", "bob")
 
@@ -23,7 +23,7 @@ async def test_readers_change_nothing_and_cannot_lock_root_out(tmp_path, monkeyp
     monkeypatch.setattr(
         "mdcluster.control.server.peer_credentials", lambda _: Credentials(uid, uid)
     )
-    server = ControlServer(tmp_path / "s", answers({}), read_gid=os.getegid())
+    server = ControlServer(tmp_path / "s", canned_handler({}), read_gid=os.getegid())
     await server.start()
     writers = []
 
@@ -38,7 +38,7 @@ async def test_readers_change_nothing_and_cannot_lock_root_out(tmp_path, monkeyp
     try:
         change = {"verb": "reload", "args": {"proposal": "1"}}
         assert await ask(**change) == await ask(**change, dry_run=True) == "permission_denied"
-        while len(writers) < READERS_MAX:
+        while len(writers) < READ_ONLY_CLIENTS_MAX:
             assert await ask(verb="status") == "done"
         assert await ask() == "busy"
         uid = os.geteuid()
@@ -56,12 +56,12 @@ def test_a_missing_group_is_a_warning():
 
 def test_only_a_false_claim_changes_a_proposal_id():
     for proposal in ("ann@h/1", "root@h/1", "anonymous"):
-        assert verified(proposal, ANN, lambda _: False) == proposal
-    substitute = verified("bob@h/" + "1" * 120, ANN, lambda _: False)
-    assert asker(substitute, {}) == "root@h" and len(substitute) <= PROPOSAL_MAX_BYTES
+        assert verified_proposal_id(proposal, ANN, lambda _: False) == proposal
+    substitute = verified_proposal_id("bob@h/" + "1" * 120, ANN, lambda _: False)
+    assert proposer_of(substitute, {}) == "root@h" and len(substitute) <= PROPOSAL_MAX_BYTES
 
 
 def test_a_retry_keeps_its_id_whoever_sends_it():
     for first, second in ((ANN, BOB), (BOB, ANN), (BOB, BOB)):
-        used = verified("ann@h/1", first, lambda _: False)
-        assert verified("ann@h/1", second, used.__eq__) == used
+        used = verified_proposal_id("ann@h/1", first, lambda _: False)
+        assert verified_proposal_id("ann@h/1", second, used.__eq__) == used

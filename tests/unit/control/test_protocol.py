@@ -9,20 +9,20 @@ from hypothesis import strategies as st
 
 from mdcluster.control.arrays import ArrayDetail, MemberInfo, SyncInfo
 from mdcluster.control.errors import ProtocolError
+from mdcluster.control.json_records import ITEMS_MAX, STR_MAX, from_json, to_json
 from mdcluster.control.protocol import (
     ID_MAX,
     LINE_MAX_BYTES,
     NO_ID,
     EventLine,
     Reply,
+    ReplyState,
     Request,
-    State,
-    decode_answer,
+    decode_daemon_line,
     decode_request,
     encode,
     id_of_line,
 )
-from mdcluster.control.shape import ITEMS_MAX, STR_MAX, build, plain
 from mdcluster.control.verbs import (
     ARGS,
     PROPOSAL_MAX_BYTES,
@@ -38,13 +38,13 @@ def line(**fields: Any) -> bytes:
     return json.dumps(fields).encode() + b"\n"
 
 
-def test_messages_survive_the_line() -> None:
+def test_messages_round_trip() -> None:
     request = Request(7, "detail", {"array": "däta\n"})
     assert decode_request(encode(request)) == request
-    reply = Reply(7, State.WAITING, "for b", {"a": [1, None]})
-    assert decode_answer(encode(reply)) == reply
+    reply = Reply(7, ReplyState.WAITING, "for b", {"a": [1, None]})
+    assert decode_daemon_line(encode(reply)) == reply
     event = EventLine("writer", {"node": "a", "term": 3})
-    assert decode_answer(encode(event)) == event
+    assert decode_daemon_line(encode(event)) == event
     assert encode(event).count(b"\n") == 1
 
 
@@ -76,12 +76,12 @@ def test_bad_requests_are_explained(bad: bytes, said: str) -> None:
 
 def test_a_line_that_is_too_long_is_neither_sent_nor_read() -> None:
     with pytest.raises(ProtocolError, match="at most 1048576"):
-        encode(Reply(1, State.DONE, "x" * LINE_MAX_BYTES))
+        encode(Reply(1, ReplyState.DONE, "x" * LINE_MAX_BYTES))
     with pytest.raises(ProtocolError, match="more than 1048576"):
         decode_request(b" " * (LINE_MAX_BYTES + 1))
 
 
-def test_an_error_finds_its_way_to_who_asked() -> None:
+def test_the_id_of_an_invalid_request_is_recovered() -> None:
     assert id_of_line(line(id=5, verb=1)) == 5
     assert id_of_line(b"rubbish") == NO_ID
 
@@ -89,7 +89,7 @@ def test_an_error_finds_its_way_to_who_asked() -> None:
 @pytest.mark.parametrize("bad", [line(id=-1, state="done"), line(id=1, state="maybe"), line(id=1)])
 def test_bad_answers_are_explained(bad: bytes) -> None:
     with pytest.raises(ProtocolError):
-        decode_answer(bad)
+        decode_daemon_line(bad)
 
 
 JSON_VALUES = st.recursive(
@@ -102,7 +102,7 @@ JSON_VALUES = st.recursive(
 @given(st.binary(max_size=200) | JSON_VALUES.map(lambda value: json.dumps(value).encode()))
 @settings(max_examples=300, deadline=None)
 def test_garbage_ends_in_a_clear_error(raw: bytes) -> None:
-    for decode in (decode_request, decode_answer):
+    for decode in (decode_request, decode_daemon_line):
         try:
             decode(raw)
         except ProtocolError as error:
@@ -130,7 +130,7 @@ def test_fields_of_a_wrong_kind_are_refused(verb: Verb, data: st.DataObject) -> 
     except ProtocolError as error:
         assert verb in str(error)
     else:
-        assert plain(parsed) == args
+        assert to_json(parsed) == args
 
 
 def test_every_verb_has_arguments() -> None:
@@ -161,7 +161,7 @@ def test_arguments_are_checked_field_by_field() -> None:
 
 
 def test_lists_and_numbers_are_bounded() -> None:
-    base = plain(CreateArgs("p", "x", 1, 2, ("a", "b")))
+    base = to_json(CreateArgs("p", "x", 1, 2, ("a", "b")))
     for change, said in (
         ({"devices": ["a"] * (ITEMS_MAX + 1)}, "items, at most"),
         ({"devices": "ab"}, "expected a list"),
@@ -170,22 +170,22 @@ def test_lists_and_numbers_are_bounded() -> None:
         ({"size_sectors": 1 << 70}, "64 bits"),
     ):
         with pytest.raises(ProtocolError, match=said):
-            build(CreateArgs, {**base, **change}, "create")
+            from_json(CreateArgs, {**base, **change}, "create")
 
 
-def test_data_survives_and_an_older_client_skips_what_it_does_not_know() -> None:
-    raw = json.loads(json.dumps(plain(DETAIL)))
-    assert build(ArrayDetail, raw, "detail") == DETAIL
+def test_data_round_trips_and_an_older_client_skips_unknown_fields() -> None:
+    raw = json.loads(json.dumps(to_json(DETAIL)))
+    assert from_json(ArrayDetail, raw, "detail") == DETAIL
     raw["colour"] = "green"
     raw["members"][0]["smell"] = None
-    assert build(ArrayDetail, raw, "detail", strict=False) == DETAIL
+    assert from_json(ArrayDetail, raw, "detail", strict=False) == DETAIL
     with pytest.raises(ProtocolError, match="colour"):
-        build(ArrayDetail, raw, "detail")
+        from_json(ArrayDetail, raw, "detail")
 
 
 def test_enum_words_are_checked() -> None:
     raw = {"kind": "resync", "state": "asleep", "position_sectors": 0, "end_sectors": 1}
     with pytest.raises(ProtocolError, match="expected one of running, pending"):
-        build(SyncInfo, raw, "sync")
+        from_json(SyncInfo, raw, "sync")
     with pytest.raises(ProtocolError, match=r"member: expected an object, got a list"):
-        build(MemberInfo, [], "member")
+        from_json(MemberInfo, [], "member")

@@ -17,15 +17,16 @@ from typing import Any
 import pytest
 
 from mdcluster.control import client as client_module
-from mdcluster.control.arrays import ArrayDetail, SyncInfo, Waited
+from mdcluster.control.arrays import ArrayDetail, SyncInfo, WaitResult
 from mdcluster.control.client import Client, RefusedError, socket_path
 from mdcluster.control.errors import (
-    LostError,
+    ConnectionLostError,
+    DaemonSilentError,
     NoDaemonError,
     ProtocolError,
-    SilentError,
     SocketInUseError,
 )
+from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.protocol import (
     CLIENTS_MAX,
     IN_FLIGHT_MAX,
@@ -33,15 +34,14 @@ from mdcluster.control.protocol import (
     NO_ID,
     EventLine,
     Reply,
+    ReplyState,
     Request,
-    State,
-    decode_answer,
+    decode_daemon_line,
     encode,
 )
 from mdcluster.control.server import ControlServer, ReplySink
-from mdcluster.control.shape import build, plain
 from mdcluster.control.verbs import ArrayArgs, NoArgs, StopArgs, Verb
-from tests.unit.control.fake import FakeDaemon, answers
+from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import DETAIL, SYNC
 
 WAIT_MAX_S = 60.0
@@ -70,7 +70,7 @@ async def serving(
         await server.close()
 
 
-class Peer:
+class RawClient:
     """A raw connection, for sending lines that the real client would never send."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -78,7 +78,7 @@ class Peer:
         self.writer = writer
 
     @classmethod
-    async def of(cls, path: Path) -> "Peer":
+    async def connect(cls, path: Path) -> "RawClient":
         return cls(*await asyncio.open_unix_connection(path, limit=2 * LINE_MAX_BYTES))
 
     def send(self, number: int, verb: str, **args: Any) -> None:
@@ -87,7 +87,7 @@ class Peer:
     async def receive(self) -> Reply | EventLine | None:
         async with asyncio.timeout(WAIT_MAX_S):
             line = await self.reader.readline()
-        return decode_answer(line) if line else None
+        return decode_daemon_line(line) if line else None
 
     def close(self) -> None:
         self.writer.close()
@@ -97,9 +97,9 @@ class Peer:
 
 
 def test_a_request_and_its_typed_answer(path: Path) -> None:
-    with FakeDaemon(path, answers({"detail": DETAIL})) as daemon, Client(path) as client:
-        assert client.ask(Verb.DETAIL, ArrayArgs("data"), ArrayDetail) == DETAIL
-        assert client.ask(Verb.DETAIL, ArrayArgs("data"), ArrayDetail) == DETAIL
+    with FakeDaemon(path, canned_handler({"detail": DETAIL})) as daemon, Client(path) as client:
+        assert client.query(Verb.DETAIL, ArrayArgs("data"), ArrayDetail) == DETAIL
+        assert client.query(Verb.DETAIL, ArrayArgs("data"), ArrayDetail) == DETAIL
     assert [request.id for request in daemon.requests] == [1, 2]
 
 
@@ -107,19 +107,19 @@ def test_waiting_replies_come_before_the_final_one(path: Path) -> None:
     async def wait(request: Request, sink: ReplySink) -> None:
         sink.waiting("recover", SYNC)
         sink.waiting("the last window")
-        sink.done("", Waited(True))
+        sink.done("", WaitResult(True))
 
     seen: list[Reply] = []
     with FakeDaemon(path, wait), Client(path) as client:
-        waited = client.ask(Verb.WAIT, ArrayArgs("data"), Waited, seen.append)
-    assert waited == Waited(True)
+        waited = client.query(Verb.WAIT, ArrayArgs("data"), WaitResult, seen.append)
+    assert waited == WaitResult(True)
     assert [reply.text for reply in seen] == ["recover", "the last window"]
-    assert build(SyncInfo, seen[0].data, "wait") == SYNC
+    assert from_json(SyncInfo, seen[0].data, "wait") == SYNC
 
 
 def test_a_refusal_is_an_error_with_the_reason(path: Path) -> None:
     with (
-        FakeDaemon(path, answers({"stop": ["array data is in use on node b"]})),
+        FakeDaemon(path, canned_handler({"stop": ["array data is in use on node b"]})),
         Client(path) as client,
         pytest.raises(RefusedError, match="in use on node b"),
     ):
@@ -128,11 +128,11 @@ def test_a_refusal_is_an_error_with_the_reason(path: Path) -> None:
 
 def test_answers_that_do_not_fit_are_errors(path: Path) -> None:
     with (
-        FakeDaemon(path, answers({"detail": {"name": 3}})),
+        FakeDaemon(path, canned_handler({"detail": {"name": 3}})),
         Client(path) as client,
         pytest.raises(ProtocolError, match=r"answer to detail\.name"),
     ):
-        client.ask(Verb.DETAIL, ArrayArgs("data"), ArrayDetail)
+        client.query(Verb.DETAIL, ArrayArgs("data"), ArrayDetail)
 
 
 def test_events_are_streamed_by_kind(path: Path) -> None:
@@ -177,7 +177,7 @@ def test_the_socket_is_chosen_by_option_then_environment(monkeypatch: pytest.Mon
 
 
 @contextlib.contextmanager
-def scripted(path: Path, *scripts: bytes | None) -> Iterator[list[bytes]]:
+def scripted_server(path: Path, *scripts: bytes | None) -> Iterator[list[bytes]]:
     """For each script, accept a connection, read a line, send the script's bytes and close.
 
     A script of None sends nothing and keeps the connection open. Yield the list of lines read.
@@ -224,8 +224,8 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 @pytest.mark.usefixtures("clock")
 def test_a_lost_request_is_sent_again_under_the_same_proposal(path: Path) -> None:
-    last = encode(Reply(3, State.DONE, "once"))
-    with scripted(path, b"", b"", last) as lines, Client(path) as client:
+    last = encode(Reply(3, ReplyState.DONE, "once"))
+    with scripted_server(path, b"", b"", last) as lines, Client(path) as client:
         assert client.call(Verb.STOP, StopArgs("p1", "data")).text == "once"
     assert [json.loads(line)["args"]["proposal"] for line in lines] == ["p1"] * 3
 
@@ -239,36 +239,38 @@ def test_a_daemon_that_dies_for_good_leaves_the_outcome_unknown(
         path.unlink()
 
     with (
-        scripted(path, encode(Reply(NO_ID, State.WAITING))) as lines,
+        scripted_server(path, encode(Reply(NO_ID, ReplyState.WAITING))) as lines,
         Client(path) as client,
-        pytest.raises(LostError, match="the change may have been made; check mdcadm --history"),
+        pytest.raises(
+            ConnectionLostError, match="the change may have been made; check mdcadm --history"
+        ),
     ):
         client.call(Verb.STOP, StopArgs("p1", "data"), leave)
     assert len(lines) == 1
-    assert clock[0] == pytest.approx(client_module.PATIENCE_S, abs=1)
+    assert clock[0] == pytest.approx(client_module.RECONNECT_TIMEOUT_S, abs=1)
 
 
 def test_a_wait_of_days_outlasts_any_number_of_restarts(path: Path, clock: list[float]) -> None:
     """Each reply resets the client's deadline for reconnecting."""
-    waiting = encode(Reply(NO_ID, State.WAITING))
-    restarts = 2 * client_module.WAIT_PATIENCE
-    done = encode(Reply(NO_ID, State.DONE, "", {"waited": True}))
+    waiting = encode(Reply(NO_ID, ReplyState.WAITING))
+    restarts = 2 * client_module.WAIT_RECONNECT_FACTOR
+    done = encode(Reply(NO_ID, ReplyState.DONE, "", {"waited": True}))
 
     def pass_time(reply: Reply) -> None:
-        clock[0] += client_module.PATIENCE_S
+        clock[0] += client_module.RECONNECT_TIMEOUT_S
 
-    with scripted(path, *[waiting] * restarts, done), Client(path) as client:
+    with scripted_server(path, *[waiting] * restarts, done), Client(path) as client:
         client.call(Verb.WAIT, ArrayArgs("data"), pass_time)
-    assert clock[0] > client_module.PATIENCE_S * restarts
+    assert clock[0] > client_module.RECONNECT_TIMEOUT_S * restarts
 
 
 def test_a_silent_daemon_is_not_waited_for_for_ever(
     path: Path,
 ) -> None:
     with (
-        scripted(path, None) as lines,
-        Client(path, silence_s=0.05) as client,
-        pytest.raises(SilentError, match=r"silent for 0\.05 s"),
+        scripted_server(path, None) as lines,
+        Client(path, silence_timeout_s=0.05) as client,
+        pytest.raises(DaemonSilentError, match=r"silent for 0\.05 s"),
     ):
         client.call(Verb.STATUS, NoArgs())
     assert len(lines) == 1
@@ -282,9 +284,9 @@ def test_a_silent_daemon_is_not_waited_for_for_ever(
         (b'{"id": 1, "state": "perhaps"}\n', "'state'"),
     ],
 )
-def test_a_stranger_on_the_socket_is_an_error(path: Path, sent: bytes, said: str) -> None:
+def test_another_protocol_on_the_socket_is_an_error(path: Path, sent: bytes, said: str) -> None:
     with (
-        scripted(path, sent),
+        scripted_server(path, sent),
         Client(path) as client,
         pytest.raises(ProtocolError, match=said),
     ):
@@ -296,7 +298,7 @@ def test_a_stranger_on_the_socket_is_an_error(path: Path, sent: bytes, said: str
 
 async def test_bad_lines_get_a_clear_error_and_the_connection_stays(path: Path) -> None:
     async with serving(path):
-        peer = await Peer.of(path)
+        peer = await RawClient.connect(path)
         for bad, number in (
             (b"rubbish\n", NO_ID),
             (b'{"id": 4, "verb": "dance"}\n', 4),
@@ -305,10 +307,10 @@ async def test_bad_lines_get_a_clear_error_and_the_connection_stays(path: Path) 
             peer.writer.write(bad)
             reply = await peer.receive()
             assert isinstance(reply, Reply)
-            assert (reply.id, reply.state) == (number, State.REFUSED)
+            assert (reply.id, reply.state) == (number, ReplyState.REFUSED)
             assert reply.text.startswith("bad request: ")
         peer.send(6, "status")
-        assert await peer.receive() == Reply(6, State.DONE, "fine", {"verb": "status"})
+        assert await peer.receive() == Reply(6, ReplyState.DONE, "fine", {"verb": "status"})
         peer.close()
 
 
@@ -316,7 +318,7 @@ async def test_garbage_from_many_clients_does_no_harm(path: Path) -> None:
     dice = random.Random(7)
     async with serving(path) as server:
         for _ in range(40):
-            peer = await Peer.of(path)
+            peer = await RawClient.connect(path)
             for _ in range(dice.randrange(5)):
                 good = encode(Request(dice.randrange(1, 99), dice.choice(list(Verb)), {}))
                 cut = bytearray(good[: dice.randrange(len(good) + 1)])
@@ -331,31 +333,31 @@ async def test_garbage_from_many_clients_does_no_harm(path: Path) -> None:
         async with asyncio.timeout(WAIT_MAX_S):
             while server.client_count:  # noqa: ASYNC110  There is no event to wait for.
                 await asyncio.sleep(0)
-        peer = await Peer.of(path)
+        peer = await RawClient.connect(path)
         peer.send(1, "status")
-        assert await peer.receive() == Reply(1, State.DONE, "fine", {"verb": "status"})
+        assert await peer.receive() == Reply(1, ReplyState.DONE, "fine", {"verb": "status"})
         peer.close()
 
 
 async def test_a_line_without_end_is_refused(path: Path) -> None:
     async with serving(path):
-        peer = await Peer.of(path)
+        peer = await RawClient.connect(path)
         peer.writer.write(b"x" * (LINE_MAX_BYTES + 10))
         assert await peer.receive() == Reply(
-            NO_ID, State.REFUSED, f"a line of more than {LINE_MAX_BYTES} bytes"
+            NO_ID, ReplyState.REFUSED, f"a line of more than {LINE_MAX_BYTES} bytes"
         )
         with contextlib.suppress(ConnectionError):
             assert await peer.receive() is None
         peer.close()
 
 
-async def test_clients_are_bounded_and_a_place_is_given_back(path: Path) -> None:
+async def test_clients_are_bounded_and_a_disconnect_frees_a_slot(path: Path) -> None:
     async with serving(path) as server:
-        peers = [await Peer.of(path) for _ in range(CLIENTS_MAX)]
+        peers = [await RawClient.connect(path) for _ in range(CLIENTS_MAX)]
         for peer in peers:
             peer.send(1, "status")
             assert await peer.receive()
-        one_more = await Peer.of(path)
+        one_more = await RawClient.connect(path)
         refusal = await one_more.receive()
         assert isinstance(refusal, Reply)
         assert "too many clients" in refusal.text
@@ -365,9 +367,9 @@ async def test_clients_are_bounded_and_a_place_is_given_back(path: Path) -> None
         async with asyncio.timeout(WAIT_MAX_S):
             while server.client_count == CLIENTS_MAX:  # noqa: ASYNC110  No event signals this.
                 await asyncio.sleep(0)
-        again = await Peer.of(path)
+        again = await RawClient.connect(path)
         again.send(1, "status")
-        assert await again.receive() == Reply(1, State.DONE, "fine", {"verb": "status"})
+        assert await again.receive() == Reply(1, ReplyState.DONE, "fine", {"verb": "status"})
         for peer in (*peers, again):
             peer.close()
 
@@ -380,12 +382,12 @@ async def test_requests_in_flight_are_bounded(path: Path) -> None:
         sink.done()
 
     async with serving(path, slow):
-        peer = await Peer.of(path)
+        peer = await RawClient.connect(path)
         for number in range(1, IN_FLIGHT_MAX + 2):
             peer.send(number, "status")
         refusal = await peer.receive()
         assert isinstance(refusal, Reply)
-        assert (refusal.id, refusal.state) == (IN_FLIGHT_MAX + 1, State.REFUSED)
+        assert (refusal.id, refusal.state) == (IN_FLIGHT_MAX + 1, ReplyState.REFUSED)
         peer.send(1, "status")
         twice = await peer.receive()
         assert isinstance(twice, Reply)
@@ -402,12 +404,12 @@ async def test_a_client_that_does_not_read_is_dropped_and_delays_nobody(
     path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with serving(path) as server:
-        lazy, keen = await Peer.of(path), await Peer.of(path)
+        lazy, keen = await RawClient.connect(path), await RawClient.connect(path)
         for peer in (lazy, keen):
             peer.send(1, "events")
             first = await peer.receive()
             assert isinstance(first, Reply)
-            assert first.state is State.WAITING
+            assert first.state is ReplyState.WAITING
         lazy.reader._transport.pause_reading()  # type: ignore[attr-defined]
         got = 0
         async with asyncio.timeout(WAIT_MAX_S):
@@ -423,7 +425,7 @@ async def test_a_client_that_does_not_read_is_dropped_and_delays_nobody(
     assert not [record for record in caplog.records if record.name == "asyncio"], "a line for each"
 
 
-async def test_a_client_that_goes_without_reading_leaves_nothing_behind(path: Path) -> None:
+async def test_a_client_that_never_reads_leaks_no_descriptor(path: Path) -> None:
     async with serving(path, keepalive_s=0.1) as server:
         before = len(os.listdir("/proc/self/fd"))
         with socket.socket(socket.AF_UNIX) as lazy:
@@ -437,16 +439,16 @@ async def test_a_client_that_goes_without_reading_leaves_nothing_behind(path: Pa
                     await asyncio.sleep(0.01)
 
 
-async def test_the_last_reason_is_repeated_while_it_waits(path: Path) -> None:
+async def test_the_keepalive_repeats_the_last_waiting_reason(path: Path) -> None:
     async def stuck(request: Request, sink: ReplySink) -> None:
         sink.waiting("node c")
         await asyncio.Event().wait()
 
     async with serving(path, stuck, keepalive_s=0.01):
-        peer = await Peer.of(path)
+        peer = await RawClient.connect(path)
         peer.send(1, "why")
         for _ in range(3):
-            assert await peer.receive() == Reply(1, State.WAITING, "node c")
+            assert await peer.receive() == Reply(1, ReplyState.WAITING, "node c")
         peer.close()
 
 
@@ -461,7 +463,7 @@ async def test_a_handler_is_cancelled_when_its_client_goes(path: Path) -> None:
             cancelled.set()
 
     async with serving(path, stuck):
-        peer = await Peer.of(path)
+        peer = await RawClient.connect(path)
         peer.send(1, "status")
         async with asyncio.timeout(WAIT_MAX_S):
             await started.wait()
@@ -469,7 +471,7 @@ async def test_a_handler_is_cancelled_when_its_client_goes(path: Path) -> None:
             await cancelled.wait()
 
 
-async def test_a_handler_that_fails_or_forgets_is_answered_for(path: Path) -> None:
+async def test_a_handler_that_fails_or_sends_no_reply_gives_a_refusal(path: Path) -> None:
     async def bad(request: Request, sink: ReplySink) -> None:
         if request.verb == "why":
             raise SocketInUseError("a reason")
@@ -477,7 +479,7 @@ async def test_a_handler_that_fails_or_forgets_is_answered_for(path: Path) -> No
             raise ZeroDivisionError
 
     async with serving(path, bad):
-        peer = await Peer.of(path)
+        peer = await RawClient.connect(path)
         for number, (verb, said) in enumerate(
             (
                 ("why", "a reason"),
@@ -489,7 +491,7 @@ async def test_a_handler_that_fails_or_forgets_is_answered_for(path: Path) -> No
             peer.send(number, verb)
             reply = await peer.receive()
             assert isinstance(reply, Reply)
-            assert reply.state is State.REFUSED
+            assert reply.state is ReplyState.REFUSED
             assert said in reply.text
         peer.close()
 
@@ -499,11 +501,11 @@ async def test_an_answer_too_long_for_a_line_becomes_a_refusal(path: Path) -> No
         sink.done("", ["x" * 1000] * 1100)
 
     async with serving(path, long):
-        peer = await Peer.of(path)
+        peer = await RawClient.connect(path)
         peer.send(1, "arrays")
         reply = await peer.receive()
         assert isinstance(reply, Reply)
-        assert reply.state is State.REFUSED
+        assert reply.state is ReplyState.REFUSED
         assert "at most 1048576" in reply.text
         peer.close()
 
@@ -511,7 +513,7 @@ async def test_an_answer_too_long_for_a_line_becomes_a_refusal(path: Path) -> No
 # --- creating and removing the socket file -----------------------------------------------
 
 
-async def test_the_socket_is_for_its_owner_only_and_goes_with_the_server(path: Path) -> None:
+async def test_the_socket_is_owner_only_and_removed_on_close(path: Path) -> None:
     async with serving(path):
         mode = path.stat().st_mode
         assert stat.S_ISSOCK(mode)
@@ -523,7 +525,7 @@ async def test_a_dead_daemons_socket_is_replaced(path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
     async with serving(path):
-        peer = await Peer.of(path)
+        peer = await RawClient.connect(path)
         peer.send(1, "status")
         assert await peer.receive()
         peer.close()
@@ -554,7 +556,7 @@ async def test_close_ends_clients_and_is_quick(path: Path) -> None:
 
     server = ControlServer(path, stuck)
     await server.start()
-    peer = await Peer.of(path)
+    peer = await RawClient.connect(path)
     peer.send(1, "status")
     peer.send(2, "events")
     assert await peer.receive()
@@ -568,4 +570,4 @@ async def test_close_ends_clients_and_is_quick(path: Path) -> None:
 
 
 def test_plain_leaves_json_values_alone() -> None:
-    assert plain({"a": [SYNC, None, 1.5]}) == {"a": [plain(SYNC), None, 1.5]}
+    assert to_json({"a": [SYNC, None, 1.5]}) == {"a": [to_json(SYNC), None, 1.5]}

@@ -5,27 +5,26 @@ from collections.abc import Callable
 import pytest
 
 from mdcluster.core.effects import Effect, Send
-from mdcluster.core.events import Event, Held, Line, PeerUp, PersistFailed, Received, Tick
-from mdcluster.core.messages import PreVoteReply, Vote
-from mdcluster.core.model import (
-    CLUSTER_KEY,
-    ArrayId,
-    ClusterState,
-    Entry,
-    Life,
-    NodeId,
-    Promise,
-    Stamp,
-    Voter,
+from mdcluster.core.events import (
+    Event,
+    NodeSpec,
+    PeerUp,
+    PersistFailed,
+    RangeSuspended,
+    Received,
+    Tick,
 )
+from mdcluster.core.messages import PreVoteReply, Vote
+from mdcluster.core.model.cluster import ClusterState, Entry, HardState, Voter
+from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, CommitVersion, Incarnation, NodeId
 from mdcluster.core.node import Node
-from tests.timings import short
+from tests.timings import short_timing
 from tests.unit.mesh.kit import uuid_of
 
-A, B, C = (Life(NodeId(uuid_of(number)), "boot") for number in (1, 2, 3))
+A, B, C = (Incarnation(NodeId(uuid_of(number)), "boot") for number in (1, 2, 3))
 NAMES = {"a": A, "b": B, "c": C}
-VOTERS = tuple(Voter(name, life.node, 100) for name, life in NAMES.items())
-CLUSTER = Entry(CLUSTER_KEY, Stamp(5, 2), ClusterState(uuid_of(90), "test", VOTERS), ())
+VOTERS = tuple(Voter(name, incarnation.node, 100) for name, incarnation in NAMES.items())
+CLUSTER = Entry(CLUSTER_KEY, CommitVersion(5, 2), ClusterState(uuid_of(90), "test", VOTERS), ())
 
 
 class Candidate:
@@ -33,18 +32,18 @@ class Candidate:
 
     def __init__(self) -> None:
         self.now_ms = 1000
-        lines = tuple(Line(name, False, 100) for name in NAMES)
+        lines = tuple(NodeSpec(name, False, 100) for name in NAMES)
         self.node = Node(
             A,
             "a",
-            short(),
+            short_timing(),
             lines,
             "file",
             7,
             spectator=False,
-            promise=Promise(5, None),
+            hard_state=HardState(5, None),
             entries=(CLUSTER,),
-            projected={},
+            on_members={},
             cluster_name="test",
             now_ms=self.now_ms,
         )
@@ -59,12 +58,12 @@ class Candidate:
         return self.node.step(event, self.now_ms)
 
 
-def hangs() -> Event:
-    return Held(ArrayId(uuid_of(80)), 0, 1, False, "no answer", True)
+def hung_event() -> Event:
+    return RangeSuspended(ArrayId(uuid_of(80)), 0, 1, False, "no answer", True)
 
 
-@pytest.mark.parametrize("broken", [hangs, lambda: PersistFailed("no space")])
-def test_a_candidate_that_must_not_be_writer_any_more_does_not_win(
+@pytest.mark.parametrize("broken", [hung_event, lambda: PersistFailed("no space")])
+def test_a_candidate_that_becomes_ineligible_does_not_win(
     broken: Callable[[], Event],
 ) -> None:
     """The candidate breaks after a peer's vote has arrived, but before its own vote is stored."""

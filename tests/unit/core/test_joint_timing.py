@@ -25,29 +25,29 @@ def valid_timing(rng):
             return timing
 
 
-STOP_SPANS = {"lease_usable_ms", "io_lease_usable_ms", "watchdog_feed_ms"}
+DEADLINE_PROPERTIES = {"lease_usable_ms", "io_lease_usable_ms", "watchdog_feed_ms"}
 
 
 def test_every_derived_span_is_on_the_safe_side_of_both_timings():
     rng = random.Random(2)
     names = [name for name, value in vars(Timing).items() if isinstance(value, property)]
-    assert set(names) > STOP_SPANS
+    assert set(names) > DEADLINE_PROPERTIES
     for _ in range(200):
         sides = valid_timing(rng), valid_timing(rng)
         for name, side in product(names, sides):
             in_force, own = getattr(joint(*sides), name), getattr(side, name)
-            assert in_force <= own if name in STOP_SPANS else in_force >= own, name
+            assert in_force <= own if name in DEADLINE_PROPERTIES else in_force >= own, name
 
 
-def test_whoever_waits_outlasts_whoever_must_stop():
+def test_every_wait_outlasts_the_deadline_that_it_covers():
     rng = random.Random(1)
     for _ in range(200):
         sides = valid_timing(rng), valid_timing(rng)
         for side in sides:
             for stops, waits in product((side, joint(*sides)), repeat=2):
                 waited_ms = min(waits.sticky_ms, waits.withhold_ms, waits.election_min_ms)
-                assert side.truly_at_most(stops.lease_usable_ms) <= side.truly_at_least(waited_ms)
+                assert side.max_true_ms(stops.lease_usable_ms) <= side.min_true_ms(waited_ms)
                 fed_ms = stops.io_lease_usable_ms + stops.grace_ms
                 landed_ms = fed_ms + 3 * side.watchdog_ms + side.device_timeout_ms
                 assert landed_ms < waits.watchdog_fence_ms
-                assert waits.landed_ms >= side.landed_ms
+                assert waits.write_settle_ms >= side.write_settle_ms

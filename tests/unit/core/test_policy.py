@@ -2,7 +2,7 @@
 
 from typing import get_args
 
-from mdcluster.core import model
+from mdcluster.core.model import changes
 from mdcluster.core.rules import arrays
 from mdcluster.core.rules.policy import POLICIES, Policy, policy_of
 
@@ -12,22 +12,22 @@ def kinds_with(flag):
 
 
 def test_every_change_has_a_policy():
-    assert set(POLICIES) == set(get_args(model.Change))
+    assert set(POLICIES) == set(get_args(changes.Change))
 
 
 def test_every_change_of_an_existing_array_has_a_handler():
-    founding = {model.CreateArray, model.AdoptArray}
-    assert set(arrays._HANDLERS) == set(get_args(model.ArrayChange)) - founding
+    founding = {changes.CreateArray, changes.AdoptArray}
+    assert set(arrays._HANDLERS) == set(get_args(changes.ArrayChange)) - founding
 
 
 def test_no_voter_change_or_reshape_skips_its_wait():
-    assert kinds_with(Policy.CHANGES_VOTERS) == set(get_args(model.VoterChange))
-    assert kinds_with(Policy.NEEDS_APPLIED) >= set(get_args(model.Reshape))
+    assert kinds_with(Policy.CHANGES_VOTERS) == set(get_args(changes.VoterChange))
+    assert kinds_with(Policy.NEEDS_APPLIED) >= set(get_args(changes.Reshape))
 
 
 def test_rows_that_depend_on_a_field():
-    for kind in (model.SetPaused, model.SetReadonly):
+    for kind in (changes.SetPaused, changes.SetReadonly):
         assert Policy.STOPS_SYNC in policy_of(kind("x", True))
         assert Policy.STOPS_SYNC not in policy_of(kind("x", False))
-    assert Policy.PROBE_FIRST in policy_of(model.FailMember("x", "d", "EIO", seen_by="a"))
-    assert Policy.PROBE_FIRST not in policy_of(model.FailMember("x", "d", "--fail"))
+    assert Policy.PROBE_FIRST in policy_of(changes.FailMember("x", "d", "EIO", seen_by="a"))
+    assert Policy.PROBE_FIRST not in policy_of(changes.FailMember("x", "d", "--fail"))

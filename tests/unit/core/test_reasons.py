@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control import verbs
-from mdcluster.control.protocol import Reply, State, decode_answer, encode
-from mdcluster.control.verbs import AssembleArgs, Verb, parse_args, request_of
-from mdcluster.core import legacy
+from mdcluster.control.protocol import Reply, ReplyState, decode_daemon_line, encode
+from mdcluster.control.verbs import AssembleArgs, Verb, build_request, parse_args
 from mdcluster.core.messages import MESSAGES, PrepareReply
-from mdcluster.core.reasons import Code, Reason, prefixed
+from mdcluster.core.model import refusal_texts
+from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import with_paths
 from mdcluster.wire.codec import Codec
@@ -31,24 +31,24 @@ from mdcluster.wire.codec import Codec
     ],
 )
 def test_the_code_of_an_old_refusal_is_inferred(text, code):
-    assert legacy.received("", text).code == code
+    assert refusal_texts.parse_refusal("", text).code == code
 
 
 @pytest.mark.parametrize("code", Code)
 @pytest.mark.parametrize("cause", ["leaves: last copy", "leave: last copy", "data: last copy"])
 def test_an_old_daemon_leaves_exactly_when_the_code_says_so(code, cause):
-    text = legacy.text_for_peer(Reason(code, cause))
+    text = refusal_texts.text_for_peer(Reason(code, cause))
     assert text.startswith("leave") == (code is Code.LEAVE_ARRAY)
-    assert legacy.received(code, text).code == code
+    assert refusal_texts.parse_refusal(code, text).code == code
 
 
 @pytest.mark.parametrize("code", ["conflict", "of_a_later_release"])
 def test_a_reply_carries_its_code_whatever_the_text(code):
     text = "no writer: x; nothing was changed"
-    line = encode(Reply(1, State.REFUSED, Reason(code, text)))
+    line = encode(Reply(1, ReplyState.REFUSED, Reason(code, text)))
     assert json.loads(line)["code"] == code
-    reply = decode_answer(line)
-    assert (reply.code, reply.text, reply.text.hint) == (code, text, legacy.NOTHING_CHANGED)
+    reply = decode_daemon_line(line)
+    assert (reply.code, reply.text, reply.text.hint) == (code, text, refusal_texts.NOTHING_CHANGED)
 
 
 def test_a_reason_can_be_sent_wherever_text_can():
@@ -62,8 +62,8 @@ def test_every_code_is_documented():
 
 
 def test_only_refusals_have_a_code():
-    assert "code" not in json.loads(encode(Reply(1, State.DONE)))
-    assert json.loads(encode(Reply(1, State.REFUSED, "no")))["code"] == "failed"
+    assert "code" not in json.loads(encode(Reply(1, ReplyState.DONE)))
+    assert json.loads(encode(Reply(1, ReplyState.REFUSED, "no")))["code"] == "failed"
 
 
 def test_the_code_survives_on_the_way_to_the_client():
@@ -74,8 +74,8 @@ def test_the_code_survives_on_the_way_to_the_client():
 
 
 def test_a_request_omits_defaults_that_an_older_daemon_may_not_know(monkeypatch):
-    monkeypatch.setitem(verbs._FIRST_DEFAULTS, AssembleArgs, 1)
+    monkeypatch.setitem(verbs._FIRST_RELEASE_OPTIONAL_COUNTS, AssembleArgs, 1)
     args = AssembleArgs("p", "data", run=True)
-    request = request_of(1, Verb.ASSEMBLE, args)
+    request = build_request(1, Verb.ASSEMBLE, args)
     assert request.args == {"proposal": "p", "array": "data", "devices": [], "run": True}
     assert parse_args(request) == args

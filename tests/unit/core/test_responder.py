@@ -8,7 +8,8 @@ from mdcluster.core.effects import PrepareDevices
 from mdcluster.core.env import Env
 from mdcluster.core.local.responder import Responder
 from mdcluster.core.messages import Prepare
-from mdcluster.core.model import Claim, DeviceId
+from mdcluster.core.model.changes import DeviceClaim
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.timing import Timing
 from tests.unit.core.samples import ARRAY, N1, N2
 
@@ -18,7 +19,7 @@ def stop(op):
 
 
 def open_members(op):
-    return Prepare(1, op, ARRAY, (Claim(DeviceId("d1"), "", b""),))
+    return Prepare(1, op, ARRAY, (DeviceClaim(DeviceId("d1"), "", b""),))
 
 
 @pytest.mark.parametrize(

@@ -9,27 +9,32 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mdcluster.core.env import Env
-from mdcluster.core.leader.windows import Pace, adapted, pace_ms, window_end
-from mdcluster.core.local.activity import Activity
-from mdcluster.core.model import ArrayState, SyncLimits
+from mdcluster.core.leader.sync.windows import (
+    WindowPacer,
+    min_duration_ms,
+    next_window_size,
+    window_end,
+)
+from mdcluster.core.local.activity import WriteActivity
+from mdcluster.core.model.array import ArrayState, SyncLimits
 from mdcluster.core.timing import Timing
-from tests.unit.core.samples import MIB, N1, mirror
+from tests.unit.core.samples import MIB_SECTORS, N1, running_array
 
 
 @given(
-    lo=st.integers(0, 64 * MIB - 1),
-    size=st.integers(1, 64 * MIB),
+    lo=st.integers(0, 64 * MIB_SECTORS - 1),
+    size=st.integers(1, 64 * MIB_SECTORS),
     ten=st.booleans(),
-    most=st.sampled_from([MIB - 1, MIB, 32 * MIB]),
+    most=st.sampled_from([MIB_SECTORS - 1, MIB_SECTORS, 32 * MIB_SECTORS]),
 )
 def test_windows_are_never_empty_nor_beyond_the_end(
     lo: int, size: int, ten: bool, most: int
 ) -> None:
     """A window ends on a bitmap chunk (1 MiB here), unless a chunk exceeds the largest window."""
-    state = mirror(level=10 if ten else 1)
+    state = running_array(level=10 if ten else 1)
     hi = window_end(state, lo, size, most)
-    grain = MIB if most >= MIB else 128
-    assert lo < hi <= 64 * MIB
+    grain = MIB_SECTORS if most >= MIB_SECTORS else 128
+    assert lo < hi <= 64 * MIB_SECTORS
     assert hi % grain == 0
     assert hi - lo <= max(size, grain)
 
@@ -41,7 +46,7 @@ def test_windows_are_never_empty_nor_beyond_the_end(
 )
 def test_window_sizes_stay_within_their_limits(size: int, window: int, held_ms: int) -> None:
     limits = SyncLimits()
-    after = adapted(size, min(window, size), held_ms, 100, limits)
+    after = next_window_size(size, min(window, size), held_ms, 100, limits)
     assert limits.window_min_sectors <= after <= limits.window_max_sectors
     if held_ms > 100:
         assert after <= size
@@ -51,117 +56,125 @@ def test_window_sizes_stay_within_their_limits(size: int, window: int, held_ms: 
 
 
 def test_the_pace_keeps_the_speed() -> None:
-    assert pace_ms(2048, 1024) == 1000
-    assert pace_ms(2048, 0) == 0
+    assert min_duration_ms(2048, 1024) == 1000
+    assert min_duration_ms(2048, 0) == 0
 
 
-class Disks:
+class SyncModel:
     """A model of a sync on disks with a given speed, a fixed cost per window, and varying load."""
 
     def __init__(self, fixed_ms: int, mib_per_s: int, limits: SyncLimits | None = None) -> None:
         self.fixed_ms, self.mib_per_s = fixed_ms, mib_per_s
         self.env = Env(N1, "one", Timing(), seed=1)
-        self.pace = Pace(self.env, limits or SyncLimits())
-        self.held_ms: list[int] = []
-        self._dice = random.Random(1)
+        self.pace = WindowPacer(self.env, limits or SyncLimits())
+        self.suspended_ms: list[int] = []
+        self._rng = random.Random(1)
         self._complete = 0
         self._announced_ms: dict[int, int] = {}
 
     def copy(self, windows: int) -> int:
         """Copy `windows` windows, announcing each one ahead, and return the speed in MiB/s."""
         begun_ms, begun = self.env.now_ms, self._complete
-        state = replace(mirror(), size_sectors=1 << 40)
+        state = replace(running_array(), size_sectors=1 << 40)
         for number in range(windows):
             if not self._announced_ms:
                 self._announce_from(state, self._complete)
             hi = min(self._announced_ms)
             self._announce_from(state, hi)
-            self.pace.begins()
+            self.pace.on_copy_started()
             busy = 1.5 if number // 50 % 2 else 1.0
-            copying_ms = (hi - self._complete) * 1000 / self.mib_per_s / MIB
-            needed_ms = self.fixed_ms * self._dice.lognormvariate(0, 0.5) + copying_ms
+            copying_ms = (hi - self._complete) * 1000 / self.mib_per_s / MIB_SECTORS
+            needed_ms = self.fixed_ms * self._rng.lognormvariate(0, 0.5) + copying_ms
             self.env.now_ms += int(needed_ms * busy)
-            self.pace.copied(self._complete, hi)
-            self.held_ms.append(self.env.now_ms - self._announced_ms.pop(hi))
+            self.pace.on_copied(self._complete, hi)
+            self.suspended_ms.append(self.env.now_ms - self._announced_ms.pop(hi))
             self._complete = hi
-        return (self._complete - begun) * 1000 // MIB // (self.env.now_ms - begun_ms)
+        return (self._complete - begun) * 1000 // MIB_SECTORS // (self.env.now_ms - begun_ms)
 
     def _announce_from(self, state: ArrayState, lo: int) -> None:
         hi = self.pace.window_end(state, lo)
         self._announced_ms[hi] = self.env.now_ms
-        self.pace.announced(self._complete, hi, self.env.now_ms)
+        self.pace.on_announced(self._complete, hi, self.env.now_ms)
 
 
-def test_windows_are_held_as_long_as_meant() -> None:
-    disks = Disks(fixed_ms=5, mib_per_s=150)
+def test_windows_are_suspended_for_about_the_target_time() -> None:
+    disks = SyncModel(fixed_ms=5, mib_per_s=150)
     disks.copy(50)
     assert disks.copy(400) > 100
-    assert 80 <= median(disks.held_ms[50:]) <= 120
+    assert 80 <= median(disks.suspended_ms[50:]) <= 120
 
 
 def test_no_trial_exceeds_the_greatest_window() -> None:
-    limits = SyncLimits(2 * MIB, 3 * MIB, 2 * MIB)
-    disks = Disks(fixed_ms=5, mib_per_s=150, limits=limits)
+    limits = SyncLimits(2 * MIB_SECTORS, 3 * MIB_SECTORS, 2 * MIB_SECTORS)
+    disks = SyncModel(fixed_ms=5, mib_per_s=150, limits=limits)
     ends = []
     for _ in range(40):
         before = disks._complete
         disks.copy(1)
         ends.append(disks._complete - before)
-    assert max(ends) <= 3 * MIB
+    assert max(ends) <= 3 * MIB_SECTORS
 
 
 @pytest.mark.parametrize("fixed_ms", [60, 120, 200])
 def test_disks_that_are_slow_to_flush_are_copied_all_the_same(fixed_ms: int) -> None:
     """Windows that copy for less than the fixed cost would barely shorten the suspension."""
-    disks = Disks(fixed_ms, mib_per_s=150)
+    disks = SyncModel(fixed_ms, mib_per_s=150)
     disks.copy(50)
     assert disks.copy(400) > 30
-    assert median(disks.held_ms[50:]) <= 6 * fixed_ms
+    assert median(disks.suspended_ms[50:]) <= 6 * fixed_ms
 
 
-def test_no_window_is_meant_to_last_as_long_as_its_deadline() -> None:
-    disks = Disks(fixed_ms=1000, mib_per_s=20)
+def test_a_windows_duration_stays_below_its_deadline() -> None:
+    disks = SyncModel(fixed_ms=1000, mib_per_s=20)
     disks.copy(50)
     disks.copy(200)
-    assert median(disks.held_ms[50:]) <= disks.env.timing.hold_deadline_ms
+    assert median(disks.suspended_ms[50:]) <= disks.env.timing.hold_deadline_ms
 
 
 def test_idle_nodes_get_nearly_the_speed_of_the_disks():
     """The fixed cost is only 5% of a 667 ms window, even if md does not run one window ahead."""
-    disks = Disks(fixed_ms=30, mib_per_s=150, limits=SyncLimits(window_max_sectors=256 * MIB))
+    disks = SyncModel(
+        fixed_ms=30, mib_per_s=150, limits=SyncLimits(window_max_sectors=256 * MIB_SECTORS)
+    )
     disks.pace.idle = True
     assert disks.copy(40) > 0.93 * 150
-    assert 1200 < median(disks.held_ms) < max(disks.held_ms) < 1600, "two windows' time"
+    assert 1200 < median(disks.suspended_ms) < max(disks.suspended_ms) < 1600, "two windows' time"
     disks.pace.idle = False
     disks.copy(10)
-    assert max(disks.held_ms[42:]) < 500, "only the windows already announced are long"
+    assert max(disks.suspended_ms[42:]) < 500, "only the windows already announced are long"
 
 
 @pytest.mark.parametrize("idle", [False, True])
 def test_clean_windows_do_not_grow_to_the_limit(idle):
     env = Env(N1, "one", Timing(), seed=1)
-    pace, state = Pace(env, SyncLimits(window_max_sectors=1024 * MIB)), mirror()
+    pace, state = (
+        WindowPacer(env, SyncLimits(window_max_sectors=1024 * MIB_SECTORS)),
+        running_array(),
+    )
     pace.idle, lo = idle, 0
     for _ in range(100):
         hi = pace.window_end(replace(state, size_sectors=1 << 40), lo)
-        assert hi - lo <= 40 * MIB
-        pace.begins()
+        assert hi - lo <= 40 * MIB_SECTORS
+        pace.on_copy_started()
         env.now_ms += 1
-        pace.copied(lo, hi, 128)
+        pace.on_copied(lo, hi, 128)
         lo = hi
 
 
 def test_a_speed_limit_keeps_windows_small_whatever_the_bitmap_chunk():
-    pace = Pace(Env(N1, "one", Timing(), seed=1), SyncLimits(speed_max_kib=20480))
+    pace = WindowPacer(Env(N1, "one", Timing(), seed=1), SyncLimits(speed_max_kib=20480))
     pace.idle = True
     for chunk_mib in (1, 16, 64):
         assert (
-            pace.window_end(replace(mirror(), bitmap_chunk_sectors=chunk_mib * MIB), 0) == 5 * MIB
+            pace.window_end(
+                replace(running_array(), bitmap_chunk_sectors=chunk_mib * MIB_SECTORS), 0
+            )
+            == 5 * MIB_SECTORS
         )
 
 
 def test_a_node_is_idle_five_seconds_after_its_last_write():
-    activity = Activity()
+    activity = WriteActivity()
     samples = [(0, 0), (3, 100), (3, 5099), (3, 5100), (4, 5200), (None, 20_000), (None, 30_000)]
     seen = [activity.sample(*one) or activity.idle for one in samples]
     assert seen == [True, False, False, True, False, False, False]

@@ -9,16 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.config.fencing import Agent
+from mdcluster.config.fencing import AgentSettings
 from mdcluster.core.effects import NEVER, Fence
-from mdcluster.core.events import Fenced, FenceWaits
-from mdcluster.core.model import Life, NodeId
+from mdcluster.core.events import Fenced, FencePending
+from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.timing import Timing
 from mdcluster.fence import program
-from mdcluster.fence.agent import RESTART_MS, AgentFence
-from mdcluster.fence.bytime import WatchdogFence
+from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.chain import FenceChain
-from mdcluster.fence.provider import Confirmed, Waits
+from mdcluster.fence.passive import WatchdogFence
+from mdcluster.fence.provider import RESTART_GRACE_MS, Confirmed, NotConfirmed
 
 SETTLE_MS = 5000
 Script = Callable[[str], Path]
@@ -50,174 +50,185 @@ def script(tmp_path: Path) -> Script:
     return make
 
 
-OFF = 'if [ "$action" = off ]; then touch off; exit 0; fi\n[ -e off ] && exit 2; exit 0'
+WORKING_AGENT = 'if [ "$action" = off ]; then touch off; exit 0; fi\n[ -e off ] && exit 2; exit 0'
 
 
-def ask(name: str = "c", succeeded_ms: int = NEVER, boot: str = "1") -> Fence:
-    return Fence(Life(NodeId("uuid-of-c"), boot), name, 0, succeeded_ms)
+def fence_request(name: str = "c", succeeded_ms: int = NEVER, boot: str = "1") -> Fence:
+    return Fence(Incarnation(NodeId("uuid-of-c"), boot), name, 0, succeeded_ms)
 
 
-def agent(command: Path, deadline_ms: int = 20_000) -> Agent:
+def agent(command: Path, deadline_ms: int = 20_000) -> AgentSettings:
     nodes = {"c": {"plug": "7", "ip": "10.0.0.3"}, "b": {"plug": "6"}}
-    return Agent(command, {"ip": "10.0.0.1", "password": "secret"}, nodes, deadline_ms)
+    return AgentSettings(command, {"ip": "10.0.0.1", "password": "secret"}, nodes, deadline_ms)
 
 
-def fence(command: Path, clock: Clock | None = None, deadline_ms: int = 20_000) -> AgentFence:
+def agent_fence(command: Path, clock: Clock | None = None, deadline_ms: int = 20_000) -> AgentFence:
     return AgentFence(agent(command, deadline_ms), 0, clock or Clock())
 
 
-def ran(tmp_path: Path) -> list[str]:
+def actions_run(tmp_path: Path) -> list[str]:
     path = tmp_path / "ran"
     return path.read_text().split() if path.exists() else []
 
 
-async def why(provider: AgentFence, asked: Fence | None = None) -> str:
-    said = await provider.fence(asked or ask())
-    assert isinstance(said, Waits)
+async def wait_reason(provider: AgentFence, asked: Fence | None = None) -> str:
+    said = await provider.fence(asked or fence_request())
+    assert isinstance(said, NotConfirmed)
     return said.why
 
 
 async def test_off_and_verified(script: Script, tmp_path: Path) -> None:
-    provider = fence(script('echo "$options" >given\necho "$@" >arguments\n' + OFF))
-    said = await provider.fence(ask())
+    provider = agent_fence(script('echo "$options" >given\necho "$@" >arguments\n' + WORKING_AGENT))
+    said = await provider.fence(fence_request())
     assert said == Confirmed("fence_test has switched c off")
-    assert ran(tmp_path) == ["off", "status"]
+    assert actions_run(tmp_path) == ["off", "status"]
     given = (tmp_path / "given").read_text().split()
     assert given == ["action=status", "nodename=c", "ip=10.0.0.3", "password=secret", "plug=7"]
     assert (tmp_path / "arguments").read_text() == "\n"
 
 
-async def test_what_a_host_sent_is_waited_for_and_nothing_is_done_twice(
+async def test_writes_in_flight_are_waited_for_without_a_second_power_off(
     script: Script, tmp_path: Path
 ) -> None:
     clock = Clock()
-    provider = AgentFence(agent(script(OFF)), SETTLE_MS, clock)
-    assert "c is off; 5000 ms more" in await why(provider)
+    provider = AgentFence(agent(script(WORKING_AGENT)), SETTLE_MS, clock)
+    assert "c is off; 5000 ms more" in await wait_reason(provider)
     clock.now_ms += SETTLE_MS - 1
-    assert "c is off; 1 ms more" in await why(provider)
+    assert "c is off; 1 ms more" in await wait_reason(provider)
     clock.now_ms += 1
     # The fence is confirmed even if the host has booted again in the meantime.
-    assert isinstance(await provider.fence(ask(succeeded_ms=1)), Confirmed)
-    assert ran(tmp_path) == ["off", "status"]
+    assert isinstance(await provider.fence(fence_request(succeeded_ms=1)), Confirmed)
+    assert actions_run(tmp_path) == ["off", "status"]
 
 
 async def test_an_agent_that_was_wrong_is_asked_again(script: Script, tmp_path: Path) -> None:
     """The host answered after the agent reported it off, so that report proves nothing now."""
     clock = Clock()
-    provider = fence(script(OFF), clock)
-    assert isinstance(await provider.fence(ask()), Confirmed)
-    later = replace(ask(), heard_ms=clock.now_ms + 1)
-    for next_life in (replace(later, closed=True), replace(later, succeeded_ms=later.heard_ms)):
-        assert isinstance(await provider.fence(next_life), Confirmed)
-    assert ran(tmp_path) == ["off", "status"]
+    provider = agent_fence(script(WORKING_AGENT), clock)
+    assert isinstance(await provider.fence(fence_request()), Confirmed)
+    later = replace(fence_request(), last_request_ms=clock.now_ms + 1)
+    for next_incarnation in (
+        replace(later, daemon_exited=True),
+        replace(later, successor_seen_ms=later.last_request_ms),
+    ):
+        assert isinstance(await provider.fence(next_incarnation), Confirmed)
+    assert actions_run(tmp_path) == ["off", "status"]
     assert isinstance(await provider.fence(later), Confirmed)
-    assert ran(tmp_path) == ["off", "status"] * 2
+    assert actions_run(tmp_path) == ["off", "status"] * 2
 
 
 async def test_status_is_asked_until_it_is_off(script: Script, tmp_path: Path) -> None:
-    provider = fence(script('[ "$action" = off ] && exit 0\n[ $(wc -l <ran) -ge 4 ] && exit 2'))
-    assert isinstance(await provider.fence(ask()), Confirmed)
-    assert ran(tmp_path) == ["off", "status", "status", "status"]
+    provider = agent_fence(
+        script('[ "$action" = off ] && exit 0\n[ $(wc -l <ran) -ge 4 ] && exit 2')
+    )
+    assert isinstance(await provider.fence(fence_request()), Confirmed)
+    assert actions_run(tmp_path) == ["off", "status", "status", "status"]
 
 
 @pytest.mark.parametrize("code", [0, 1])
 async def test_only_off_is_believed(script: Script, code: int) -> None:
-    provider = fence(script(f'[ "$action" = off ] || exit {code}'), deadline_ms=500)
-    text = await why(provider)
+    provider = agent_fence(script(f'[ "$action" = off ] || exit {code}'), deadline_ms=500)
+    text = await wait_reason(provider)
     assert f"does not report c as off: status: exit code {code}" in text
 
 
 async def test_without_verification_the_exit_code_is_enough(script: Script, tmp_path: Path) -> None:
     settings = replace(agent(script('[ "$action" = off ]')), verify=False)
-    assert isinstance(await AgentFence(settings, 0, Clock()).fence(ask()), Confirmed)
-    assert ran(tmp_path) == ["off"]
+    assert isinstance(await AgentFence(settings, 0, Clock()).fence(fence_request()), Confirmed)
+    assert actions_run(tmp_path) == ["off"]
 
 
-async def test_a_failure_is_told_and_tried_again_after_pauses_that_grow(
+async def test_a_failure_is_reported_and_retried_with_backoff(
     script: Script, tmp_path: Path
 ) -> None:
     clock = Clock()
-    provider = fence(script("echo 'first line'; echo 'no \x1broute' >&2; exit 1"), clock)
-    told = await why(provider)
+    provider = agent_fence(script("echo 'first line'; echo 'no \x1broute' >&2; exit 1"), clock)
+    told = await wait_reason(provider)
     assert told == "fence_test could not switch c off: exit code 1 (no ?route)"
-    assert await why(provider) == f"{told}; retrying in 2 s"
-    assert len(ran(tmp_path)) == 1
+    assert await wait_reason(provider) == f"{told}; retrying in 2 s"
+    assert len(actions_run(tmp_path)) == 1
     for pause_ms in (2000, 4000, 8000, 16_000, 32_000, 60_000, 60_000):
         clock.now_ms += pause_ms - 1
-        assert await why(provider) == f"{told}; retrying in 1 s"
+        assert await wait_reason(provider) == f"{told}; retrying in 1 s"
         clock.now_ms += 1
-        assert await why(provider) == told
-    assert len(ran(tmp_path)) == 8
+        assert await wait_reason(provider) == told
+    assert len(actions_run(tmp_path)) == 8
 
 
 async def test_a_success_after_failures_counts(script: Script, tmp_path: Path) -> None:
     clock = Clock()
-    provider = fence(script("[ -e works ] || exit 1\n" + OFF), clock)
-    await why(provider)
+    provider = agent_fence(script("[ -e works ] || exit 1\n" + WORKING_AGENT), clock)
+    await wait_reason(provider)
     (tmp_path / "works").touch()
     clock.now_ms += 2000
-    assert isinstance(await provider.fence(ask()), Confirmed)
+    assert isinstance(await provider.fence(fence_request()), Confirmed)
 
 
 async def test_a_host_without_options_of_its_own_is_not_touched(
     script: Script, tmp_path: Path
 ) -> None:
-    assert "no [fence.agent.nodes.d]" in await why(fence(script(OFF)), ask("d"))
-    assert ran(tmp_path) == []
+    assert "no [fence.agent.nodes.d]" in await wait_reason(
+        agent_fence(script(WORKING_AGENT)), fence_request("d")
+    )
+    assert actions_run(tmp_path) == []
 
 
 async def test_a_host_that_booted_again_is_not_touched(script: Script, tmp_path: Path) -> None:
-    assert "has restarted" in await why(fence(script(OFF)), ask(succeeded_ms=3))
-    assert ran(tmp_path) == []
+    assert "has restarted" in await wait_reason(
+        agent_fence(script(WORKING_AGENT)), fence_request(succeeded_ms=3)
+    )
+    assert actions_run(tmp_path) == []
 
 
-async def test_one_that_hangs_is_killed_with_its_children(script: Script, tmp_path: Path) -> None:
-    provider = fence(script("sleep 1000 & echo $! >child; echo $$ >self; wait"), deadline_ms=500)
-    assert "timed out after 0.5 s, killed" in await why(provider)
+async def test_a_hanging_agent_is_killed_with_its_children(script: Script, tmp_path: Path) -> None:
+    provider = agent_fence(
+        script("sleep 1000 & echo $! >child; echo $$ >self; wait"), deadline_ms=500
+    )
+    assert "timed out after 0.5 s, killed" in await wait_reason(provider)
     for name in ("self", "child"):
         _assert_gone(int((tmp_path / name).read_text()))
 
 
-async def test_one_that_ignores_sigterm_is_killed(
+async def test_an_agent_that_ignores_sigterm_is_killed(
     script: Script, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(program, "TERM_S", 0.2)
+    monkeypatch.setattr(program, "KILL_WAIT_S", 0.2)
     text = "trap '' TERM INT; echo $$ >self; while :; do sleep 0.05; done"
-    assert "timed out after 0.5 s" in await why(fence(script(text), deadline_ms=500))
+    assert "timed out after 0.5 s" in await wait_reason(agent_fence(script(text), deadline_ms=500))
     _assert_gone(int((tmp_path / "self").read_text()))
 
 
-async def test_one_that_floods_is_killed(script: Script, tmp_path: Path) -> None:
-    text = await why(fence(script("echo $$ >self; exec yes"), deadline_ms=20_000))
+async def test_an_agent_that_floods_its_output_is_killed(script: Script, tmp_path: Path) -> None:
+    text = await wait_reason(agent_fence(script("echo $$ >self; exec yes"), deadline_ms=20_000))
     assert f"more than {program.OUTPUT_MAX} bytes of output, killed" in text
     _assert_gone(int((tmp_path / "self").read_text()))
 
 
-async def test_one_that_leaves_somebody_with_its_output_has_ended(script: Script) -> None:
-    provider = fence(script('setsid sleep 3 &\n[ "$action" = off ] && exit 0; exit 2'))
-    assert isinstance(await provider.fence(ask()), Confirmed)
+async def test_an_agent_has_ended_although_a_child_holds_its_output(script: Script) -> None:
+    provider = agent_fence(script('setsid sleep 3 &\n[ "$action" = off ] && exit 0; exit 2'))
+    assert isinstance(await provider.fence(fence_request()), Confirmed)
 
 
-async def test_one_that_dies_by_a_signal_has_failed(script: Script) -> None:
-    assert "killed by signal 15" in await why(fence(script("kill -TERM $$; sleep 9")))
+async def test_an_agent_killed_by_a_signal_has_failed(script: Script) -> None:
+    assert "killed by signal 15" in await wait_reason(agent_fence(script("kill -TERM $$; sleep 9")))
 
 
-async def test_one_that_does_not_read_is_no_trouble(tmp_path: Path) -> None:
-    assert "exit code 1" in await why(fence(Path("/bin/false")))
+async def test_an_agent_may_ignore_its_input(tmp_path: Path) -> None:
+    assert "exit code 1" in await wait_reason(agent_fence(Path("/bin/false")))
 
 
-async def test_one_that_cannot_be_run_is_told(tmp_path: Path) -> None:
-    assert "cannot be run: No such file" in await why(fence(tmp_path / "none"))
+async def test_an_agent_that_cannot_be_run_is_reported(tmp_path: Path) -> None:
+    assert "cannot be run: No such file" in await wait_reason(agent_fence(tmp_path / "none"))
     (tmp_path / "text").touch()
-    assert "cannot be run: Permission denied" in await why(fence(tmp_path / "text"))
+    assert "cannot be run: Permission denied" in await wait_reason(agent_fence(tmp_path / "text"))
 
 
 async def test_no_descriptor_is_lost(script: Script) -> None:
-    provider = fence(script("exit 1"))
-    await why(provider)
+    provider = agent_fence(script("exit 1"))
+    await wait_reason(provider)
     before = len(os.listdir("/proc/self/fd"))
     for boot in range(5):
-        await why(provider, ask(boot=f"b{boot}"))
+        await wait_reason(provider, fence_request(boot=f"b{boot}"))
     assert len(os.listdir("/proc/self/fd")) == before
 
 
@@ -226,10 +237,10 @@ async def test_where_the_agent_fails_the_watchdog_follows(script: Script) -> Non
     clock, timing = Clock(), Timing(watchdog_ms=10_000)
     fence_ms = timing.watchdog_fence_ms
     assert fence_ms is not None
-    chain = FenceChain([fence(script("exit 1"), clock), WatchdogFence(timing, clock)])
-    asked = replace(ask(), heard_ms=clock.now_ms)
+    chain = FenceChain([agent_fence(script("exit 1"), clock), WatchdogFence(timing, clock)])
+    asked = replace(fence_request(), last_request_ms=clock.now_ms)
     said = await chain.fence(asked)
-    assert isinstance(said, FenceWaits)
+    assert isinstance(said, FencePending)
     assert "agent: fence_test could not switch c off: exit code 1; watchdog: " in said.why
     assert f"watchdog: {fence_ms} ms more" in said.why
     clock.now_ms += fence_ms
@@ -251,23 +262,23 @@ def _assert_gone(pid: int) -> None:
 async def test_a_host_whose_daemon_may_be_restarted_is_left_on(script: Script) -> None:
     """Otherwise a rolling upgrade would power off one host after the other."""
     clock = Clock()
-    fence = AgentFence(agent(script(OFF)), 0, clock)
-    ended = replace(ask(), heard_ms=clock.now_ms, closed=True)
-    clock.now_ms += RESTART_MS - 1
+    fence = AgentFence(agent(script(WORKING_AGENT)), 0, clock)
+    ended = replace(fence_request(), last_request_ms=clock.now_ms, daemon_exited=True)
+    clock.now_ms += RESTART_GRACE_MS - 1
     said = await fence.fence(ended)
-    assert isinstance(said, Waits) and "may start for 1 ms" in said.why
-    assert isinstance(await fence.fence(replace(ended, closed=False)), Confirmed)
+    assert isinstance(said, NotConfirmed) and "may start for 1 ms" in said.why
+    assert isinstance(await fence.fence(replace(ended, daemon_exited=False)), Confirmed)
 
 
-async def test_but_not_for_ever(script: Script) -> None:
+async def test_a_host_whose_daemon_does_not_restart_is_switched_off(script: Script) -> None:
     clock = Clock()
-    fence = AgentFence(agent(script(OFF)), 0, clock)
-    ended = replace(ask(), heard_ms=clock.now_ms, closed=True)
-    clock.now_ms += RESTART_MS
+    fence = AgentFence(agent(script(WORKING_AGENT)), 0, clock)
+    ended = replace(fence_request(), last_request_ms=clock.now_ms, daemon_exited=True)
+    clock.now_ms += RESTART_GRACE_MS
     assert isinstance(await fence.fence(ended), Confirmed)
 
 
 async def test_a_plug_that_two_nodes_share_is_never_switched(script, tmp_path):
-    copied = replace(agent(script(OFF)), nodes={"b": {"plug": "6"}, "c": {"plug": "6"}})
-    assert "b has the same plug" in await why(AgentFence(copied, 0, Clock()))
-    assert ran(tmp_path) == []
+    copied = replace(agent(script(WORKING_AGENT)), nodes={"b": {"plug": "6"}, "c": {"plug": "6"}})
+    assert "b has the same plug" in await wait_reason(AgentFence(copied, 0, Clock()))
+    assert actions_run(tmp_path) == []

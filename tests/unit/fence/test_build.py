@@ -6,7 +6,13 @@ import pytest
 
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings, parse_settings
-from mdcluster.fence.build import absent, check_names, described, providers, settle_ms
+from mdcluster.fence.build import (
+    build_providers,
+    check_names,
+    describe_fencing,
+    host_fencing_problems,
+    settle_ms,
+)
 
 AGENT = """
 [timing]
@@ -22,13 +28,19 @@ beta = {}
 
 
 def test_providers_come_in_the_order_of_the_settings() -> None:
-    assert [p.name for p in providers(Settings())] == ["process"]
-    assert [p.name for p in providers(parse_settings(AGENT))] == ["process", "agent", "watchdog"]
+    assert [p.name for p in build_providers(Settings())] == ["process"]
+    assert [p.name for p in build_providers(parse_settings(AGENT))] == [
+        "process",
+        "agent",
+        "watchdog",
+    ]
 
 
-def test_what_was_sent_before_is_waited_for_as_long_as_after_any_end() -> None:
+def test_the_settle_time_defaults_to_the_write_settle_time() -> None:
     settings = parse_settings(AGENT)
-    assert settle_ms(settings) == settings.timing.landed_ms > settings.timing.device_timeout_ms
+    assert (
+        settle_ms(settings) == settings.timing.write_settle_ms > settings.timing.device_timeout_ms
+    )
     at_once = parse_settings(
         AGENT.replace("[fence.agent.nodes]", "settle_ms = 0\n[fence.agent.nodes]")
     )
@@ -43,15 +55,15 @@ def test_names_are_those_of_clusterips() -> None:
         check_names(settings, ["alpha", "bet"])
 
 
-def test_what_is_named_and_not_there_is_told() -> None:
-    (agent,) = absent(parse_settings(AGENT))
+def test_a_missing_agent_is_reported() -> None:
+    (agent,) = host_fencing_problems(parse_settings(AGENT))
     assert "/usr/sbin/fence_x is not an executable program" in agent
     there = AGENT.replace("/usr/sbin/fence_x", "/bin/sh")
-    assert not [*absent(Settings()), *absent(parse_settings(there))]
+    assert not [*host_fencing_problems(Settings()), *host_fencing_problems(parse_settings(there))]
 
 
-def test_people_are_told_how_a_silent_node_is_fenced() -> None:
-    text = "\n".join(described(parse_settings(AGENT)))
+def test_the_providers_are_described_in_order() -> None:
+    text = "\n".join(describe_fencing(parse_settings(AGENT)))
     assert "agent: /usr/sbin/fence_x has switched it off and reports it as off" in text
     assert "for alpha, beta" in text
     assert "watchdog: its watchdog has reset it: 63555 ms of silence" in text
@@ -68,7 +80,7 @@ def test_people_are_told_how_a_silent_node_is_fenced() -> None:
         ("", "", []),
     ],
 )
-def test_systemd_may_keep_a_host_alive_that_others_take_for_dead(
+def test_systemd_settings_that_defeat_the_watchdog_are_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reboot: str, sleep: str, cures: list[str]
 ) -> None:
     """By default, systemd feeds the watchdog during a reboot and allows the host to suspend."""
@@ -79,6 +91,6 @@ def test_systemd_may_keep_a_host_alive_that_others_take_for_dead(
     systemctl.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     there = AGENT.replace("/dev/watchdog", "/dev/null").replace("/usr/sbin/fence_x", "/bin/sh")
-    found = [*absent(parse_settings(there))]
+    found = [*host_fencing_problems(parse_settings(there))]
     assert len(found) == len(cures)
     assert all(cure in one for cure, one in zip(cures, found, strict=True))

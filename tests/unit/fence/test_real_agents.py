@@ -7,42 +7,42 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.config.fencing import Agent
+from mdcluster.config.fencing import AgentSettings
 from mdcluster.core.events import Fenced
 from mdcluster.core.timing import Timing
 from mdcluster.fence import checks, monitor, program
 from mdcluster.fence.agent import AgentFence
-from mdcluster.fence.bytime import WatchdogFence
+from mdcluster.fence.agent_metadata import read_metadata
 from mdcluster.fence.chain import FenceChain
-from mdcluster.fence.metadata import read_metadata
-from mdcluster.fence.provider import Confirmed, Observer
-from tests.unit.fence.test_agent import Clock, ask, why
-from tests.unit.md.port_suite import until
+from mdcluster.fence.passive import WatchdogFence
+from mdcluster.fence.provider import Confirmed, FenceObserver
+from tests.unit.fence.test_agent import Clock, fence_request, wait_reason
+from tests.unit.md.driver_suite import wait_until
 
 pytestmark = pytest.mark.extended
 
 DUMMY = Path("/usr/sbin/fence_dummy")
 
 
-class Recorder(Observer):
+class Recorder(FenceObserver):
     def __init__(self):
         self.seen = []
 
-    def started(self, ask, what):
+    def action_started(self, ask, what):
         self.seen.append("started")
 
-    def ran(self, name, provider, action, result):
+    def command_finished(self, name, provider, action, result):
         self.seen.append(action)
 
 
 @pytest.fixture
-def power(tmp_path):
+def power_state_file(tmp_path):
     (tmp_path / "power").write_text("on")
     return tmp_path / "power"
 
 
 def dummy(power, **options):
-    return Agent(DUMMY, options, {"c": {"status_file": str(power)}})
+    return AgentSettings(DUMMY, options, {"c": {"status_file": str(power)}})
 
 
 @pytest.mark.parametrize(
@@ -57,9 +57,11 @@ async def test_agents_that_would_confirm_falsely_are_refused(tmp_path, name, act
     only_metadata = tmp_path / name
     only_metadata.write_text(f"#!/bin/sh\nexec /usr/sbin/{name} -o metadata\n")
     only_metadata.chmod(0o755)
-    fence = AgentFence(Agent(only_metadata, {}, {"c": {}}, action=action), 0, inspect=True)
+    fence = AgentFence(
+        AgentSettings(only_metadata, {}, {"c": {}}, action=action), 0, read_agent_metadata=True
+    )
     await fence.metadata()
-    assert refusal in await why(fence)
+    assert refusal in await wait_reason(fence)
 
 
 @pytest.mark.parametrize(
@@ -69,11 +71,11 @@ async def test_agents_that_would_confirm_falsely_are_refused(tmp_path, name, act
         ("fence_ilo4", {"lanplus": "0", "power_wait": "0"}, ["lanplus=0", "power_wait=0"]),
     ],
 )
-async def test_a_flag_that_is_off_is_sent_only_against_a_default(tmp_path, name, options, sent):
+async def test_a_false_flag_is_sent_only_to_override_a_default(tmp_path, name, options, sent):
     spy = tmp_path / name
     spy.write_text(f"#!/bin/sh\ncat >{tmp_path}/input\nexec /usr/sbin/{name} -o metadata\n")
     spy.chmod(0o755)
-    fence = AgentFence(Agent(spy, options, {"c": {}}), 0, inspect=True)
+    fence = AgentFence(AgentSettings(spy, options, {"c": {}}), 0, read_agent_metadata=True)
     await fence.metadata()
     await fence.status("c")
     assert (tmp_path / "input").read_text().split() == ["action=status", "nodename=c", *sent]
@@ -84,59 +86,64 @@ def test_an_agent_without_a_status_action_draws_a_warning(tmp_path, name, warned
     only_metadata = tmp_path / name
     only_metadata.write_text(f"#!/bin/sh\nexec /usr/sbin/{name} -o metadata\n")
     only_metadata.chmod(0o755)
-    agent = Agent(only_metadata, {}, {"c": {}})
+    agent = AgentSettings(only_metadata, {}, {"c": {}})
     warnings = "".join(checks.agent_warnings(agent, checks.metadata_of(agent), None))
     assert ("no status action" in warnings) is warned
 
 
-async def test_the_deadline_outlasts_the_agents_own_timeouts(power):
+async def test_the_deadline_outlasts_the_agents_own_timeouts(power_state_file):
     metadata = await read_metadata(DUMMY)
     assert metadata.defaults["power_timeout"] == "20"
-    assert metadata.deadline_ms(dummy(power), "c") == 38_000
-    assert metadata.deadline_ms(dummy(power, power_timeout="150"), "c") == 168_000
+    assert metadata.deadline_ms(dummy(power_state_file), "c") == 38_000
+    assert metadata.deadline_ms(dummy(power_state_file, power_timeout="150"), "c") == 168_000
 
 
-async def test_a_node_that_returns_within_the_delay_is_spared(power):
+async def test_a_node_that_returns_within_the_delay_is_spared(power_state_file):
     clock, recorder = Clock(), Recorder()
-    fence = AgentFence(dummy(power, delay="400"), 0, clock, observer=recorder)
-    assert "400000 ms left" in await why(fence)
+    fence = AgentFence(dummy(power_state_file, delay="400"), 0, clock, observer=recorder)
+    assert "400000 ms left" in await wait_reason(fence)
     clock.now_ms += 400_000
-    silent_again = replace(ask(), heard_ms=clock.now_ms)
-    assert "400000 ms left" in await why(fence, silent_again)
-    assert (power.read_text(), recorder.seen) == ("on", [])
+    silent_again = replace(fence_request(), last_request_ms=clock.now_ms)
+    assert "400000 ms left" in await wait_reason(fence, silent_again)
+    assert (power_state_file.read_text(), recorder.seen) == ("on", [])
     clock.now_ms += 400_000
     assert isinstance(await fence.fence(silent_again), Confirmed)
-    assert (power.read_text(), recorder.seen) == ("off", ["started", "off", "status"])
+    assert (power_state_file.read_text(), recorder.seen) == ("off", ["started", "off", "status"])
 
 
-async def test_reboot_is_off_then_on(power):
+async def test_reboot_is_off_then_on(power_state_file):
     recorder = Recorder()
-    fence = AgentFence(replace(dummy(power), action="reboot"), 0, observer=recorder)
-    assert isinstance(await fence.fence(ask()), Confirmed)
-    await until(lambda: "on" in recorder.seen)
-    assert (power.read_text(), recorder.seen) == ("on", ["started", "off", "status", "on"])
+    fence = AgentFence(replace(dummy(power_state_file), action="reboot"), 0, observer=recorder)
+    assert isinstance(await fence.fence(fence_request()), Confirmed)
+    await wait_until(lambda: "on" in recorder.seen)
+    assert (power_state_file.read_text(), recorder.seen) == (
+        "on",
+        ["started", "off", "status", "on"],
+    )
 
 
-async def test_an_agent_that_calls_a_running_node_off_confirms_nothing(power, caplog, monkeypatch):
+async def test_an_agent_that_calls_a_running_node_off_confirms_nothing(
+    power_state_file, caplog, monkeypatch
+):
     monkeypatch.setattr(monitor, "POLL_S", 0.01)
-    power.unlink()
+    power_state_file.unlink()
     clock = Clock()
-    fence = AgentFence(dummy(power), 0, clock)
+    fence = AgentFence(dummy(power_state_file), 0, clock)
     monitoring = asyncio.create_task(fence.monitor(lambda: {"c"}, lambda: 1))
-    await until(lambda: "running node c" in caplog.text)
+    await wait_until(lambda: "running node c" in caplog.text)
     monitoring.cancel()
     clock.now_ms += 1000
-    silent = replace(ask(), heard_ms=clock.now_ms)
-    assert "not trusted" in await why(fence, silent)
-    reloaded = AgentFence(replace(dummy(power), settle_ms=1), 0, clock)
+    silent = replace(fence_request(), last_request_ms=clock.now_ms)
+    assert "not trusted" in await wait_reason(fence, silent)
+    reloaded = AgentFence(replace(dummy(power_state_file), settle_ms=1), 0, clock)
     reloaded.inherit(fence)
     monitoring = asyncio.create_task(reloaded.monitor(set, lambda: 1))
     await asyncio.sleep(0)
-    assert "not trusted" in await why(reloaded, silent)
+    assert "not trusted" in await wait_reason(reloaded, silent)
     monitoring.cancel()
-    power.write_text("on")
+    power_state_file.write_text("on")
     clock.now_ms += 2000
-    assert "about to run" in await why(fence, silent)
+    assert "about to run" in await wait_reason(fence, silent)
     assert isinstance(await fence.fence(silent), Confirmed)
 
 
@@ -144,9 +151,9 @@ async def test_a_hanging_agent_does_not_delay_the_watchdog(tmp_path):
     hangs = tmp_path / "fence_hangs"
     hangs.write_text("#!/bin/sh\nexec sleep 600\n")
     hangs.chmod(0o755)
-    agent = AgentFence(Agent(hangs, {}, {"c": {}}, deadline_ms=600_000), 0)
+    agent = AgentFence(AgentSettings(hangs, {}, {"c": {}}, deadline_ms=600_000), 0)
     chain = FenceChain([agent, WatchdogFence(Timing(watchdog_ms=10_000), Clock())])
-    assert isinstance(await asyncio.wait_for(chain.fence(ask()), 30), Fenced)
+    assert isinstance(await asyncio.wait_for(chain.fence(fence_request()), 30), Fenced)
 
 
 async def test_agents_do_not_inherit_the_scheduling_policy(monkeypatch):
@@ -165,7 +172,7 @@ async def test_a_fence_device_that_is_down_is_asked_rarely_and_logged_once(caplo
 
     async def status(name):
         runs.append(name)
-        return program.Outcome(1, "no route")
+        return program.RunResult(1, "no route")
 
     watching = monitor.AgentMonitor(status, lambda: {"c"}, term=clock, clock_ms=clock)
     for _ in range(3600):

@@ -25,17 +25,17 @@ async def test_a_host_that_reboots_during_an_attempt_keeps_its_keys(
     def start(*names):
         cluster.do_start(*names)
         for name in names:
-            cluster.hosts[name].core.registers = True
+            cluster.hosts[name].core.uses_reservations = True
         cluster.do_advance("3000")
 
     cluster.do_nodes("a", "b", "c", "md=kernel")
     start("a", "b", "c")
     cluster.do_array("r0", "d1", "d2", "clean")
-    writer, old_boot = cluster.hosts["a"].core, cluster.hosts["b"].life
+    writer, old_boot = cluster.hosts["a"].core, cluster.hosts["b"].incarnation
 
-    async def register(life):
+    async def register(incarnation):
         for path in san.disks:
-            await san.daemon(life.node, life.boot_id, initiator="b").register(path)
+            await san.daemon(incarnation.node, incarnation.boot_id, initiator="b").register(path)
 
     await register(old_boot)
     cluster.do_power_off("b")
@@ -46,7 +46,7 @@ async def test_a_host_that_reboots_during_an_attempt_keeps_its_keys(
         lookups.append(device)
         if reboots and len(lookups) == 1:
             start("b")
-            await register(cluster.hosts["b"].life)
+            await register(cluster.hosts["b"].incarnation)
         return str(tmp_path / device)
 
     def lun(path):
@@ -62,7 +62,7 @@ async def test_a_host_that_reboots_during_an_attempt_keeps_its_keys(
         chain, _ = await fencing.start_fencing(
             owned, settings, writer, driver, registry, lambda _: None
         )
-        said = await chain.fence(replace(writer.membership.request_for(old_boot), delay_ms=0))
+        said = await chain.fence(replace(writer.membership.fence_request(old_boot), delay_ms=0))
     assert lookups, said
     assert san.registered() == keys
     assert isinstance(said, Fenced) != reboots

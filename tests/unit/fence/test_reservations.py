@@ -6,17 +6,17 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.effects import NEVER, Fence
-from mdcluster.core.model import Life
-from mdcluster.core.reservations import Targets
+from mdcluster.core.liveness.reservations import PreemptionTargets
+from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.timing import Timing
-from mdcluster.fence.pr import ReservationError, key_of
-from mdcluster.fence.pr_status import Status
-from mdcluster.fence.provider import Confirmed, Observer, Waits
+from mdcluster.fence.pr_commands import ReservationError, key_of
+from mdcluster.fence.pr_status import ReservationStatus
+from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed
 from mdcluster.fence.registrations import Registrations
 from mdcluster.fence.reservation import ReservationFence
-from mdcluster.gate import boottime_ms
+from mdcluster.write_gate import boottime_ms
 
-SILENT = Fence(Life("b", "1"), "b", 0, NEVER)
+FENCE_B = Fence(Incarnation("b", "1"), "b", 0, NEVER)
 
 
 @dataclass
@@ -53,7 +53,9 @@ class FakeLun:
 
     def status(self):
         self._has(0)
-        return Status(frozenset(self.disk.keys.values()), self.disk.reserved, self.disk.reserved)
+        return ReservationStatus(
+            frozenset(self.disk.keys.values()), self.disk.reserved, self.disk.reserved
+        )
 
     def register(self, old_key, key):
         if not old_key and self.disk.before_register:
@@ -96,12 +98,12 @@ class San:
 
     def daemon(self, name, boot="1", in_use=(), admitted=True, initiator=None):
         return Registrations(
-            Life(name, boot),
+            Incarnation(name, boot),
             [f"{self.root}/d?"],
             Timing(),
             self.root / name,
             in_use=lambda: in_use,
-            admitted=lambda: admitted,
+            knows_writer=lambda: admitted,
             lun=lambda path: FakeLun(self.disks[path], initiator or name, path),
         )
 
@@ -113,10 +115,12 @@ class San:
             return host_up
 
         arrays = (frozenset(self.disks),)
-        targets = targets or Targets(tuple(self.disks), sources=frozenset({self.d1}), arrays=arrays)
+        targets = targets or PreemptionTargets(
+            tuple(self.disks), resync_sources=frozenset({self.d1}), arrays=arrays
+        )
         self.writer = self.daemon(name)
         return ReservationFence(
-            self.writer, lambda _: targets, find, Timing(), Observer(), clock, is_up, abort
+            self.writer, lambda _: targets, find, Timing(), FenceObserver(), clock, is_up, abort
         )
 
     def registered(self):
@@ -133,44 +137,46 @@ async def san(tmp_path):
 
 
 async def test_fenced_at_once_but_not_before_the_delay(san):
-    assert isinstance(await san.fence().fence(replace(SILENT, delay_ms=1)), Waits)
-    assert isinstance(await san.fence().fence(replace(SILENT, succeeded_ms=1)), Waits)
+    assert isinstance(await san.fence().fence(replace(FENCE_B, delay_ms=1)), NotConfirmed)
+    assert isinstance(await san.fence().fence(replace(FENCE_B, successor_seen_ms=1)), NotConfirmed)
     assert san.registered() == ["ab", "ab"]
-    assert isinstance(await san.fence().fence(SILENT), Confirmed)
+    assert isinstance(await san.fence().fence(FENCE_B), Confirmed)
     assert san.registered() == ["a", "a"]
 
 
 async def test_one_member_that_cannot_be_preempted_means_not_fenced(san):
     fence = san.fence()
     san.disks[san.d2].broken = True
-    assert f"not fenced: {san.d2}" in (await fence.fence(SILENT)).why
+    assert f"not fenced: {san.d2}" in (await fence.fence(FENCE_B)).why
     assert san.registered() == ["ab", "ab"], "the resync source must take its writes to the last"
     san.disks[san.d2].broken = False
-    assert isinstance(await fence.fence(SILENT), Confirmed)
+    assert isinstance(await fence.fence(FENCE_B), Confirmed)
 
 
 async def test_a_new_daemon_completes_a_fence_that_ended_between_its_stages(san):
     san.disks[san.d1].no_preempt = True
-    assert isinstance(await san.fence().fence(SILENT), Waits)
+    assert isinstance(await san.fence().fence(FENCE_B), NotConfirmed)
     assert san.registered() == ["ab", "a"]
     san.disks[san.d1].no_preempt = False
     later_ms = 0
     fence = san.fence(clock=lambda: boottime_ms() + later_ms)
-    assert "writes in flight" in (await fence.fence(SILENT)).why
+    assert "writes in flight" in (await fence.fence(FENCE_B)).why
     assert san.registered() == ["a", "a"]
-    later_ms = Timing().landed_ms
-    assert isinstance(await fence.fence(SILENT), Confirmed)
+    later_ms = Timing().write_settle_ms
+    assert isinstance(await fence.fence(FENCE_B), Confirmed)
 
 
 async def test_the_victim_cannot_fence_back(san):
-    await san.fence().fence(SILENT)
-    assert isinstance(await san.fence("b").fence(Fence(Life("a", "1"), "a", 0, NEVER)), Waits)
+    await san.fence().fence(FENCE_B)
+    assert isinstance(
+        await san.fence("b").fence(Fence(Incarnation("a", "1"), "a", 0, NEVER)), NotConfirmed
+    )
     assert san.registered() == ["a", "a"]
 
 
 async def test_the_victim_registers_only_after_a_reboot_and_readmission(san):
-    await san.fence().fence(SILENT)
-    assert await san.daemon("b", in_use=[san.d1]).lockout() == san.d1
+    await san.fence().fence(FENCE_B)
+    assert await san.daemon("b", in_use=[san.d1]).preempted_member() == san.d1
     for daemon in (
         san.daemon("b"),
         san.daemon("b", boot="2", admitted=False),
@@ -189,54 +195,54 @@ async def test_a_key_that_was_never_registered_aborts_nothing(san, disk):
     del san.disks[getattr(san, disk)].keys["b"]
     later_ms = 0
     fence = san.fence(clock=lambda: boottime_ms() + later_ms)
-    assert "writes in flight" in (await fence.fence(SILENT)).why
+    assert "writes in flight" in (await fence.fence(FENCE_B)).why
     assert san.registered() == ["a", "a"]
-    later_ms = Timing().landed_ms
-    assert isinstance(await fence.fence(SILENT), Confirmed)
+    later_ms = Timing().write_settle_ms
+    assert isinstance(await fence.fence(FENCE_B), Confirmed)
 
 
 @pytest.mark.parametrize(
     ("can_abort", "setting", "aborts"),
     [(True, None, True), (False, None, False), (False, True, True), (True, False, False)],
 )
-async def test_what_is_not_aborted_is_waited_for(san, can_abort, setting, aborts):
+async def test_writes_that_are_not_aborted_are_waited_for(san, can_abort, setting, aborts):
     """The wait for writes in flight starts at the preemption, however old the reservation is."""
-    san.disks[san.d1].can_abort, now_ms = can_abort, boottime_ms() + 10 * Timing().landed_ms
+    san.disks[san.d1].can_abort, now_ms = can_abort, boottime_ms() + 10 * Timing().write_settle_ms
     fence = san.fence(clock=lambda: now_ms, abort=setting)
-    said = await fence.fence(SILENT)
+    said = await fence.fence(FENCE_B)
     assert (san.registered(), san.disks[san.d1].aborts) == (["a", "a"], aborts)
     if not aborts:
-        assert (set(said.locked_out), said.retry_ms) == (set(san.disks), Timing().landed_ms)
-        now_ms += Timing().landed_ms - 1
-        assert isinstance(await fence.fence(SILENT), Waits)
+        assert (set(said.locked_out), said.retry_ms) == (set(san.disks), Timing().write_settle_ms)
+        now_ms += Timing().write_settle_ms - 1
+        assert isinstance(await fence.fence(FENCE_B), NotConfirmed)
         now_ms += 1
-        said = await fence.fence(SILENT)
+        said = await fence.fence(FENCE_B)
     assert isinstance(said, Confirmed)
 
 
 async def test_a_key_that_another_writer_removed_is_waited_for(san):
-    now_ms = boottime_ms() + 10 * Timing().landed_ms
+    now_ms = boottime_ms() + 10 * Timing().write_settle_ms
     fence = san.fence(clock=lambda: now_ms)
     for path in san.disks:
         await san.writer.reserve(path)
-        await san.daemon("c").preempt(path, SILENT.life, abort=False)
-    assert (await fence.fence(SILENT)).retry_ms == Timing().landed_ms
+        await san.daemon("c").preempt(path, FENCE_B.incarnation, abort=False)
+    assert (await fence.fence(FENCE_B)).retry_ms == Timing().write_settle_ms
 
 
 @pytest.mark.parametrize("forgotten", [False, True])
 async def test_a_reboot_does_not_restart_the_wait_unless_the_keys_were_lost(san, forgotten):
     now_ms = boottime_ms()
     fence = san.fence(clock=lambda: now_ms, abort=False)
-    await fence.fence(SILENT)
+    await fence.fence(FENCE_B)
     if forgotten:
         san.disks[san.d1] = Disk()
         await san.writer.refresh(san.d1)
     for path in san.disks:
         await san.daemon("b", boot="2").register(path)
-    rebooted = replace(SILENT, succeeded_ms=now_ms)
-    assert isinstance(await fence.fence(rebooted), Waits)
-    now_ms += Timing().landed_ms
-    assert isinstance(await fence.fence(rebooted), Waits if forgotten else Confirmed)
+    rebooted = replace(FENCE_B, successor_seen_ms=now_ms)
+    assert isinstance(await fence.fence(rebooted), NotConfirmed)
+    now_ms += Timing().write_settle_ms
+    assert isinstance(await fence.fence(rebooted), NotConfirmed if forgotten else Confirmed)
     assert san.registered() == ["ab", "ab"]
 
 
@@ -250,21 +256,21 @@ async def test_an_attempt_that_outlasts_a_reboot_spares_the_new_boot(san, deferr
         found.append(device)
         if len(found) == lookups:
             await san.daemon("b", boot="2").register(device)
-            returned.append(SILENT.life)
+            returned.append(FENCE_B.incarnation)
         return device
 
-    targets = Targets(deferred=(san.d2,)) if deferred else Targets((san.d2,))
+    targets = PreemptionTargets(deferred=(san.d2,)) if deferred else PreemptionTargets((san.d2,))
     fence = ReservationFence(
         san.daemon("a"),
         lambda _: targets,
         find,
         Timing(),
-        Observer(),
-        rebooted=lambda life: life in returned,
+        FenceObserver(),
+        rebooted=lambda incarnation: incarnation in returned,
     )
-    said = await fence.fence(replace(SILENT, deferred=deferred))
+    said = await fence.fence(replace(FENCE_B, deferred=deferred))
     assert san.registered() == ["ab", "ab"]
-    assert isinstance(said, Waits)
+    assert isinstance(said, NotConfirmed)
     assert (said.locked_out, said.unreachable) == ((), ())
 
 
@@ -282,19 +288,19 @@ async def test_unlisted_devices_are_not_touched(san):
 @pytest.mark.parametrize("disk", ["d1", "d2"])
 async def test_an_unreachable_member_is_reported_and_its_mirror_left_alone(san, disk, host_up):
     san.disks[getattr(san, disk)].broken = True
-    said = await san.fence(host_up=host_up).fence(SILENT)
+    said = await san.fence(host_up=host_up).fence(FENCE_B)
     assert (said.unreachable, said.locked_out, said.host_up) == ((getattr(san, disk),), (), host_up)
     assert san.registered() == ["ab", "ab"]
 
 
 async def test_a_deferred_fence_is_completed_when_the_member_returns(san):
-    fence = san.fence(targets=Targets((san.d1,), deferred=(san.d2,)))
+    fence = san.fence(targets=PreemptionTargets((san.d1,), deferred=(san.d2,)))
     san.disks[san.d2].broken = True
-    assert isinstance(await fence.fence(SILENT), Confirmed)
-    assert isinstance(await fence.fence(replace(SILENT, deferred=True)), Waits)
+    assert isinstance(await fence.fence(FENCE_B), Confirmed)
+    assert isinstance(await fence.fence(replace(FENCE_B, deferred=True)), NotConfirmed)
     assert san.registered() == ["a", "ab"]
     san.disks[san.d2].broken = False
-    assert isinstance(await fence.fence(replace(SILENT, deferred=True)), Confirmed)
+    assert isinstance(await fence.fence(replace(FENCE_B, deferred=True)), Confirmed)
     assert san.registered() == ["a", "a"]
 
 
@@ -302,7 +308,7 @@ async def test_a_node_that_is_not_the_first_holder_can_fence(san):
     for path, disk in san.disks.items():
         disk.one_holder = True
         await san.daemon("b").reserve(path)
-    assert isinstance(await san.fence().fence(SILENT), Confirmed)
+    assert isinstance(await san.fence().fence(FENCE_B), Confirmed)
     assert san.registered() == ["a", "a"]
 
 
@@ -313,7 +319,7 @@ async def test_every_path_is_registered_though_one_is_dead_or_late(tmp_path):
     await daemon.reserve(san.d1)
     assert sorted(disk.keys) == ["a2"]
     disk.ports, disk.dead_ports = ("1", "2", "3"), ()
-    assert await daemon.lockout() == "", "a path without a key is no preemption"
+    assert await daemon.preempted_member() == "", "a path without a key is no preemption"
     await daemon.refresh(san.d1)
     assert sorted(disk.keys) == ["a1", "a2", "a3"]
 
@@ -339,7 +345,7 @@ async def test_a_target_that_forgot_its_keys_is_reserved_once_all_users_are_back
     await writer.refresh(san.d1)
     with pytest.raises(ReservationError, match="1 node"):
         await writer.keep_reserved(san.d1, "ab")
-    assert not disk.reserved and not writer.reserved_ms, "it would lock the follower out"
+    assert not disk.reserved and not writer.reserved_since_ms, "it would lock the follower out"
     await follower.refresh(san.d1)
     await writer.keep_reserved(san.d1, "ab")
     assert disk.reserved and disk.keys == {"a": key_of("a"), "b": key_of("b")}
@@ -357,10 +363,10 @@ async def test_a_target_that_cannot_abort_is_preempted_and_waited_for(san):
         disk.refuses_abort = True
     now_ms = [boottime_ms()]
     fence = san.fence(clock=lambda: now_ms[0])
-    assert isinstance(await fence.fence(SILENT), Waits)
+    assert isinstance(await fence.fence(FENCE_B), NotConfirmed)
     assert san.registered() == ["a", "a"]
-    now_ms[0] += Timing().landed_ms
-    assert isinstance(await fence.fence(SILENT), Confirmed)
+    now_ms[0] += Timing().write_settle_ms
+    assert isinstance(await fence.fence(FENCE_B), Confirmed)
 
 
 async def test_each_path_is_rescanned_once_per_boot_when_it_answers(tmp_path):
@@ -388,14 +394,14 @@ async def test_a_rescan_that_the_daemon_did_not_finish_is_repeated(san, monkeypa
 
 async def test_a_device_is_no_longer_covered_when_its_name_leaves_the_settings(san):
     daemon = san.daemon("a")
-    assert daemon.covers(san.d1)
+    assert daemon.is_listed(san.d1)
     daemon.patterns = [san.d2]
-    assert (daemon.covers(san.d1), daemon.covers(san.d2)) == (False, True)
+    assert (daemon.is_listed(san.d1), daemon.is_listed(san.d2)) == (False, True)
 
 
 async def test_an_announced_restart_is_waited_for_but_not_for_ever(san):
     now_ms = [59_000]
-    fence, ask = san.fence(clock=lambda: now_ms[0]), replace(SILENT, restart_ms=60_000)
+    fence, ask = san.fence(clock=lambda: now_ms[0]), replace(FENCE_B, restart_ms=60_000)
     assert "is restarting" in (await fence.fence(ask)).why
     assert san.registered() == ["ab", "ab"]
     now_ms[0] = 60_000

@@ -5,9 +5,9 @@ import json
 import pytest
 
 from mdcluster.config.settings import load_settings, parse_settings
-from mdcluster.daemon import host
+from mdcluster.daemon.checks import host
 from mdcluster.fence import build, checks
-from mdcluster.fence.metadata import Metadata
+from mdcluster.fence.agent_metadata import AgentMetadata
 from mdcluster.fence.stall import longest_stall_ms
 
 KERNEL = "[driver]\nkind = 'kernel'\n"
@@ -29,12 +29,12 @@ def warnings(tmp_path, monkeypatch):
             (tmp_path / name).write_text(text)
         file = tmp_path / "settings"
         file.chmod(mode)
-        return "\n".join(host.doubts(load_settings(file, required=True), file))
+        return "\n".join(host.finding_texts(load_settings(file, required=True), file))
 
     return of
 
 
-def test_whatever_leaves_members_without_error_gates_is_warned_of(warnings, monkeypatch):
+def test_missing_error_gates_draw_a_warning(warnings, monkeypatch):
     timeout = "sys/module/dm_multipath/parameters/queue_if_no_path_timeout_secs"
     assert "error_gate is off" in warnings("error_gate = false")
     assert "set it to 0" in warnings("", {timeout: "30"})
@@ -55,7 +55,10 @@ def o2cb(threshold):
     [("[fence]\nreservations = '/x'", 57), (WATCHDOG, 71), (WATCHDOG + AGENT, 71), (AGENT, 91)],
 )
 def test_the_stalls_in_the_manual(settings, seconds):
-    assert round(longest_stall_ms(parse_settings(KERNEL + settings), Metadata()) / 1000) == seconds
+    assert (
+        round(longest_stall_ms(parse_settings(KERNEL + settings), AgentMetadata()) / 1000)
+        == seconds
+    )
 
 
 def test_the_advice_ends_the_warning(warnings):

@@ -31,20 +31,20 @@ class FakeDevice:
         self.clock = clock
         self.log: list[str] = []
         self.fed = asyncio.Event()
-        self.refuses: OSError | None = None
-        self.useless = False
+        self.feed_error: OSError | None = None
+        self.fails_set_up = False
 
     def open(self) -> "FakeDevice":
         self.log.append("open")
         return self
 
     def set_up(self) -> None:
-        if self.useless:
+        if self.fails_set_up:
             raise WatchdogError("it is of no use")
 
     def feed(self) -> None:
-        if self.refuses is not None:
-            raise self.refuses
+        if self.feed_error is not None:
+            raise self.feed_error
         self.log.append(f"feed {self.clock.now_ms}")
         self.fed.set()
 
@@ -55,7 +55,7 @@ class FakeDevice:
         self.fed.clear()
         await asyncio.wait_for(self.fed.wait(), 5)
 
-    async def no_feed(self, ticks: int = 5) -> None:
+    async def assert_no_feed(self, ticks: int = 5) -> None:
         """Wait for `ticks` feed intervals of the event loop, and assert that nothing was logged."""
         before = list(self.log)
         for _ in range(ticks):
@@ -85,7 +85,7 @@ async def test_it_is_opened_at_the_first_permission_and_fed(
 ) -> None:
     watchdog.allow(0)
     watchdog.allow(1000)  # the permission expires at the current time
-    await device.no_feed()
+    await device.assert_no_feed()
     assert device.log == []
     watchdog.allow(1001)
     assert device.log == ["open", "feed 1000"]
@@ -101,10 +101,10 @@ async def test_it_is_not_fed_when_the_time_is_over(
     clock.now_ms = 1499
     await device.next_feed()
     clock.now_ms = 1500
-    await device.no_feed()
+    await device.assert_no_feed()
     assert "stopped feeding" in caplog.text
     watchdog.close(stop=False)
-    await device.no_feed()
+    await device.assert_no_feed()
 
 
 async def test_it_is_fed_at_once_when_the_lease_comes_back(
@@ -112,7 +112,7 @@ async def test_it_is_fed_at_once_when_the_lease_comes_back(
 ) -> None:
     watchdog.allow(1500)
     clock.now_ms = 1700
-    await device.no_feed()
+    await device.assert_no_feed()
     watchdog.allow(1690)  # an expired permission has no effect
     assert "feed 1700" not in device.log
     watchdog.allow(2000)
@@ -125,20 +125,20 @@ async def test_permission_may_shrink(watchdog: Watchdog, device: FakeDevice) -> 
     said = []
     for until_ms in (ALWAYS, 900):
         watchdog.allow(until_ms)
-        said.append(watchdog.harmless)
+        said.append(watchdog.may_disarm)
     assert said == [True, False]
-    await device.no_feed()
+    await device.assert_no_feed()
     watchdog.close(stop=False)
 
 
-async def test_a_feed_that_fails_is_told_and_tried_again(
+async def test_a_failed_feed_is_logged_and_retried(
     watchdog: Watchdog, device: FakeDevice, caplog: pytest.LogCaptureFixture
 ) -> None:
     watchdog.allow(ALWAYS)
-    device.refuses = OSError(errno.EIO, "Input/output error")
-    await device.no_feed()
+    device.feed_error = OSError(errno.EIO, "Input/output error")
+    await device.assert_no_feed()
     assert "cannot be fed: Input/output error" in caplog.text
-    device.refuses = None
+    device.feed_error = None
     await device.next_feed()
     watchdog.close(stop=True)
     assert device.log[-1] == "stop"
@@ -148,7 +148,7 @@ async def test_a_feed_that_fails_is_told_and_tried_again(
 async def test_a_useless_device_is_stopped_only_if_nothing_depends_on_it(
     watchdog: Watchdog, device: FakeDevice, until_ms: int, end: str
 ) -> None:
-    device.useless = True
+    device.fails_set_up = True
     with pytest.raises(WatchdogError):
         watchdog.allow(until_ms)
     assert device.log == ["open", end]
@@ -157,26 +157,26 @@ async def test_a_useless_device_is_stopped_only_if_nothing_depends_on_it(
 
 
 def test_without_a_watchdog_nothing_happens() -> None:
-    nothing = wd.watchdog_of(None, Timing())
+    nothing = wd.configured_watchdog(None, Timing())
     assert isinstance(nothing, NoWatchdog)
     nothing.allow(ALWAYS)
     nothing.close(stop=True)
 
 
-def test_a_device_that_is_not_there_is_told(tmp_path: Path) -> None:
+def test_a_missing_device_is_reported(tmp_path: Path) -> None:
     with pytest.raises(WatchdogError, match=r"watchdog .*/none: No such file.*softdog"):
-        wd.watchdog_of(tmp_path / "none", Timing(watchdog_ms=10_000))
+        wd.configured_watchdog(tmp_path / "none", Timing(watchdog_ms=10_000))
     with pytest.raises(WatchdogError, match="not a character device"):
-        wd.watchdog_of(tmp_path, Timing(watchdog_ms=10_000))
+        wd.configured_watchdog(tmp_path, Timing(watchdog_ms=10_000))
 
 
 # --- the watchdog device's ioctls --------------------------------------------------------------
 
-GOOD = wd.WDIOF_SETTIMEOUT | wd.WDIOF_MAGICCLOSE | wd.WDIOF_KEEPALIVEPING
+USABLE_OPTIONS = wd.WDIOF_SETTIMEOUT | wd.WDIOF_MAGICCLOSE | wd.WDIOF_KEEPALIVEPING
 
 
-def kernel(
-    asked: list[int], options: int = GOOD, timeout_s: int | None = None
+def fake_ioctl(
+    asked: list[int], options: int = USABLE_OPTIONS, timeout_s: int | None = None
 ) -> Callable[[int, int, bytes], bytes]:
     """Return a fake watchdog `ioctl`. If `timeout_s` is given, the timeout cannot be changed."""
     state = {"timeout_s": timeout_s if timeout_s is not None else 60}
@@ -203,7 +203,7 @@ def opened(tmp_path: Path, ioctl: Callable[[int, int, bytes], bytes]) -> Watchdo
 
 def test_the_timeout_is_set_and_read_back(tmp_path: Path) -> None:
     asked: list[int] = []
-    device = opened(tmp_path, kernel(asked))
+    device = opened(tmp_path, fake_ioctl(asked))
     assert asked == []
     device.set_up()
     device.feed()
@@ -217,36 +217,40 @@ def test_the_timeout_is_set_and_read_back(tmp_path: Path) -> None:
     assert (tmp_path / "watchdog").read_bytes() == b"V"
 
 
-def test_left_running_it_gets_no_magic_close(tmp_path: Path) -> None:
-    device = opened(tmp_path, kernel([]))
+def test_a_watchdog_left_running_gets_no_magic_close(tmp_path: Path) -> None:
+    device = opened(tmp_path, fake_ioctl([]))
     device.set_up()
     device.close(stop=False)
     assert (tmp_path / "watchdog").read_bytes() == b""
 
 
-def test_one_that_is_set_by_its_driver_only_may_fit(tmp_path: Path) -> None:
+def test_a_matching_fixed_timeout_is_accepted(tmp_path: Path) -> None:
     asked: list[int] = []
-    opened(tmp_path, kernel(asked, GOOD & ~wd.WDIOF_SETTIMEOUT, 10)).set_up()
+    opened(tmp_path, fake_ioctl(asked, USABLE_OPTIONS & ~wd.WDIOF_SETTIMEOUT, 10)).set_up()
     assert wd.WDIOC_SETTIMEOUT not in asked
 
 
 @pytest.mark.parametrize(
     ("options", "timeout_s", "why"),
     [
-        (GOOD, 16, r"\(Test Watchdog\) has a timeout of 16 s, not of 10 s: set .*= 16000"),
-        (GOOD & ~wd.WDIOF_MAGICCLOSE, None, "stops when the process that feeds it dies"),
-        (GOOD | wd.WDIOF_ALARMONLY, None, "does not reset the host"),
-        (GOOD & ~wd.WDIOF_KEEPALIVEPING, None, "cannot be fed"),
+        (
+            USABLE_OPTIONS,
+            16,
+            r"\(Test Watchdog\) has a timeout of 16 s, not of 10 s: set .*= 16000",
+        ),
+        (USABLE_OPTIONS & ~wd.WDIOF_MAGICCLOSE, None, "stops when the process that feeds it dies"),
+        (USABLE_OPTIONS | wd.WDIOF_ALARMONLY, None, "does not reset the host"),
+        (USABLE_OPTIONS & ~wd.WDIOF_KEEPALIVEPING, None, "cannot be fed"),
     ],
 )
-def test_one_that_would_not_do_is_refused(
+def test_an_unsuitable_watchdog_is_refused(
     tmp_path: Path, options: int, timeout_s: int | None, why: str
 ) -> None:
     with pytest.raises(WatchdogError, match=why):
-        opened(tmp_path, kernel([], options, timeout_s)).set_up()
+        opened(tmp_path, fake_ioctl([], options, timeout_s)).set_up()
 
 
-def test_what_is_no_watchdog_is_refused(tmp_path: Path) -> None:
+def test_a_device_that_is_not_a_watchdog_is_refused(tmp_path: Path) -> None:
     device = WatchdogDevice(Path("/dev/null"), 10)
     with pytest.raises(WatchdogError, match="it is not a watchdog"):
         device.set_up()
@@ -267,15 +271,17 @@ def test_the_numbers_are_those_of_the_kernel() -> None:
     assert ioc(2, 7, 4) == wd.WDIOC_GETTIMEOUT
 
 
-def test_a_killed_feeder_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_the_descriptor_is_not_inheritable(tmp_path: Path) -> None:
     """Child processes must not inherit the descriptor, so the daemon's exit closes the device."""
-    device = opened(tmp_path, kernel([]))
-    (fd,) = [int(x) for x in os.listdir("/proc/self/fd") if _is(int(x), tmp_path / "watchdog")]
+    device = opened(tmp_path, fake_ioctl([]))
+    (fd,) = [
+        int(x) for x in os.listdir("/proc/self/fd") if _refers_to(int(x), tmp_path / "watchdog")
+    ]
     assert not os.get_inheritable(fd)
     device.close(stop=False)
 
 
-def _is(fd: int, path: Path) -> bool:
+def _refers_to(fd: int, path: Path) -> bool:
     try:
         return os.path.samestat(os.fstat(fd), path.stat())
     except OSError:

@@ -6,53 +6,53 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model import DeviceId
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Access, Direction, Faults, Freeze, Purpose, Rule
-from tests.unit.md.port_lab import PortLab
-from tests.unit.md.port_suite import (
+from mdcluster.md.faults import Access, Direction, FaultInjector, Freeze, Purpose, Rule
+from tests.unit.md.driver_lab import DriverLab
+from tests.unit.md.driver_suite import (
     ARRAY,
     DATA_OFFSET_SECTORS,
-    PATIENCE_S,
     SECTOR,
     SIZE_SECTORS,
     SLOT_SECTORS,
+    TIMEOUT_S,
     device,
-    until,
+    wait_until,
 )
 
 DEADLINE_S = 600
 """The I/O deadline. It is so long that a request times out only when a test advances the clock."""
-FILES = 9
+IMAGE_COUNT = 9
 SLOT_BYTES = 4096
 
 
-async def reached(freeze: Freeze) -> None:
+async def wait_until_frozen(freeze: Freeze) -> None:
     """Wait until a disk access is blocked at `freeze`."""
-    assert await asyncio.to_thread(freeze.reached.wait, PATIENCE_S)
+    assert await asyncio.to_thread(freeze.reached.wait, TIMEOUT_S)
 
 
-class EmbeddedLab(PortLab[EmbeddedDriver]):
+class EmbeddedLab(DriverLab[EmbeddedDriver]):
     """An embedded driver whose members are image files in `folder`."""
 
-    holds_wait_for_failures = False
+    suspend_waits_for_failures = False
 
     def __init__(self, folder: Path, *, clear_ms: int = 10**7) -> None:
         super().__init__()
         self.folder = folder
-        self.faults = Faults()
+        self.faults = FaultInjector()
         self.driver = EmbeddedDriver(
             folder,
             self.check_gate,
             write_deadline_ms=1000 * DEADLINE_S,
-            faults=self.faults,
+            injector=self.faults,
             bitmap_clear_ms=clear_ms,
         )
         self.driver.listen(self)
         self._rules: dict[DeviceId, list[Rule]] = {}
         self._freezes: list[Freeze] = []
         self._clock = pytest.MonkeyPatch()
-        for number in range(FILES):
+        for number in range(IMAGE_COUNT):
             with open(self.path(device(number)), "wb") as file:
                 file.truncate((DATA_OFFSET_SECTORS + SIZE_SECTORS) * SECTOR)
 
@@ -77,13 +77,13 @@ class EmbeddedLab(PortLab[EmbeddedDriver]):
         self._freezes.append(freeze)
         return freeze
 
-    async def overdue(self, freeze: Freeze) -> None:
+    async def time_out(self, freeze: Freeze) -> None:
         """Wait until only the frozen access is in flight, then skip to its deadline."""
-        await reached(freeze)
-        await until(lambda: self.driver.status(ARRAY).writes_in_flight <= 1)
-        self.leap(DEADLINE_S)
+        await wait_until_frozen(freeze)
+        await wait_until(lambda: self.driver.status(ARRAY).writes_in_flight <= 1)
+        self.advance_clock(DEADLINE_S)
 
-    def leap(self, seconds: float) -> None:
+    def advance_clock(self, seconds: float) -> None:
         """Advance the event loop's clock by `seconds` without waiting."""
         loop = asyncio.get_running_loop()
         now_s = loop.time
@@ -96,7 +96,7 @@ class EmbeddedLab(PortLab[EmbeddedDriver]):
         await self.driver.close()
         self._clock.undo()
 
-    def before(
+    def add_hook(
         self,
         device: DeviceId,
         action: Callable[[Access], None],
@@ -104,7 +104,7 @@ class EmbeddedLab(PortLab[EmbeddedDriver]):
         purpose: Purpose | None = None,
         times: int | None = None,
     ) -> Rule:
-        return self.faults.before(
+        return self.faults.add_hook(
             self.path(device), action, direction=direction, purpose=purpose, times=times
         )
 
@@ -122,9 +122,9 @@ class EmbeddedLab(PortLab[EmbeddedDriver]):
 
     def heal(self, device: DeviceId) -> None:
         for rule in self._rules.pop(device, []):
-            self.faults.lift(rule)
+            self.faults.remove_rule(rule)
 
-    async def release(self, device: DeviceId) -> None:
+    async def fail_and_unblock(self, device: DeviceId) -> None:
         """Fail a member and unblock writes, as a commit of the failure would."""
         await self.driver.fail(ARRAY, device)
         await self.driver.unblock(ARRAY, device)

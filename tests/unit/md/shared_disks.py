@@ -7,9 +7,10 @@ import itertools
 from collections.abc import Iterable
 from pathlib import Path
 
-from mdcluster.core.model import ArrayState, DeviceId
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.raid import geometry_of
-from tests.unit.md.port_suite import BLOCK, DATA_OFFSET_SECTORS, SECTOR, SLOT_SECTORS, device
+from tests.unit.md.driver_suite import BLOCK, DATA_OFFSET_SECTORS, SECTOR, SLOT_SECTORS, device
 
 
 def content(numbers: Iterable[int]) -> bytes:
@@ -21,7 +22,7 @@ def numbers_in(data: bytes | memoryview) -> list[int]:
     return memoryview(bytes(data)).cast("Q")[:: SECTOR // 8].tolist()
 
 
-def slot_at(index: int) -> int:
+def slot_offset_sectors(index: int) -> int:
     """Return the offset of a bitmap slot, in sectors."""
     return SLOT_SECTORS[0] + index * BLOCK // SECTOR
 
@@ -37,7 +38,7 @@ class Disks:
             Path(self.paths[disk]).touch()
             self.put(disk, 0, [0] * size_sectors)
 
-    def number(self) -> int:
+    def next_write_number(self) -> int:
         """Return a write number that has not been used yet."""
         return next(self._numbers)
 
@@ -53,11 +54,15 @@ class Disks:
 
     def fill(self, disk: DeviceId) -> None:
         """Fill a disk's data area with a number that no other disk has."""
-        self.put(disk, 0, [self.number()] * self._size_sectors)
+        self.put(disk, 0, [self.next_write_number()] * self._size_sectors)
 
     def zero_slot(self, state: ArrayState, index: int) -> None:
         for member in state.writable:
-            self.put(member.device, slot_at(index) - DATA_OFFSET_SECTORS, [0] * (BLOCK // SECTOR))
+            self.put(
+                member.device,
+                slot_offset_sectors(index) - DATA_OFFSET_SECTORS,
+                [0] * (BLOCK // SECTOR),
+            )
 
     def copies(self, state: ArrayState) -> list[dict[DeviceId, int]]:
         """Return each array sector's number on each in-sync member, with the pinned copy first."""
@@ -71,48 +76,50 @@ class Disks:
         ]
 
 
-class Known:
+class DataModel:
     """The numbers that a read of each sector may return, and the numbers that its copies may hold.
     Copies may differ after an interrupted write, and before the initial resync."""
 
     def __init__(self, copies: list[dict[DeviceId, int]]) -> None:
-        self._held = [frozenset(sector.values()) for sector in copies]
-        self._read = [frozenset([next(iter(sector.values()))]) for sector in copies]
+        self._may_hold = [frozenset(sector.values()) for sector in copies]
+        self._may_read = [frozenset([next(iter(sector.values()))]) for sector in copies]
         self.busy: set[int] = set()
         """The sectors with a write in flight or waiting."""
 
     def __len__(self) -> int:
-        return len(self._read)
+        return len(self._may_read)
 
-    def written(self, sectors: Iterable[int], number: int) -> None:
+    def note_acknowledged(self, sectors: Iterable[int], number: int) -> None:
         """Record an acknowledged write. Reads must never return older data again."""
         for sector in sectors:
-            self._held[sector] = self._read[sector] = frozenset({number})
+            self._may_hold[sector] = self._may_read[sector] = frozenset({number})
 
-    def cut_short(self, sectors: Iterable[int], number: int) -> None:
+    def note_interrupted(self, sectors: Iterable[int], number: int) -> None:
         """Record an unacknowledged write of a dead host. Reads may return the old or new data."""
         for sector in sectors:
-            self._held[sector] |= {number}
-            self._read[sector] |= {number}
+            self._may_hold[sector] |= {number}
+            self._may_read[sector] |= {number}
 
-    def read(self, numbers: list[int], busy: set[int]) -> None:
+    def check_read(self, numbers: list[int], busy: set[int]) -> None:
         """Check a read of the whole array. Later reads must return the same data."""
         for sector in set(range(len(numbers))) - busy:
-            found, may = numbers[sector], self._read[sector]
+            found, may = numbers[sector], self._may_read[sector]
             assert found in may, f"sector {sector} was {set(may)} and is {found}"
-            self._read[sector] = frozenset({found})
+            self._may_read[sector] = frozenset({found})
 
-    def members_left(self, copies: list[dict[DeviceId, int]], state: ArrayState) -> None:
+    def note_members_dropped(self, copies: list[dict[DeviceId, int]], state: ArrayState) -> None:
         """Allow reads to change once in sectors whose pinned copy is no longer in sync."""
         in_sync = {member.device for member in state.in_sync}
         for sector, before in enumerate(copies):
             if next(iter(before)) not in in_sync:
-                self._read[sector] = self._held[sector]
+                self._may_read[sector] = self._may_hold[sector]
 
-    def made_equal(self, copies: list[dict[DeviceId, int]]) -> None:
+    def check_copies_equal(self, copies: list[dict[DeviceId, int]]) -> None:
         """Check that all copies are equal and match earlier reads. No sync may be pending."""
         for sector in set(range(len(copies))) - self.busy:
             found = set(copies[sector].values())
             assert len(found) == 1, f"sector {sector} differs: {copies[sector]}"
-            assert found <= self._read[sector], f"sector {sector} is {found}, not as it was read"
-            self.written([sector], found.pop())
+            assert found <= self._may_read[sector], (
+                f"sector {sector} is {found}, not as it was read"
+            )
+            self.note_acknowledged([sector], found.pop())

@@ -1,7 +1,7 @@
 """Hosts on shared disks, each with an embedded driver and the core's sync logic, but no network.
 
 All hosts apply a commit and then unblock writes. Effects run one at a time, as in
-`mdcluster.runtime.executor`, so that a test can inject any event between two effects.
+`mdcluster.runtime.effects.executor`, so that a test can inject any event between two effects.
 """
 
 import asyncio
@@ -12,33 +12,31 @@ from pathlib import Path
 
 from mdcluster.core import effects as e
 from mdcluster.core.env import Env
-from mdcluster.core.events import BitsSet, Held, SlotZeroed, SyncReached, SyncStopped
-from mdcluster.core.leader.resync import Pass
-from mdcluster.core.leader.windows import resume_point
-from mdcluster.core.local.holds import Holds
-from mdcluster.core.local.pins import must_pin
-from mdcluster.core.messages import Hold, HoldAck
-from mdcluster.core.model import (
+from mdcluster.core.events import BitsSet, RangeSuspended, SlotZeroed, SyncReached, SyncStopped
+from mdcluster.core.leader.sync.job import SyncJob
+from mdcluster.core.leader.sync.windows import resume_point
+from mdcluster.core.local.read_pinning import must_pin
+from mdcluster.core.local.suspensions import Suspensions
+from mdcluster.core.messages import SuspendRange, SuspendRangeAck
+from mdcluster.core.model.array import ArrayState, SyncLimits
+from mdcluster.core.model.changes import (
+    AddRunningNode,
     ArrayChange,
-    ArrayState,
     BeginSync,
     Checkpoint,
-    EndLife,
-    JoinRunner,
-    Life,
-    NodeId,
+    EndIncarnation,
     SetPaused,
-    SyncLimits,
 )
-from mdcluster.core.rules.arrays import Refused, apply_change, has_bits_of_others
+from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.rules.arrays import Refused, apply_change, has_merged_bits
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
 from mdcluster.md.driver import DriverError
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Access, Direction, Faults, Purpose
-from mdcluster.md.plan import Step, carry_out, plan
-from tests.unit.md.port_suite import ARRAY, BLOCK, SECTOR, until
-from tests.unit.md.shared_disks import Disks, Known, content, numbers_in, slot_at
+from mdcluster.md.faults import Access, Direction, FaultInjector, Purpose
+from mdcluster.md.plan import Step, plan, run_steps
+from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, wait_until
+from tests.unit.md.shared_disks import DataModel, Disks, content, numbers_in, slot_offset_sectors
 
 LIMITS = SyncLimits(window_min_sectors=128, window_max_sectors=256, window_start_sectors=128)
 
@@ -47,45 +45,49 @@ class Host:
     """One incarnation of a node."""
 
     def __init__(self, node: str, boot: int, folder: Path) -> None:
-        self.life = Life(NodeId(node), f"boot{boot}")
-        self.faults = Faults()
+        self.incarnation = Incarnation(NodeId(node), f"boot{boot}")
+        self.faults = FaultInjector()
         self.driver = EmbeddedDriver(
-            folder, lambda: None, write_deadline_ms=10**6, faults=self.faults, bitmap_clear_ms=10**7
+            folder,
+            lambda: None,
+            write_deadline_ms=10**6,
+            injector=self.faults,
+            bitmap_clear_ms=10**7,
         )
-        self.env = Env(self.life, node, Timing(), 0)
-        self.holds = Holds(self.env)
-        self.now: Pass | None = None
+        self.env = Env(self.incarnation, node, Timing(), 0)
+        self.holds = Suspensions(self.env)
+        self.sync_job: SyncJob | None = None
         self.queue: list[e.Effect] = []
         self.writes: set[asyncio.Task[None]] = set()
 
     @property
-    def runs(self) -> bool:
+    def runs_array(self) -> bool:
         return ARRAY in self.driver.arrays()
 
-    async def carry_out(self, effect: e.Effect, disks: Disks, state: ArrayState) -> None:
-        driver, now = self.driver, self.now
-        if isinstance(effect, e.HoldRange):
+    async def run_effect(self, effect: e.Effect, disks: Disks, state: ArrayState) -> None:
+        driver, now = self.driver, self.sync_job
+        if isinstance(effect, e.SetSuspendedRange):
             held = effect.lo_sectors, effect.hi_sectors
-            if self.runs:
+            if self.runs_array:
                 await driver.hold(ARRAY, *held)
-            clean = not self.runs or driver.status(ARRAY).clean
-            self.holds.on_held(Held(ARRAY, *held, clean, ""))
+            clean = not self.runs_array or driver.status(ARRAY).clean
+            self.holds.on_range_suspended(RangeSuspended(ARRAY, *held, clean, ""))
         elif isinstance(effect, e.StopSync):
-            if self.runs:
+            if self.runs_array:
                 await driver.stop_sync(ARRAY)
             if now is not None:
                 now.on_sync_stopped(SyncStopped(ARRAY, effect.serial))
-        elif now is None or not self.runs:
+        elif now is None or not self.runs_array:
             return
         elif isinstance(effect, e.SetBits):
             await driver.set_bits(ARRAY, effect.lo_sectors, effect.hi_sectors)
             now.on_bits_set(BitsSet(ARRAY, effect.serial, driver.next_dirty(ARRAY, 0), ""))
         elif isinstance(effect, e.MergeBits):
-            await driver.merge_bits(ARRAY, tuple(map(slot_at, effect.slots)))
+            await driver.merge_bits(ARRAY, tuple(map(slot_offset_sectors, effect.slots)))
             now.on_bits_set(BitsSet(ARRAY, effect.serial, driver.next_dirty(ARRAY, 0), ""))
         elif isinstance(effect, e.ZeroSlot):
             disks.zero_slot(state, effect.index)
-            now.on_slot_zeroed(SlotZeroed(ARRAY, effect.life, ""))
+            now.on_slot_zeroed(SlotZeroed(ARRAY, effect.incarnation, ""))
         elif isinstance(effect, e.StartSync):
             with suppress(DriverError):  # The first `LimitSync` reports the error.
                 await driver.start_sync(ARRAY, effect.kind, effect.position_sectors)
@@ -113,17 +115,17 @@ class Hosts:
 
     def __init__(self, folder: Path, disks: Disks, state: ArrayState, rng: random.Random) -> None:
         self.state, self.disks, self.rng = state, disks, rng
-        self.known = Known(disks.copies(state))
+        self.model = DataModel(disks.copies(state))
         self.alive: list[Host] = []
-        self.done: list[str] = []
+        self.history: list[str] = []
         self._folder = folder
-        self._boots = self._term = self._began = 0
+        self._boots = self._term = self._started_serial = 0
         self._proposals: list[ArrayChange] = []
         self.writer = self.boot("node0")
 
     @property
-    def runners(self) -> list[Host]:
-        return [host for host in self.alive if host.runs]
+    def running_hosts(self) -> list[Host]:
+        return [host for host in self.alive if host.runs_array]
 
     # --- Joins and commits ---------------------------------------------------------------------
 
@@ -136,43 +138,43 @@ class Hosts:
 
     async def join(self, host: Host) -> None:
         """Let `host` run the array once the sync is idle, since the host may write at once."""
-        now = self.writer.now
+        now = self.writer.sync_job
         if now is not None:
-            now.suspend("a node joins")
+            now.pause("a node joins")
         if now is None or now.idle:
-            await self.commit(JoinRunner(ARRAY, host.life))
+            await self.commit(AddRunningNode(ARRAY, host.incarnation))
         if now is not None:
             now.resume("a node joins")
 
     async def commit(self, change: ArrayChange) -> bool:
         """Commit and apply `change`. Return False if it is refused or changes nothing."""
-        if isinstance(change, SetPaused) and change.on and has_bits_of_others(self.state):
+        if isinstance(change, SetPaused) and change.on and has_merged_bits(self.state):
             return False
         before = state = self.state
         for one in (*self._checkpoint(change), change):
-            runners = tuple(host.life for host in self.alive)
-            result = apply_change(state, one, others=(), runners=runners)
+            runners = tuple(host.incarnation for host in self.alive)
+            result = apply_change(state, one, others=(), prepared=runners)
             if isinstance(result, Refused):
                 return False
             state = result
         if state is before:
             return False
-        self.done.append(str(change))
+        self.history.append(str(change))
         if {m.device for m in before.in_sync} - {m.device for m in state.in_sync}:
-            self.known.members_left(self.disks.copies(before), state)
+            self.model.note_members_dropped(self.disks.copies(before), state)
         self.state = state
         for host in self.rng.sample(self.alive, len(self.alive)):
             await self._apply(host)
-        for host in self.runners:
-            await self._release(host)
-        self._everywhere()
+        for host in self.running_hosts:
+            await self._unblock_writes(host)
+        self._publish_state()
         await self.settle()
         return True
 
     def _checkpoint(self, change: ArrayChange) -> list[Checkpoint]:
-        """Return the checkpoint that `mdcluster.core.leader.evaluation` would add to `change`."""
-        sync, now = self.state.sync, self.writer.now
-        if sync is None or not isinstance(change, SetPaused | EndLife):
+        """Return the checkpoint that `mdcluster.core.leader.commit.evaluation` would add to `change`."""
+        sync, now = self.state.sync, self.writer.sync_job
+        if sync is None or not isinstance(change, SetPaused | EndIncarnation):
             return []
         found = Checkpoint(ARRAY, sync.serial, self._resume_point())
         if now is not None and now.serial == sync.serial:
@@ -180,33 +182,33 @@ class Hosts:
         return [found] if found.position_sectors >= sync.position_sectors else []
 
     async def _apply(self, host: Host) -> None:
-        slot = self.state.slot_of(host.life)
-        if slot is not None and not host.runs:
+        slot = self.state.slot_of(host.incarnation)
+        if slot is not None and not host.runs_array:
             self.disks.zero_slot(self.state, slot.index)
-        await carry_out(host.driver, self._plan(host))
+        await run_steps(host.driver, self._plan(host))
         assert self._plan(host) == ()
 
     def _plan(self, host: Host) -> tuple[Step, ...]:
-        status = host.driver.status(ARRAY) if host.runs else None
-        slot = self.state.slot_of(host.life)
-        at = -1 if slot is None else slot_at(slot.index)
-        return plan(status, self.state, host.life, self.disks.paths, slot_offset_sectors=at)
+        status = host.driver.status(ARRAY) if host.runs_array else None
+        slot = self.state.slot_of(host.incarnation)
+        at = -1 if slot is None else slot_offset_sectors(slot.index)
+        return plan(status, self.state, host.incarnation, self.disks.paths, slot_offset_sectors=at)
 
-    async def _release(self, host: Host) -> None:
+    async def _unblock_writes(self, host: Host) -> None:
         for member in host.driver.status(ARRAY).members:
             if member.faulty:
                 await host.driver.unblock(ARRAY, member.device)
         await host.driver.activate(ARRAY)
         await host.driver.pin_reads(ARRAY, must_pin(self.state, frozenset()))
 
-    def _everywhere(self) -> None:
-        """Pass the new state to the sync and the hosts, as `mdcluster.core.leader.keeper` does."""
-        now, others = self.writer.now, set(self.state.running) - {self.writer.life}
+    def _publish_state(self) -> None:
+        """Pass the new state to the sync and the hosts, as `mdcluster.core.leader.reconciler` does."""
+        now, others = self.writer.sync_job, set(self.state.running) - {self.writer.incarnation}
         if now is not None:
-            for life in sorted(now.others - others):
-                now.on_gone(life)
-            for life in sorted(others):
-                now.on_joined(life)
+            for incarnation in sorted(now.others - others):
+                now.on_node_left(incarnation)
+            for incarnation in sorted(others):
+                now.on_joined(incarnation)
             now.on_state(self.state)
         for host in self.alive:
             host.holds.on_state(self.state)
@@ -215,99 +217,101 @@ class Hosts:
 
     async def step(self) -> bool:
         """Run the next commit, effect, sync or timer. Return False if there is nothing to do."""
-        self._collect()
+        self._route_effects()
         if self._proposals:
             await self.commit(self._proposals.pop(0))
         elif busy := [host for host in self.alive if host.queue]:
             host = self.rng.choice(busy)
-            await host.carry_out(host.queue.pop(0), self.disks, self.state)
-        elif self.writer.now is None:
-            return await self._next_pass()
-        elif self.writer.now.done:
-            self.writer.now = None
+            await host.run_effect(host.queue.pop(0), self.disks, self.state)
+        elif self.writer.sync_job is None:
+            return await self._start_next_sync()
+        elif self.writer.sync_job.done:
+            self.writer.sync_job = None
         else:
-            self._time_goes_on(self.writer.env, self.writer.now)
+            self._fire_next_timer(self.writer.env, self.writer.sync_job)
         return True
 
-    def _collect(self) -> None:
+    def _route_effects(self) -> None:
         """Deliver messages at once, and queue the other effects for `step`."""
-        nodes = {host.life.node: host for host in self.alive}
+        nodes = {host.incarnation.node: host for host in self.alive}
         while sent := [(host, x) for host in self.alive for x in host.env.take_effects()]:
             for host, effect in sent:
                 if not isinstance(effect, e.Send):
                     host.queue += [effect] * (not isinstance(effect, e.Notify))
-                elif (to := nodes.get(effect.to)) and isinstance(effect.message, Hold):
-                    to.holds.on_hold(host.life, effect.message)
-                elif to and to.now is not None and isinstance(effect.message, HoldAck):
-                    to.now.on_hold_ack(host.life, effect.message)
+                elif (to := nodes.get(effect.to)) and isinstance(effect.message, SuspendRange):
+                    to.holds.on_suspend_range(host.incarnation, effect.message)
+                elif to and to.sync_job is not None and isinstance(effect.message, SuspendRangeAck):
+                    to.sync_job.on_suspend_ack(host.incarnation, effect.message)
 
-    async def _next_pass(self) -> bool:
+    async def _start_next_sync(self) -> bool:
         kind = needs_sync(self.state)
-        if kind is None or self.state.still or not self.writer.runs:
+        if kind is None or self.state.sync_blocked or not self.writer.runs_array:
             return False
         if self.state.sync is None:
-            self._began = self.state.last_serial + 1
+            self._started_serial = self.state.last_sync_serial + 1
             await self.commit(BeginSync(ARRAY, kind))
         assert self.state.sync is not None
-        self.writer.now = Pass(
+        self.writer.sync_job = SyncJob(
             self.writer.env,
             LIMITS,
             self.state,
-            frozenset(self.state.running) - {self.writer.life},
+            frozenset(self.state.running) - {self.writer.incarnation},
             self._resume_point(),
-            self.state.sync.serial != self._began,
+            self.state.sync.serial != self._started_serial,
             term=self._term,
             propose=self._proposals.append,
         )
-        self.writer.now.begin()
+        self.writer.sync_job.begin()
         return True
 
     def _resume_point(self) -> int:
         return resume_point(self.state, [r for host in self.alive for r in host.holds.reports()])
 
-    def _time_goes_on(self, env: Env, now: Pass) -> None:
+    def _fire_next_timer(self, env: Env, now: SyncJob) -> None:
         assert env.timers.next_ms is not None, now.waiting()
         for host in self.alive:
             host.env.now_ms = max(host.env.now_ms, env.timers.next_ms)
         for key in env.timers.take_due(env.now_ms):
             now.on_timer(key)
 
-    async def hand_over(self) -> None:
+    async def transfer_writer(self) -> None:
         """Stop the writer's sync completely, then transfer the writer role to a random host."""
-        old, now = self.writer, self.writer.now
+        old, now = self.writer, self.writer.sync_job
         if now is not None:
             now.stop()
-            self._collect()
+            self._route_effects()
             while old.queue:
-                await old.carry_out(old.queue.pop(0), self.disks, self.state)
-            old.holds.note(now.report())
-        self._lead(self.rng.choice(self.alive))
+                await old.run_effect(old.queue.pop(0), self.disks, self.state)
+            old.holds.note_own_progress(now.report())
+        self._make_writer(self.rng.choice(self.alive))
 
-    def _lead(self, host: Host) -> None:
-        self.done.append(f"{host.life} is the writer")
-        self.writer.now, self.writer = None, host
-        self._term, self._began = self._term + 1, 0
+    def _make_writer(self, host: Host) -> None:
+        self.history.append(f"{host.incarnation} is the writer")
+        self.writer.sync_job, self.writer = None, host
+        self._term, self._started_serial = self._term + 1, 0
         self._proposals.clear()
 
     # --- Application I/O -----------------------------------------------------------------------
 
     async def read(self, host: Host) -> None:
         """Read the whole array on `host`, and check the data against the model."""
-        busy = set(self.known.busy)
-        data = await host.driver.backend(ARRAY).read(0, len(self.known) * SECTOR)
-        self.known.read(numbers_in(data), busy | self.known.busy)
+        busy = set(self.model.busy)
+        data = await host.driver.backend(ARRAY).read(0, len(self.model) * SECTOR)
+        self.model.check_read(numbers_in(data), busy | self.model.busy)
 
     async def write(self, host: Host) -> None:
         """Start a write at a random offset, and return once it has completed or is blocked."""
-        sectors = self._somewhere()
-        self.known.busy |= set(sectors)
-        host.writes.add(asyncio.create_task(self._write(host, sectors, self.disks.number())))
+        sectors = self._random_free_range()
+        self.model.busy |= set(sectors)
+        host.writes.add(
+            asyncio.create_task(self._write(host, sectors, self.disks.next_write_number()))
+        )
         await self.settle()
 
-    def _somewhere(self) -> range:
+    def _random_free_range(self) -> range:
         """Return a random range of a few blocks that have no write in progress."""
         block = BLOCK // SECTOR
-        free = [at for at in range(0, len(self.known), block) if at not in self.known.busy]
+        free = [at for at in range(0, len(self.model), block) if at not in self.model.busy]
         lo = hi = self.rng.choice(free)
         for _ in range(self.rng.choice((1, 2, 8))):
             hi += block * (hi in free)
@@ -317,52 +321,56 @@ class Hosts:
         data = content([number] * len(sectors))
         try:
             await host.driver.backend(ARRAY).write(sectors.start * SECTOR, data)
-            self.known.written(sectors, number)
+            self.model.note_acknowledged(sectors, number)
         except OSError:
             assert host not in self.alive
-            self.known.cut_short(sectors, number)
+            self.model.note_interrupted(sectors, number)
         finally:
-            self.known.busy -= set(sectors)
+            self.model.busy -= set(sectors)
 
     async def settle(self) -> None:
         """Wait until each write has completed, is suspended, or is blocked by a failure."""
 
         def settled() -> bool:
-            writes = [host.driver.backend(ARRAY).writes for host in self.runners]
-            return all(one.pending or not one.in_flight for one in writes)
+            writes = [host.driver.backend(ARRAY).writes for host in self.running_hosts]
+            return all(one.failure_pending or not one.in_flight for one in writes)
 
         for _ in range(3):
             await asyncio.sleep(0)
-            await until(settled)
+            await wait_until(settled)
 
     # --- Host crashes --------------------------------------------------------------------------
 
     async def power_cut(self, host: Host) -> None:
         """Crash `host` in the middle of writes or a sync window. The survivors pin their reads."""
-        self.done.append(f"{host.life} dies")
-        if host.runs and host.queue and isinstance(host.queue[0], e.LimitSync):
-            self._refuse(host, 0.5, Purpose.COPY)
-            await host.carry_out(host.queue.pop(0), self.disks, self.state)
-        for _ in range(self.rng.randint(0, 5) * host.runs):
-            await self._tear(host)
+        self.history.append(f"{host.incarnation} dies")
+        if host.runs_array and host.queue and isinstance(host.queue[0], e.LimitSync):
+            self._fail_writes(host, 0.5, Purpose.COPY)
+            await host.run_effect(host.queue.pop(0), self.disks, self.state)
+        for _ in range(self.rng.randint(0, 5) * host.runs_array):
+            await self._torn_write(host)
         self.alive.remove(host)
-        self._refuse(host, 1)
+        self._fail_writes(host, 1)
         await host.driver.close()
         await asyncio.gather(*host.writes)
-        for other in self.runners:
+        for other in self.running_hosts:
             await other.driver.pin_reads(ARRAY, True)
 
-    def _refuse(self, host: Host, chance: float, purpose: Purpose | None = None) -> None:
+    def _fail_writes(self, host: Host, chance: float, purpose: Purpose | None = None) -> None:
         def refuse(_: Access) -> None:
             if self.rng.random() < chance:
                 raise OSError(errno.EIO, "power cut")
 
         for path in self.disks.paths.values():
-            host.faults.before(path, refuse, direction=Direction.WRITE, purpose=purpose)
+            host.faults.add_hook(path, refuse, direction=Direction.WRITE, purpose=purpose)
 
-    async def _tear(self, host: Host) -> None:
+    async def _torn_write(self, host: Host) -> None:
         """Simulate a torn write: run it, then restore old data in random sectors of each copy."""
-        array, sectors, number = host.driver.backend(ARRAY), self._somewhere(), self.disks.number()
+        array, sectors, number = (
+            host.driver.backend(ARRAY),
+            self._random_free_range(),
+            self.disks.next_write_number(),
+        )
         places = [
             (member.entry.device, copy.offset_sectors, piece.length_sectors)
             for piece in array.geometry.pieces(sectors.start, sectors.stop)
@@ -373,7 +381,7 @@ class Hosts:
         data = content([number] * len(sectors))
         task = asyncio.create_task(array.write(sectors.start * SECTOR, data))
         await self.settle()
-        self.known.cut_short(sectors, number)
+        self.model.note_interrupted(sectors, number)
         if not task.done():
             task.cancel()  # The write is waiting. If a failure blocks it, it is already on disk.
             return
@@ -381,15 +389,17 @@ class Hosts:
             kept = self.rng.choice((0, 0.5, 1))
             self.disks.put(disk, at, [number if self.rng.random() < kept else n for n in old])
 
-    async def bury(self) -> None:
+    async def end_dead_incarnations(self) -> None:
         """Commit the end of each crashed incarnation, after replacing the writer if it crashed."""
         if self.writer not in self.alive:
-            self._lead(self.rng.choice(self.alive or [self.boot("node0")]))
-        lives = {host.life for host in self.alive}
-        for life in [life for life in self.state.running if life not in lives]:
-            if self.writer.now is not None:
-                self.writer.now.on_gone(life)
-            assert await self.commit(EndLife(ARRAY, life))
+            self._make_writer(self.rng.choice(self.alive or [self.boot("node0")]))
+        incarnations = {host.incarnation for host in self.alive}
+        for incarnation in [
+            incarnation for incarnation in self.state.running if incarnation not in incarnations
+        ]:
+            if self.writer.sync_job is not None:
+                self.writer.sync_job.on_node_left(incarnation)
+            assert await self.commit(EndIncarnation(ARRAY, incarnation))
 
     async def close(self) -> None:
         for host in self.alive:

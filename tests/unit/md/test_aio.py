@@ -9,9 +9,9 @@ import threading
 import pytest
 
 from mdcluster.md import aio, io_queue, io_threads
-from mdcluster.md.buffers import aligned, aligned_buffer
+from mdcluster.md.buffers import aligned_buffer, as_aligned
 from mdcluster.md.driver import DriverError
-from mdcluster.md.member_io import IoSettings, LateWrites, MemberIo
+from mdcluster.md.member_io import IoSettings, MemberIo, TimedOutWrites
 
 BLOCK, BLOCKS = 4096, 40
 
@@ -43,24 +43,24 @@ def image(tmp_path):
 
 
 async def opened(image, before_write=None, *, read_only=False):
-    settings = IoSettings(600_000, LateWrites(), None, lambda: True, before_write)
+    settings = IoSettings(600_000, TimedOutWrites(), None, lambda: True, before_write)
     return await MemberIo.open(str(image), settings, read_only=read_only)
 
 
-async def outcomes(requests):
+async def errnos_of(requests):
     found = await asyncio.gather(*(one.future for one in requests), return_exceptions=True)
     return [error and error.errno for error in found]
 
 
 def write_all(member):
-    return [member.start_write(8 * n, aligned(b"x" * BLOCK)) for n in range(BLOCKS)]
+    return [member.start_write(8 * n, as_aligned(b"x" * BLOCK)) for n in range(BLOCKS)]
 
 
 @pytest.mark.parametrize("has_aio", [True, False])
 async def test_mixed_requests_move_the_right_bytes(image, batches, monkeypatch, has_aio):
     if not has_aio:
         monkeypatch.setattr(aio, "_SYSCALLS", None)
-        monkeypatch.setattr(io_queue, "_contexts", aio.Contexts())
+        monkeypatch.setattr(io_queue, "_contexts", aio.ContextPool())
     member, rng, model = await opened(image), random.Random(1), [bytes(BLOCK)] * BLOCKS
     for _ in range(20):
         requests, reads = [], {}
@@ -70,9 +70,9 @@ async def test_mixed_requests_move_the_right_bytes(image, batches, monkeypatch, 
                 requests.append(member.start_read(8 * n, reads[n]))
             else:
                 model[n] = rng.randbytes(BLOCK)
-                data = aligned(model[n]).toreadonly()
+                data = as_aligned(model[n]).toreadonly()
                 requests.append(member.start_write(8 * n, data, durable=rng.random() < 0.05))
-        assert not any(await outcomes(requests))
+        assert not any(await errnos_of(requests))
         assert all(read == model[n] for n, read in reads.items())
     await member.close()
     assert image.read_bytes() == b"".join(model)
@@ -82,17 +82,19 @@ async def test_mixed_requests_move_the_right_bytes(image, batches, monkeypatch, 
 async def test_a_short_read_fails_alone(image, batches):
     member = await opened(image)
     reads = [member.start_read(8 * n, aligned_buffer(BLOCK)) for n in (0, BLOCKS, 1)]
-    assert await outcomes(reads) == [None, errno.EIO, None] and batches == [3]
+    assert await errnos_of(reads) == [None, errno.EIO, None] and batches == [3]
     await member.close()
 
 
 async def test_writes_that_the_kernel_does_not_accept_fail(image, batches):
     member = await opened(image, read_only=True)
-    assert await outcomes(write_all(member)) == [errno.EBADF] * BLOCKS and batches
+    assert await errnos_of(write_all(member)) == [errno.EBADF] * BLOCKS and batches
     await member.close()
 
 
-async def test_a_batch_that_hangs_is_late_and_counts_until_it_lands(image, batches, monkeypatch):
+async def test_a_hung_batch_times_out_and_is_tracked_until_it_completes(
+    image, batches, monkeypatch
+):
     member, answers, run = await opened(image), threading.Event(), aio.Context.run
 
     def hanging(context, transfers):
@@ -102,14 +104,14 @@ async def test_a_batch_that_hangs_is_late_and_counts_until_it_lands(image, batch
     monkeypatch.setattr(aio.Context, "run", hanging)
     member._queue._deadline_ms = 50
     try:
-        writes = [member.start_write(8 * n, aligned(b"x" * BLOCK)) for n in range(3)]
-        assert await outcomes(writes) == [errno.ETIMEDOUT] * 3
+        writes = [member.start_write(8 * n, as_aligned(b"x" * BLOCK)) for n in range(3)]
+        assert await errnos_of(writes) == [errno.ETIMEDOUT] * 3
         with pytest.raises(DriverError, match="3 timed-out"):
-            member.refuse_if_late()
+            member.check_no_timed_out_writes()
     finally:
         answers.set()
-    await asyncio.gather(*(write.late for write in writes))
-    member.refuse_if_late()
+    await asyncio.gather(*(write.late_result for write in writes))
+    member.check_no_timed_out_writes()
     await member.close()
     assert batches == [3] and image.read_bytes().count(b"x") == 3 * BLOCK
 
@@ -119,7 +121,7 @@ async def test_no_batch_reaches_a_member_of_another_cluster(image, batches):
         raise OSError(errno.EROFS, "adopted")
 
     member = await opened(image, refuse)
-    assert await outcomes(write_all(member)) == [errno.EROFS] * BLOCKS
+    assert await errnos_of(write_all(member)) == [errno.EROFS] * BLOCKS
     await member.close()
     assert not any(image.read_bytes()) and set(batches) == {0}
 
@@ -127,6 +129,6 @@ async def test_no_batch_reaches_a_member_of_another_cluster(image, batches):
 async def test_no_batch_lengthens_a_truncated_image(image, batches):
     member = await opened(image)
     os.truncate(image, BLOCK)
-    assert await outcomes(write_all(member)) == [errno.ENXIO] * BLOCKS
+    assert await errnos_of(write_all(member)) == [errno.ENXIO] * BLOCKS
     await member.close()
     assert image.stat().st_size == BLOCK and set(batches) == {0}

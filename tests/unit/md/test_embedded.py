@@ -2,22 +2,23 @@
 
 from dataclasses import replace
 
-from mdcluster.core.model import Life, MemberState, NodeId
-from mdcluster.md.plan import carry_out, plan
+from mdcluster.core.model.array import MemberState
+from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.md.plan import plan, run_steps
+from tests.unit.md.absent_member_suite import AbsentMemberSuite
+from tests.unit.md.driver_suite import ARRAY, SLOT_SECTORS, DriverSuite, array, device, member
 from tests.unit.md.embedded_lab import EmbeddedLab
-from tests.unit.md.port_absent import AbsentMemberSuite
-from tests.unit.md.port_no_bitmap import NoBitmapSuite
-from tests.unit.md.port_suite import ARRAY, SLOT_SECTORS, PortSuite, array, device, member
-from tests.unit.md.port_walk import WalkSuite
+from tests.unit.md.no_bitmap_suite import NoBitmapSuite
+from tests.unit.md.walk_suite import WalkSuite
 
 
-class TestEmbedded(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
+class TestEmbedded(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     """All driver test suites, with the `lab` fixture of `conftest.py`."""
 
 
 async def test_plans_are_carried_out_by_the_real_driver(lab: EmbeddedLab) -> None:
     """Start, fail, replace, recover and stop. After each step, a new plan must be empty."""
-    me = Life(NodeId("me"), "boot")
+    me = Incarnation(NodeId("me"), "boot")
     paths = {device(number): lab.path(device(number)) for number in range(4)}
     state = replace(array(), running=(me,))
     one = member(0)
@@ -32,7 +33,7 @@ async def test_plans_are_carried_out_by_the_real_driver(lab: EmbeddedLab) -> Non
     ]
     for target in states:
         status = lab.driver.status(ARRAY) if lab.driver.arrays() else None
-        await carry_out(
+        await run_steps(
             lab.driver, plan(status, target, me, paths, slot_offset_sectors=SLOT_SECTORS[0])
         )
         status = lab.driver.status(ARRAY) if lab.driver.arrays() else None

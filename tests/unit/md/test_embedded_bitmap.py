@@ -12,23 +12,23 @@ from mdcluster.md.embedded.bitmap import PAGE_BYTES, SlotBitmap
 from mdcluster.metadata import bitmap as raw
 
 CHUNK = 128
-COVERED = 300 * CHUNK - 5
+ARRAY_SECTORS = 300 * CHUNK - 5
 
 
 class Disk:
-    """The on-disk bitmap slot. Writes wait for `go`, and fail while `error` is set."""
+    """The on-disk bitmap slot. Writes wait for `may_write`, and fail while `error` is set."""
 
     def __init__(self) -> None:
         self.bits = bytearray(4096)
         self.entered = asyncio.Event()
-        self.go = asyncio.Event()
-        self.go.set()
+        self.may_write = asyncio.Event()
+        self.may_write.set()
         self.error = False
         self.clearing = True
 
     async def write(self, offset_bytes: int, content: bytes) -> None:
         self.entered.set()
-        await self.go.wait()
+        await self.may_write.wait()
         if self.error:
             raise OSError(errno.EIO, "no good member took the bitmap")
         self.bits[offset_bytes : offset_bytes + len(content)] = content
@@ -37,7 +37,7 @@ class Disk:
         return self.clearing
 
     def bitmap(self) -> SlotBitmap:
-        return SlotBitmap(COVERED, CHUNK, PAGE_BYTES, self.write, self.may_clear, 60)
+        return SlotBitmap(ARRAY_SECTORS, CHUNK, PAGE_BYTES, self.write, self.may_clear, 60)
 
     @property
     def set_chunks(self) -> list[int]:
@@ -47,15 +47,15 @@ class Disk:
 async def test_a_bit_that_is_being_cleared_is_set_again_before_a_write() -> None:
     disk = Disk()
     bitmap = disk.bitmap()
-    bitmap.end(await bitmap.begin(0, 8), everywhere=True)
-    disk.go.clear()
+    bitmap.end_write(await bitmap.begin_write(0, 8), everywhere=True)
+    disk.may_write.clear()
     disk.entered.clear()
     clearing = asyncio.create_task(bitmap.clear_idle(all_idle=True))
     await disk.entered.wait()
-    begun = asyncio.create_task(bitmap.begin(0, 8))
+    begun = asyncio.create_task(bitmap.begin_write(0, 8))
     await asyncio.sleep(0)
     assert not begun.done()
-    disk.go.set()
+    disk.may_write.set()
     await clearing
     await begun
     assert disk.set_chunks == [0]
@@ -65,43 +65,45 @@ async def test_a_bit_that_is_being_cleared_is_set_again_before_a_write() -> None
 async def test_a_bit_whose_clearing_waits_for_its_turn_is_set_again_too() -> None:
     disk = Disk()
     bitmap = disk.bitmap()
-    bitmap.end(await bitmap.begin(0, 8), everywhere=True)
-    disk.go.clear()
-    other = asyncio.create_task(bitmap.begin(9 * CHUNK, 10 * CHUNK))
+    bitmap.end_write(await bitmap.begin_write(0, 8), everywhere=True)
+    disk.may_write.clear()
+    other = asyncio.create_task(bitmap.begin_write(9 * CHUNK, 10 * CHUNK))
     await asyncio.sleep(0)
     clearing = asyncio.create_task(bitmap.clear_idle(all_idle=True))
     await asyncio.sleep(0)
-    begun = asyncio.create_task(bitmap.begin(0, 8))
+    begun = asyncio.create_task(bitmap.begin_write(0, 8))
     await asyncio.sleep(0)
-    disk.go.set()
+    disk.may_write.set()
     await asyncio.gather(other, clearing, begun)
     assert disk.set_chunks == [0, 9]
     await bitmap.close()
 
 
-async def test_a_failed_commit_is_tried_again_by_the_next() -> None:
+async def test_a_failed_bitmap_write_is_retried_by_the_next() -> None:
     disk = Disk()
     bitmap = disk.bitmap()
     disk.error = True
     with pytest.raises(OSError, match="no good member"):
-        await bitmap.begin(0, 8)
+        await bitmap.begin_write(0, 8)
     disk.error = False
-    await bitmap.begin(0, 8)
+    await bitmap.begin_write(0, 8)
     assert disk.set_chunks == [0]
     await bitmap.close()
 
 
-async def test_what_a_write_missed_is_needed_until_copied() -> None:
+async def test_an_incomplete_write_needs_a_sync_until_copied() -> None:
     disk = Disk()
     bitmap = disk.bitmap()
-    bitmap.end(await bitmap.begin(2 * CHUNK, 4 * CHUNK), everywhere=False)
+    bitmap.end_write(await bitmap.begin_write(2 * CHUNK, 4 * CHUNK), everywhere=False)
     await bitmap.clear_idle(all_idle=True)
     assert disk.set_chunks == [2, 3]
-    assert list(bitmap.needed(0, COVERED)) == [(2 * CHUNK, 4 * CHUNK)]
-    assert list(bitmap.needed(3 * CHUNK + 1, COVERED)) == [(3 * CHUNK + 1, 4 * CHUNK)]
-    bitmap.copied(0, 3 * CHUNK + 64)  # This covers only part of the fourth chunk.
-    assert list(bitmap.needed(0, COVERED)) == [(3 * CHUNK, 4 * CHUNK)]
-    bitmap.copied(3 * CHUNK + 64, 4 * CHUNK)
+    assert list(bitmap.extents_to_sync(0, ARRAY_SECTORS)) == [(2 * CHUNK, 4 * CHUNK)]
+    assert list(bitmap.extents_to_sync(3 * CHUNK + 1, ARRAY_SECTORS)) == [
+        (3 * CHUNK + 1, 4 * CHUNK)
+    ]
+    bitmap.mark_synced(0, 3 * CHUNK + 64)  # This covers only part of the fourth chunk.
+    assert list(bitmap.extents_to_sync(0, ARRAY_SECTORS)) == [(3 * CHUNK, 4 * CHUNK)]
+    bitmap.mark_synced(3 * CHUNK + 64, 4 * CHUNK)
     await bitmap.clear_idle(all_idle=True)
     assert disk.set_chunks == []
     await bitmap.close()
@@ -110,8 +112,8 @@ async def test_what_a_write_missed_is_needed_until_copied() -> None:
 async def test_a_failure_makes_all_dirty_chunks_needed() -> None:
     disk = Disk()
     bitmap = disk.bitmap()
-    bitmap.end(await bitmap.begin(0, 8), everywhere=True)
-    bitmap.need_all()
+    bitmap.end_write(await bitmap.begin_write(0, 8), everywhere=True)
+    bitmap.mark_dirty_for_sync()
     await bitmap.clear_idle(all_idle=True)
     assert disk.set_chunks == [0]
     await bitmap.close()
@@ -120,10 +122,10 @@ async def test_a_failure_makes_all_dirty_chunks_needed() -> None:
 async def test_the_last_chunk_is_cut_at_the_end() -> None:
     disk = Disk()
     bitmap = disk.bitmap()
-    await bitmap.need(COVERED - 1, COVERED)
-    assert list(bitmap.needed(0, COVERED)) == [(299 * CHUNK, COVERED)]
-    bitmap.copied(299 * CHUNK, COVERED)
-    assert not bitmap.any_needed()
+    await bitmap.mark_for_sync(ARRAY_SECTORS - 1, ARRAY_SECTORS)
+    assert list(bitmap.extents_to_sync(0, ARRAY_SECTORS)) == [(299 * CHUNK, ARRAY_SECTORS)]
+    bitmap.mark_synced(299 * CHUNK, ARRAY_SECTORS)
+    assert not bitmap.needs_sync()
     await bitmap.merge(b"\xff" * 4096)  # Bits beyond the last chunk must be ignored.
     assert disk.set_chunks == list(range(300))
     assert not raw.are_set(disk.bits, 300, 301)
@@ -140,7 +142,7 @@ actions = st.lists(
 
 @settings(max_examples=60, deadline=None)
 @given(actions)
-async def test_a_write_under_way_and_a_need_always_have_their_bit(
+async def test_chunks_being_written_or_awaiting_sync_keep_their_bits(
     steps: list[tuple[str, int]],
 ) -> None:
     disk = Disk()
@@ -150,23 +152,23 @@ async def test_a_write_under_way_and_a_need_always_have_their_bit(
     for action, chunk in steps:
         at = chunk * CHUNK
         if action == "begin":
-            writing.append(await bitmap.begin(at, min(at + 3 * CHUNK, COVERED)))
+            writing.append(await bitmap.begin_write(at, min(at + 3 * CHUNK, ARRAY_SECTORS)))
         elif action in ("end", "fail") and writing:
             chunks = writing.pop(chunk % len(writing))
-            bitmap.end(chunks, everywhere=action == "end")
+            bitmap.end_write(chunks, everywhere=action == "end")
             needed |= set(chunks) if action == "fail" else set()
         elif action == "need":
-            await bitmap.need(at, at + 1)
+            await bitmap.mark_for_sync(at, at + 1)
             needed.add(chunk)
         elif action == "copy":
-            bitmap.copied(0, at)
+            bitmap.mark_synced(0, at)
             needed = {one for one in needed if one >= chunk}
         elif action == "clear":
             await bitmap.clear_idle(all_idle=True)
         under_way = {one for chunks in writing for one in chunks}
         assert under_way | needed <= set(disk.set_chunks)
     for chunks in writing:
-        bitmap.end(chunks, everywhere=True)
+        bitmap.end_write(chunks, everywhere=True)
     await bitmap.clear_idle(all_idle=True)
     assert set(disk.set_chunks) == needed
     await bitmap.close()
@@ -175,9 +177,9 @@ async def test_a_write_under_way_and_a_need_always_have_their_bit(
 async def test_what_a_sync_copied_is_cleared_at_once_but_not_what_was_written_lately() -> None:
     disk = Disk()
     bitmap = disk.bitmap()
-    await bitmap.need(0, 10 * CHUNK)
-    bitmap.end(await bitmap.begin(3 * CHUNK, 4 * CHUNK), everywhere=True)
-    bitmap.copied(0, 8 * CHUNK)
+    await bitmap.mark_for_sync(0, 10 * CHUNK)
+    bitmap.end_write(await bitmap.begin_write(3 * CHUNK, 4 * CHUNK), everywhere=True)
+    bitmap.mark_synced(0, 8 * CHUNK)
     await bitmap.clear_idle()
     assert disk.set_chunks == [3, 8, 9]
     await bitmap.close()
@@ -194,12 +196,12 @@ async def test_what_is_written_while_the_members_flush_keeps_its_bit(
         monkeypatch.setattr(loop, "time", lambda: now_s() + 61)
 
     async def flush() -> bool:
-        bitmap.end(await bitmap.begin(0, 8), everywhere=True)
+        bitmap.end_write(await bitmap.begin_write(0, 8), everywhere=True)
         leap()
         return True
 
-    bitmap = SlotBitmap(COVERED, CHUNK, PAGE_BYTES, disk.write, flush, 60)
-    bitmap.end(await bitmap.begin(0, 2 * CHUNK), everywhere=True)
+    bitmap = SlotBitmap(ARRAY_SECTORS, CHUNK, PAGE_BYTES, disk.write, flush, 60)
+    bitmap.end_write(await bitmap.begin_write(0, 2 * CHUNK), everywhere=True)
     leap()
     await bitmap.clear_idle()
     assert disk.set_chunks == [0]
@@ -214,15 +216,15 @@ async def test_what_is_written_while_one_clearing_flushes_is_left_to_the_next() 
         nonlocal flushes
         flushes += 1
         if flushes == 1:
-            bitmap.end(await bitmap.begin(0, 8), everywhere=True)
+            bitmap.end_write(await bitmap.begin_write(0, 8), everywhere=True)
             others.append(asyncio.create_task(bitmap.clear_idle(all_idle=True)))
             await asyncio.sleep(0)
         else:
             assert disk.set_chunks == [0]
         return True
 
-    bitmap = SlotBitmap(COVERED, CHUNK, PAGE_BYTES, disk.write, flush, 60)
-    bitmap.end(await bitmap.begin(0, 2 * CHUNK), everywhere=True)
+    bitmap = SlotBitmap(ARRAY_SECTORS, CHUNK, PAGE_BYTES, disk.write, flush, 60)
+    bitmap.end_write(await bitmap.begin_write(0, 2 * CHUNK), everywhere=True)
     await bitmap.clear_idle(all_idle=True)
     await asyncio.gather(*others)
     assert disk.set_chunks == [] and flushes == 2
@@ -234,9 +236,9 @@ async def test_bits_of_a_large_array_are_cleared_in_no_time() -> None:
     disk, count = Disk(), 4 * 1024 * 1024
     disk.bits, disk.clearing = bytearray(count // 8), False
     bitmap = SlotBitmap(count * CHUNK, CHUNK, count // 8, disk.write, disk.may_clear, 60)
-    await bitmap.need(0, count * CHUNK)
+    await bitmap.mark_for_sync(0, count * CHUNK)
     begun_s = time.thread_time()
-    bitmap.copied(0, count * CHUNK)
+    bitmap.mark_synced(0, count * CHUNK)
     await bitmap.clear_idle()
     disk.clearing = True
     await bitmap.clear_idle()
@@ -245,14 +247,14 @@ async def test_bits_of_a_large_array_are_cleared_in_no_time() -> None:
     await bitmap.close()
 
 
-async def test_what_is_cut_off_needs_no_copying() -> None:
+async def test_space_dropped_by_a_shrink_needs_no_sync() -> None:
     disk = Disk()
     bitmap = disk.bitmap()
     for first in (0, 200):
-        await bitmap.need(first * CHUNK, (first + 3) * CHUNK)
-    bitmap.cover(100 * CHUNK)
-    bitmap.cover(COVERED)
-    assert list(bitmap.needed(0, COVERED)) == [(0, 3 * CHUNK)]
+        await bitmap.mark_for_sync(first * CHUNK, (first + 3) * CHUNK)
+    bitmap.resize(100 * CHUNK)
+    bitmap.resize(ARRAY_SECTORS)
+    assert list(bitmap.extents_to_sync(0, ARRAY_SECTORS)) == [(0, 3 * CHUNK)]
     await bitmap.clear_idle()
     assert disk.set_chunks == [0, 1, 2]
     await bitmap.close()

@@ -10,15 +10,15 @@ from mdcluster.md import member_io
 from mdcluster.md.embedded import array as embedded_array
 from mdcluster.md.faults import Direction, Purpose
 from tests.nbd_client import NbdClient, NbdDisconnectedError
-from tests.unit.md.embedded_lab import EmbeddedLab, reached
-from tests.unit.md.port_suite import ARRAY, BLOCK, SECTOR, SIZE_SECTORS, array, device, until
+from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, SIZE_SECTORS, array, device, wait_until
+from tests.unit.md.embedded_lab import EmbeddedLab, wait_until_frozen
 
 
 async def connect(lab: EmbeddedLab, requests_max: int = 64) -> NbdClient:
     return await NbdClient.connect(lab.folder / "data.sock", requests_max=requests_max)
 
 
-async def killed(client: NbdClient, *asked: Awaitable[None]) -> None:
+async def abort_client(client: NbdClient, *asked: Awaitable[None]) -> None:
     await client.abort()
     for answer in asked:
         with pytest.raises(NbdDisconnectedError):
@@ -28,34 +28,34 @@ async def killed(client: NbdClient, *asked: Awaitable[None]) -> None:
 async def test_zeroing_ends_with_its_client(lab: EmbeddedLab) -> None:
     await lab.start(array())
     freeze = lab.freeze()
-    lab.before(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
     client = await connect(lab)
     last = SIZE_SECTORS * SECTOR - BLOCK
     zeroing = asyncio.create_task(client.write_zeroes(0, SIZE_SECTORS * SECTOR))
-    await reached(freeze)
-    await killed(client, zeroing)
+    await wait_until_frozen(freeze)
+    await abort_client(client, zeroing)
     async with await connect(lab) as other:
         await other.write(last, b"y" * BLOCK)
         freeze.thaw()
-        await until(lambda: lab.driver.status(ARRAY).openers == 1)
+        await wait_until(lambda: lab.driver.status(ARRAY).openers == 1)
         assert await other.read(last, BLOCK) == b"y" * BLOCK
 
 
-async def test_a_held_write_ends_with_its_client(lab: EmbeddedLab) -> None:
+async def test_a_suspended_write_ends_with_its_client(lab: EmbeddedLab) -> None:
     await lab.start(array())
     await lab.driver.hold_all(ARRAY, True)
     client = await connect(lab)
     write = asyncio.create_task(client.write(0, b"x" * BLOCK))
     await client.read(0, BLOCK)
-    await killed(client, write)
+    await abort_client(client, write)
     for number in (0, 1):
         lab.put(device(number), 0, b"y" * BLOCK)  # The application continues on another node.
     await lab.driver.hold_all(ARRAY, False)
-    await until(lambda: lab.driver.status(ARRAY).openers == 0)
+    await wait_until(lambda: lab.driver.status(ARRAY).openers == 0)
     assert lab.data_of(device(0))[:BLOCK] == lab.data_of(device(1))[:BLOCK] == b"y" * BLOCK
 
 
-async def test_what_was_not_even_read_ends_with_its_client(lab: EmbeddedLab) -> None:
+async def test_an_unread_request_ends_with_its_client(lab: EmbeddedLab) -> None:
     """At its request limit, the server stops reading a connection. The kernel's NBD client resends
     the unread request on another connection."""
     await lab.start(array())
@@ -65,28 +65,28 @@ async def test_what_was_not_even_read_ends_with_its_client(lab: EmbeddedLab) -> 
     held = [asyncio.create_task(client.write(n * BLOCK, b"x" * BLOCK)) for n in range(64)]
     unread = asyncio.create_task(client.write(free, b"x" * BLOCK))
     await asyncio.sleep(0.05)
-    await killed(client, *held, unread)
+    await abort_client(client, *held, unread)
     async with await connect(lab) as other:
         await other.write(free, b"y" * BLOCK)
         await lab.driver.hold(ARRAY, 0, 0)
-        await until(lambda: lab.driver.status(ARRAY).openers == 1)
+        await wait_until(lambda: lab.driver.status(ARRAY).openers == 1)
         assert await other.read(free, BLOCK) == b"y" * BLOCK
     assert not any(lab.data_of(device(0))[:free])
 
 
-async def test_what_a_client_writes_is_copied_nowhere(
+async def test_write_buffers_are_not_copied(
     lab: EmbeddedLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Many suspended writes resume at once. Copying their buffers would stall the event loop."""
     copied: list[bool] = []
 
     def aligned(data: bytes | memoryview) -> memoryview:
-        result = member_io.aligned(data)
+        result = member_io.as_aligned(data)
         if isinstance(data, memoryview):
             copied.append(result is not data)
         return result
 
-    monkeypatch.setattr(embedded_array, "aligned", aligned)
+    monkeypatch.setattr(embedded_array, "as_aligned", aligned)
     await lab.start(array())
     async with await connect(lab) as client:
         await client.write(0, b"x" * BLOCK)

@@ -10,25 +10,26 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model import DeviceId, Member, MemberState, SyncKind
+from mdcluster.core.model.array import Member, MemberState, SyncKind
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.md import buffers, member_io
 from mdcluster.md.driver import ArrayBusyError, DriverError, MemberLostError
 from mdcluster.md.embedded import array as embedded_array
-from mdcluster.md.embedded.sync import Sync
+from mdcluster.md.embedded.sync import SyncCopier
 from mdcluster.md.faults import Access, Direction, Purpose
-from tests.unit.md.embedded_lab import DEADLINE_S, EmbeddedLab, reached
-from tests.unit.md.port_suite import (
+from tests.unit.md.driver_suite import (
     ARRAY,
     BLOCK,
     CHUNK_SECTORS,
-    PATIENCE_S,
     SECTOR,
     SIZE_SECTORS,
+    TIMEOUT_S,
     array,
     device,
     member,
-    until,
+    wait_until,
 )
+from tests.unit.md.embedded_lab import DEADLINE_S, EmbeddedLab, wait_until_frozen
 
 # --- The write-intent bitmap --------------------------------------------------------------
 
@@ -40,7 +41,7 @@ async def test_bits_are_on_disk_before_data_is_written(lab: EmbeddedLab) -> None
         seen.append((access.lo_sectors, lab.slot_of(device(0)), lab.slot_of(device(1))))
 
     for number in (0, 1):
-        lab.before(device(number), look, Direction.WRITE, Purpose.DATA)
+        lab.add_hook(device(number), look, Direction.WRITE, Purpose.DATA)
     await lab.start(array())
     for chunk in (0, 9, 31):
         await lab.write(chunk * CHUNK_SECTORS * SECTOR, b"x" * BLOCK)
@@ -53,12 +54,12 @@ async def test_bits_are_on_disk_before_data_is_written(lab: EmbeddedLab) -> None
 
 async def test_writes_that_come_together_share_bitmap_writes(lab: EmbeddedLab) -> None:
     freeze = lab.freeze()
-    rule = lab.before(device(0), freeze, Direction.WRITE, Purpose.BITMAP)
+    rule = lab.add_hook(device(0), freeze, Direction.WRITE, Purpose.BITMAP)
     await lab.start(array())
     writes = [
         asyncio.create_task(lab.write(i * CHUNK_SECTORS * SECTOR, b"x" * BLOCK)) for i in range(24)
     ]
-    await reached(freeze)
+    await wait_until_frozen(freeze)
     freeze.thaw()
     await asyncio.gather(*writes)
     assert rule.hits <= 3
@@ -75,12 +76,12 @@ async def test_bits_are_cleared_later_after_a_flush(tmp_path: Path) -> None:
         if access.purpose is Purpose.BITMAP and order.count(Direction.WRITE) >= 3:
             cleared.set()
 
-    lab.before(device(0), note)
+    lab.add_hook(device(0), note)
     await lab.start(array())
     order.clear()
     await lab.write(0, b"x" * BLOCK)
-    assert await asyncio.to_thread(cleared.wait, PATIENCE_S)
-    await until(lambda: lab.slot_of(device(1)) == bytes(4096) == lab.slot_of(device(0)))
+    assert await asyncio.to_thread(cleared.wait, TIMEOUT_S)
+    await wait_until(lambda: lab.slot_of(device(1)) == bytes(4096) == lab.slot_of(device(0)))
     assert order == [Direction.WRITE, Direction.WRITE, Direction.FLUSH, Direction.WRITE]
     await lab.driver.close()
 
@@ -88,14 +89,14 @@ async def test_bits_are_cleared_later_after_a_flush(tmp_path: Path) -> None:
 async def test_bits_stay_while_degraded(tmp_path: Path) -> None:
     lab = EmbeddedLab(tmp_path, clear_ms=5)
     await lab.start(array())
-    await lab.release(device(1))
+    await lab.fail_and_unblock(device(1))
     await lab.write(0, b"x" * BLOCK)
     await lab.driver.backend(ARRAY).bitmap.clear_idle(all_idle=True)
     await lab.driver.stop(ARRAY)
     assert lab.slot_of(device(0))[:1] == b"\x01"
 
 
-async def test_an_orderly_stop_leaves_no_bits(lab: EmbeddedLab) -> None:
+async def test_a_clean_stop_leaves_no_bits(lab: EmbeddedLab) -> None:
     await lab.start(array())
     await lab.write(0, b"x" * BLOCK)
     assert lab.slot_of(device(0))[:1] == b"\x01"
@@ -103,19 +104,19 @@ async def test_an_orderly_stop_leaves_no_bits(lab: EmbeddedLab) -> None:
     assert lab.slot_of(device(0)) == lab.slot_of(device(1)) == bytes(4096)
 
 
-async def test_a_failing_bitmap_write_fails_the_member_and_holds_the_write(
+async def test_a_failing_bitmap_write_fails_the_member_and_blocks_the_write(
     lab: EmbeddedLab,
 ) -> None:
     await lab.start(array())
     lab.faults.fail(lab.path(device(1)), Direction.WRITE, purpose=Purpose.BITMAP)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    assert "bitmap" in await lab.failure_of(device(1))
-    await until(lambda: lab.data_of(device(0))[:1] == b"x")
+    assert "bitmap" in await lab.wait_for_failure(device(1))
+    await wait_until(lambda: lab.data_of(device(0))[:1] == b"x")
     await lab.driver.hold(ARRAY, 0, 8)
     assert not write.done()
     await lab.driver.hold(ARRAY, 0, 0)
-    await lab.release(device(1))
-    await asyncio.wait_for(write, PATIENCE_S)
+    await lab.fail_and_unblock(device(1))
+    await asyncio.wait_for(write, TIMEOUT_S)
 
 
 @pytest.mark.parametrize("how", ["cut", "removed"])
@@ -130,17 +131,17 @@ async def test_an_image_that_was_cut_or_removed_is_a_disk_that_vanished(
     else:
         path.unlink()
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    why = await lab.failure_of(device(1))
+    why = await lab.wait_for_failure(device(1))
     assert ("was truncated" if how == "cut" else "was removed") in why
-    await lab.release(device(1))
-    await asyncio.wait_for(write, PATIENCE_S)
+    await lab.fail_and_unblock(device(1))
+    await asyncio.wait_for(write, TIMEOUT_S)
     assert await lab.read(0, BLOCK) == b"x" * BLOCK
     assert not path.exists() if how == "removed" else path.stat().st_size == 4096
 
 
 async def test_a_new_member_has_the_bits(lab: EmbeddedLab) -> None:
     await lab.start(array())
-    await lab.release(device(1))
+    await lab.fail_and_unblock(device(1))
     await lab.write(3 * CHUNK_SECTORS * SECTOR, b"x" * BLOCK)
     await lab.driver.remove(ARRAY, device(1))
     await lab.driver.add(ARRAY, member(4, MemberState.RECOVERING, role=1), lab.path(device(4)))
@@ -150,11 +151,11 @@ async def test_a_new_member_has_the_bits(lab: EmbeddedLab) -> None:
 # --- Blocked and suspended writes ---------------------------------------------------------
 
 
-async def test_activate_releases_nothing_while_a_member_is_blocked(lab: EmbeddedLab) -> None:
+async def test_activate_unblocks_nothing_while_a_member_is_blocked(lab: EmbeddedLab) -> None:
     await lab.start(array())
     lab.break_writes(device(1))
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await lab.failure_of(device(1))
+    await lab.wait_for_failure(device(1))
     with pytest.raises(DriverError, match="not faulty"):
         await lab.driver.unblock(ARRAY, device(1))
     await lab.driver.activate(ARRAY)
@@ -165,39 +166,39 @@ async def test_activate_releases_nothing_while_a_member_is_blocked(lab: Embedded
     await lab.driver.unblock(ARRAY, device(1))
     await lab.driver.unblock(ARRAY, DeviceId("never seen"))
     await lab.driver.activate(ARRAY)
-    await asyncio.wait_for(write, PATIENCE_S)
+    await asyncio.wait_for(write, TIMEOUT_S)
 
 
-async def test_a_write_on_its_way_when_its_member_is_failed_and_removed_is_held(
+async def test_an_admitted_write_that_misses_a_removed_member_is_blocked(
     lab: EmbeddedLab,
 ) -> None:
     """The write is admitted before the failure but issued after it, so it misses the member."""
     freeze = lab.freeze()
-    lab.before(device(0), freeze, Direction.WRITE, Purpose.BITMAP)
+    lab.add_hook(device(0), freeze, Direction.WRITE, Purpose.BITMAP)
     await lab.start(array())
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await reached(freeze)
+    await wait_until_frozen(freeze)
     await lab.driver.fail(ARRAY, device(1))
     await lab.driver.remove(ARRAY, device(1))
     freeze.thaw()
-    await until(lambda: lab.data_of(device(0))[:1] == b"x")
+    await wait_until(lambda: lab.data_of(device(0))[:1] == b"x")
     await lab.driver.hold(ARRAY, 0, 8)
     assert not write.done()
     await lab.driver.activate(ARRAY)
-    await asyncio.wait_for(write, PATIENCE_S)
+    await asyncio.wait_for(write, TIMEOUT_S)
 
 
-async def test_hold_waits_for_a_write_in_flight(lab: EmbeddedLab) -> None:
+async def test_suspending_waits_for_a_write_in_flight(lab: EmbeddedLab) -> None:
     freeze = lab.freeze()
-    lab.before(device(1), freeze, Direction.WRITE, Purpose.DATA)
+    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA)
     await lab.start(array())
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await reached(freeze)
+    await wait_until_frozen(freeze)
     hold = asyncio.create_task(lab.driver.hold(ARRAY, 0, SIZE_SECTORS))
     await lab.read(BLOCK, BLOCK)
     assert not hold.done() and lab.driver.status(ARRAY).suspend_hi_sectors == SIZE_SECTORS
     freeze.thaw()
-    await asyncio.wait_for(hold, PATIENCE_S)
+    await asyncio.wait_for(hold, TIMEOUT_S)
     assert write.done()
 
 
@@ -207,15 +208,15 @@ async def test_overlapping_writes_leave_equal_members(lab: EmbeddedLab) -> None:
     assert lab.data_of(device(0)) == lab.data_of(device(1))
 
 
-async def test_flush_that_fails_is_held(lab: EmbeddedLab) -> None:
+async def test_a_failed_flush_is_blocked(lab: EmbeddedLab) -> None:
     await lab.start(array())
     lab.faults.fail(lab.path(device(1)), Direction.FLUSH)
     flush = asyncio.create_task(lab.driver.backend(ARRAY).flush())
-    await lab.failure_of(device(1))
+    await lab.wait_for_failure(device(1))
     await lab.read(0, BLOCK)
     assert not flush.done()
-    await lab.release(device(1))
-    await asyncio.wait_for(flush, PATIENCE_S)
+    await lab.fail_and_unblock(device(1))
+    await asyncio.wait_for(flush, TIMEOUT_S)
 
 
 # --- I/O deadlines ------------------------------------------------------------------------
@@ -225,41 +226,41 @@ async def test_a_hung_member_is_failed_and_not_taken_back_before_its_write_retur
     lab: EmbeddedLab,
 ) -> None:
     freeze = lab.freeze()
-    rule = lab.before(device(1), freeze, Direction.WRITE, Purpose.DATA)
+    rule = lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA)
     await lab.start(array())
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await lab.overdue(freeze)
-    assert "600000 ms" in await lab.failure_of(device(1))
-    await lab.release(device(1))
-    await asyncio.wait_for(write, PATIENCE_S)
+    await lab.time_out(freeze)
+    assert "600000 ms" in await lab.wait_for_failure(device(1))
+    await lab.fail_and_unblock(device(1))
+    await asyncio.wait_for(write, TIMEOUT_S)
     await lab.driver.remove(ARRAY, device(1))
     back = member(1, MemberState.RECOVERING)
     with pytest.raises(DriverError, match="are still in flight and may"):
         await lab.driver.add(ARRAY, back, lab.path(device(1)))
     await lab.write(BLOCK, b"y" * BLOCK)
-    lab.faults.lift(rule)
+    lab.faults.remove_rule(rule)
     freeze.thaw()
-    await until(lambda: lab.data_of(device(1))[:1] == b"x")
+    await wait_until(lambda: lab.data_of(device(1))[:1] == b"x")
     await _add_when_possible(lab, back)
     assert [m.device for m in lab.driver.status(ARRAY).members] == [device(0), device(1)]
 
 
-async def test_nor_if_that_write_is_late_only_while_it_is_taken_back(lab: EmbeddedLab) -> None:
+async def test_re_add_is_refused_if_an_old_write_times_out_meanwhile(lab: EmbeddedLab) -> None:
     freeze = lab.freeze()
-    lab.before(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
     await lab.start(array())
     old = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await reached(freeze)
-    await lab.release(device(1))
+    await wait_until_frozen(freeze)
+    await lab.fail_and_unblock(device(1))
     await lab.driver.remove(ARRAY, device(1))
     back = member(1, MemberState.RECOVERING)
-    bits = lab.before(device(1), lambda _: None, Direction.WRITE, Purpose.BITMAP)
+    bits = lab.add_hook(device(1), lambda _: None, Direction.WRITE, Purpose.BITMAP)
     add = asyncio.create_task(lab.driver.add(ARRAY, back, lab.path(device(1))))
-    await until(lambda: bits.hits > 0 and not lab.driver.status(ARRAY).writes_in_flight)
-    lab.leap(DEADLINE_S)
+    await wait_until(lambda: bits.hits > 0 and not lab.driver.status(ARRAY).writes_in_flight)
+    lab.advance_clock(DEADLINE_S)
     with pytest.raises(DriverError, match="are still in flight and may"):
-        await asyncio.wait_for(add, PATIENCE_S)
-    await asyncio.wait_for(old, PATIENCE_S)
+        await asyncio.wait_for(add, TIMEOUT_S)
+    await asyncio.wait_for(old, TIMEOUT_S)
     await lab.write(0, b"y" * BLOCK)
     assert [m.device for m in lab.driver.status(ARRAY).members] == [device(0)]
     assert lab.driver.next_dirty(ARRAY, 0) == 0  # The chunk stays dirty until the member returns.
@@ -269,7 +270,7 @@ async def test_nor_if_that_write_is_late_only_while_it_is_taken_back(lab: Embedd
 
 
 async def _add_when_possible(lab: EmbeddedLab, back: Member) -> None:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while True:
             try:
                 return await lab.driver.add(ARRAY, back, lab.path(back.device))
@@ -283,18 +284,18 @@ async def test_a_hung_member_does_not_delay_others(lab: EmbeddedLab) -> None:
     other = 128 * SECTOR  # Chunk 1 is on roles 2 and 3.
     await lab.write(other, b"x" * BLOCK)  # Set the bits now, as a bitmap write needs all members.
     await lab.write(0, b"x" * BLOCK)
-    lab.before(device(0), freeze, Direction.WRITE, Purpose.DATA)
+    lab.add_hook(device(0), freeze, Direction.WRITE, Purpose.DATA)
     # These writes to chunk 0, on roles 0 and 1, outnumber member 0's I/O threads.
     writes = [asyncio.create_task(lab.write(i * BLOCK, b"x" * BLOCK)) for i in range(8)]
-    await reached(freeze)
-    await asyncio.wait_for(lab.write(other, b"y" * BLOCK), PATIENCE_S)
-    assert await asyncio.wait_for(lab.read(other, BLOCK), PATIENCE_S) == b"y" * BLOCK
+    await wait_until_frozen(freeze)
+    await asyncio.wait_for(lab.write(other, b"y" * BLOCK), TIMEOUT_S)
+    assert await asyncio.wait_for(lab.read(other, BLOCK), TIMEOUT_S) == b"y" * BLOCK
     assert not any(write.done() for write in writes)
     freeze.thaw()
     await asyncio.gather(*writes)
 
 
-async def begin_more_than_threads(
+async def start_more_writes_than_threads(
     lab: EmbeddedLab, first: Callable[[Access], None], last: Callable[[Access], None]
 ) -> list[asyncio.Task[None]]:
     """Start five writes. On member 1, four run the hook `first`. The fifth queues for `last`."""
@@ -307,37 +308,37 @@ async def begin_more_than_threads(
         begun.append(access)
         (last if access.lo_sectors == queued else first)(access)
 
-    lab.before(device(1), begin, Direction.WRITE, Purpose.DATA)
+    lab.add_hook(device(1), begin, Direction.WRITE, Purpose.DATA)
     writes = [asyncio.create_task(lab.write(n * BLOCK, b"x" * BLOCK)) for n in range(5)]
-    await until(lambda: lab.data_of(device(0))[: 5 * BLOCK] == b"x" * 5 * BLOCK)
-    await until(lambda: lab.driver.status(ARRAY).writes_in_flight == 5)
-    await until(lambda: len(begun) == 4)
+    await wait_until(lambda: lab.data_of(device(0))[: 5 * BLOCK] == b"x" * 5 * BLOCK)
+    await wait_until(lambda: lab.driver.status(ARRAY).writes_in_flight == 5)
+    await wait_until(lambda: len(begun) == 4)
     return writes
 
 
 async def test_time_in_the_queue_fails_no_member(lab: EmbeddedLab) -> None:
     await lab.start(array())
     first, last = lab.freeze(), lab.freeze()
-    writes = await begin_more_than_threads(lab, first, last)
-    lab.leap(DEADLINE_S * 0.6)
+    writes = await start_more_writes_than_threads(lab, first, last)
+    lab.advance_clock(DEADLINE_S * 0.6)
     first.thaw()
-    await asyncio.wait_for(asyncio.gather(*writes[:4]), PATIENCE_S)
-    await reached(last)
-    lab.leap(DEADLINE_S * 0.6)
+    await asyncio.wait_for(asyncio.gather(*writes[:4]), TIMEOUT_S)
+    await wait_until_frozen(last)
+    lab.advance_clock(DEADLINE_S * 0.6)
     await asyncio.wait(writes[4:], timeout=0.1)
     assert lab.failures() == [] and not writes[4].done()
     last.thaw()
-    await asyncio.wait_for(asyncio.gather(*writes), PATIENCE_S)
+    await asyncio.wait_for(asyncio.gather(*writes), TIMEOUT_S)
 
 
-async def test_what_waits_for_a_hung_member_ends_with_it(lab: EmbeddedLab) -> None:
+async def test_queued_writes_are_dropped_when_a_hung_member_fails(lab: EmbeddedLab) -> None:
     await lab.start(array())
     freeze = lab.freeze()
-    writes = await begin_more_than_threads(lab, freeze, freeze)
-    lab.leap(DEADLINE_S)
-    await lab.failure_of(device(1))
-    await lab.release(device(1))
-    await asyncio.wait_for(asyncio.gather(*writes), PATIENCE_S)
+    writes = await start_more_writes_than_threads(lab, freeze, freeze)
+    lab.advance_clock(DEADLINE_S)
+    await lab.wait_for_failure(device(1))
+    await lab.fail_and_unblock(device(1))
+    await asyncio.wait_for(asyncio.gather(*writes), TIMEOUT_S)
     await lab.driver.remove(ARRAY, device(1))
     back = member(1, MemberState.RECOVERING)
     with pytest.raises(DriverError, match=r"4 timed-out write\(s\) are still in flight"):
@@ -359,8 +360,8 @@ async def test_a_member_that_cannot_be_closed_delays_nobody(
         close(fd)
 
     await lab.start(array())
-    await lab.release(device(1))
-    monkeypatch.setattr(member_io, "CLOSE_S", 0.01)
+    await lab.fail_and_unblock(device(1))
+    monkeypatch.setattr(member_io, "CLOSE_TIMEOUT_S", 0.01)
     monkeypatch.setattr(os, "close", hang)
     try:
         await lab.driver.remove(ARRAY, device(1))
@@ -372,36 +373,36 @@ async def test_a_member_that_cannot_be_closed_delays_nobody(
 async def test_the_last_good_member_may_take_its_time(lab: EmbeddedLab) -> None:
     """If the driver returned EIO, the timed-out write could still overwrite a later write."""
     await lab.start(array())
-    await lab.release(device(1))
+    await lab.fail_and_unblock(device(1))
     freeze = lab.freeze()
-    lab.before(device(0), freeze, Direction.WRITE, Purpose.DATA)
+    lab.add_hook(device(0), freeze, Direction.WRITE, Purpose.DATA)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await lab.overdue(freeze)
-    await lab.failure_of(device(0))
+    await lab.time_out(freeze)
+    await lab.wait_for_failure(device(0))
     assert not write.done()
     freeze.thaw()
-    await asyncio.wait_for(write, PATIENCE_S)
+    await asyncio.wait_for(write, TIMEOUT_S)
     assert not lab.driver.status(ARRAY).write_pending
 
 
 # --- Resync, recovery, check and repair ---------------------------------------------------
 
 
-async def test_frozen_between_gate_and_write(lab: EmbeddedLab) -> None:
+async def test_stop_sync_waits_for_a_write_past_the_write_gate(lab: EmbeddedLab) -> None:
     """`stop_sync` must wait for a sync write that has already passed the write gate."""
     freeze = lab.freeze()
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
-    lab.before(device(1), freeze, Direction.WRITE, Purpose.COPY)
+    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.COPY)
     await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, 1024))
-    await reached(freeze)
+    await wait_until_frozen(freeze)
     lab.shut_gate()
     stop = asyncio.create_task(lab.driver.stop_sync(ARRAY))
     await lab.read(0, BLOCK)
     assert not stop.done() and not limit.done()
     freeze.thaw()
-    await asyncio.wait_for(stop, PATIENCE_S)
+    await asyncio.wait_for(stop, TIMEOUT_S)
     with pytest.raises(DriverError, match="stopped"):
         await limit
     assert lab.data_of(device(1))[:BLOCK] == bytes(BLOCK)
@@ -411,10 +412,10 @@ async def test_stop_sync_waits_for_a_late_copying_write(lab: EmbeddedLab) -> Non
     freeze = lab.freeze()
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
-    lab.before(device(1), freeze, Direction.WRITE, Purpose.COPY, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.COPY, times=1)
     await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, 1024))
-    await lab.overdue(freeze)
+    await lab.time_out(freeze)
     with pytest.raises(DriverError, match="600000 ms"):
         await limit
     assert lab.failures() == [device(1)]
@@ -422,24 +423,24 @@ async def test_stop_sync_waits_for_a_late_copying_write(lab: EmbeddedLab) -> Non
     await lab.read(0, BLOCK)
     assert not stop.done()
     freeze.thaw()
-    await asyncio.wait_for(stop, PATIENCE_S)
+    await asyncio.wait_for(stop, TIMEOUT_S)
 
 
 async def test_local_writes_stay_out_of_the_stretch_being_copied(lab: EmbeddedLab) -> None:
     freeze = lab.freeze()
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
-    lab.before(device(1), freeze, Direction.WRITE, Purpose.COPY, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.COPY, times=1)
     await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, 1024))
-    await reached(freeze)
+    await wait_until_frozen(freeze)
     inside = asyncio.create_task(lab.write(0, b"n" * BLOCK))
     await lab.write(2048 * SECTOR, b"o" * BLOCK)
     assert not inside.done()
     freeze.thaw()
     step = await limit
     assert step.copied_sectors == 1024
-    await asyncio.wait_for(inside, PATIENCE_S)
+    await asyncio.wait_for(inside, TIMEOUT_S)
     await lab.driver.stop_sync(ARRAY)
     assert lab.data_of(device(0)) == lab.data_of(device(1))
 
@@ -457,9 +458,9 @@ async def test_a_target_that_fails_ends_the_copying(lab: EmbeddedLab) -> None:
     assert lab.driver.status(ARRAY).sync_completed_sectors == 0
 
 
-async def test_a_range_that_is_listed_during_a_step_is_copied_again(lab, monkeypatch):
+async def test_a_range_marked_unreadable_during_a_step_is_copied_again(lab, monkeypatch):
     """The step skipped the range, because only ranges listed as unreadable may receive poison."""
-    lost, salvage = ((0, 1),), Sync._salvage
+    lost, salvage = ((0, 1),), SyncCopier._salvage
 
     def bad_sector(access):
         if access.lo_sectors == 2048:
@@ -470,8 +471,8 @@ async def test_a_range_that_is_listed_during_a_step_is_copied_again(lab, monkeyp
         await lab.driver.set_unreadable(ARRAY, lost)
 
     await lab.start(array().with_member(member(1, MemberState.RECOVERING)))
-    lab.before(device(0), bad_sector, Direction.READ, Purpose.COPY)
-    monkeypatch.setattr(Sync, "_salvage", listed_afterwards)
+    lab.add_hook(device(0), bad_sector, Direction.READ, Purpose.COPY)
+    monkeypatch.setattr(SyncCopier, "_salvage", listed_afterwards)
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
     steps = [await lab.driver.limit_sync(ARRAY, 1024) for _ in range(2)]
     assert [(step.position_sectors, step.unreadable) for step in steps] == [(0, lost), (1024, lost)]
@@ -489,15 +490,15 @@ async def test_a_step_is_complete_only_when_flushed(lab: EmbeddedLab) -> None:
 async def test_a_member_added_while_a_step_is_flushed_gets_what_it_missed(lab: EmbeddedLab) -> None:
     """The step did not write to the new member, so it must keep the bits for the recovery."""
     await lab.start(array(disks=3))
-    await lab.release(device(1))
+    await lab.fail_and_unblock(device(1))
     await lab.write(0, b"x" * BLOCK)
     await lab.driver.remove(ARRAY, device(1))
     freeze = lab.freeze()
-    lab.before(device(0), freeze, Direction.FLUSH, Purpose.COPY, times=1)
+    lab.add_hook(device(0), freeze, Direction.FLUSH, Purpose.COPY, times=1)
     await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
     limit = asyncio.create_task(lab.driver.limit_sync(ARRAY, SIZE_SECTORS))
-    await reached(freeze)
-    back = replace(member(1, MemberState.RECOVERING), by_bitmap=True)
+    await wait_until_frozen(freeze)
+    back = replace(member(1, MemberState.RECOVERING), bitmap_covered=True)
     await lab.driver.add(ARRAY, back, lab.path(back.device))
     freeze.thaw()
     with pytest.raises(DriverError, match="stopped"):
@@ -546,7 +547,7 @@ async def test_a_member_fails_only_beyond_twenty_bad_places(lab):
 
     await lab.start(array())
     await lab.driver.pin_reads(ARRAY, True)
-    lab.before(device(0), refuse, Direction.READ, Purpose.DATA)
+    lab.add_hook(device(0), refuse, Direction.READ, Purpose.DATA)
     for place in range(21):
         assert lab.failures() == []
         assert await lab.read(2 * place * BLOCK, BLOCK) == bytes(BLOCK)
@@ -557,7 +558,7 @@ async def test_a_spectator_never_writes(lab: EmbeddedLab) -> None:
     written: list[Access] = []
     for number in range(2):
         for direction in (Direction.WRITE, Direction.FLUSH):
-            lab.before(device(number), written.append, direction)
+            lab.add_hook(device(number), written.append, direction)
     await lab.start(array(), slot=-1)
     with pytest.raises(OSError, match="read-only"):
         await lab.write(0, b"x" * BLOCK)
@@ -586,16 +587,16 @@ async def test_stop_refuses_while_a_client_is_connected(lab: EmbeddedLab) -> Non
     with pytest.raises(ArrayBusyError):
         await lab.driver.stop(ARRAY)
     writer.close()
-    await until(lambda: lab.driver.status(ARRAY).openers == 0)
+    await wait_until(lambda: lab.driver.status(ARRAY).openers == 0)
     await lab.driver.stop(ARRAY)
     assert not socket.exists()
 
 
-async def test_close_answers_no_held_write(lab: EmbeddedLab) -> None:
+async def test_close_acknowledges_no_blocked_write(lab: EmbeddedLab) -> None:
     await lab.start(array())
     lab.break_writes(device(1))
     held = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await lab.failure_of(device(1))
+    await lab.wait_for_failure(device(1))
     with pytest.raises(ArrayBusyError):
         await lab.driver.stop(ARRAY)
     await lab.driver.close()
@@ -616,7 +617,7 @@ async def test_a_disk_is_not_used_through_the_page_cache(
     lab: EmbeddedLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cache would go stale when other hosts write to the disk."""
-    monkeypatch.setattr(member_io, "_look", lambda *_: (2**30, (0, 1)))
+    monkeypatch.setattr(member_io, "_size_and_identity", lambda *_: (2**30, (0, 1)))
     monkeypatch.setattr(member_io, "_probe_align", lambda _: 0)
     with pytest.raises(DriverError, match="more than 4096 bytes"):
         await lab.start(array())
@@ -647,7 +648,7 @@ async def test_what_cannot_be_assembled_leaves_nothing_behind(lab: EmbeddedLab) 
     gone = lab.faults.disappear(one)
     with pytest.raises(DriverError, match="cannot be opened"):
         await lab.assemble(state)
-    lab.faults.lift(gone)
+    lab.faults.remove_rule(gone)
     await lab.assemble(state)
     with pytest.raises(DriverError, match="already assembled"):
         await lab.assemble(state)
@@ -657,7 +658,7 @@ async def test_a_recovering_member_does_not_keep_what_the_last_good_one_refused(
     lab: EmbeddedLab,
 ) -> None:
     await lab.start(array())
-    await lab.release(device(1))
+    await lab.fail_and_unblock(device(1))
     fresh = member(4, MemberState.RECOVERING, role=1)
     await lab.driver.add(ARRAY, fresh, lab.path(device(4)))
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
@@ -669,14 +670,14 @@ async def test_a_recovering_member_does_not_keep_what_the_last_good_one_refused(
     with pytest.raises(DriverError, match="pending"):
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     await lab.driver.stop_sync(ARRAY)
-    await lab.release(device(4))
+    await lab.fail_and_unblock(device(4))
     assert lab.driver.next_dirty(ARRAY, 0) == 0
 
 
 async def test_a_stop_is_not_clean_if_members_in_use_differ(lab: EmbeddedLab) -> None:
     """In a three-disk raid10, the member that refused a write has the last copy of other data."""
     await lab.start(array(10, 3))
-    await lab.release(device(0))
+    await lab.fail_and_unblock(device(0))
     lab.break_writes(device(1))
     at = 2 * array(10).chunk_sectors * SECTOR
     with pytest.raises(OSError, match=r"cannot be (failed|set faulty)"):
@@ -689,7 +690,7 @@ async def test_a_stop_is_not_clean_if_members_in_use_differ(lab: EmbeddedLab) ->
 async def test_members_in_use_that_differ_are_made_equal_after_a_recovery(lab: EmbeddedLab) -> None:
     """A recovery writes only the new member, so the bits must stay for a later bitmap sync."""
     await lab.start(array(10, 3))
-    await lab.release(device(0))
+    await lab.fail_and_unblock(device(0))
     lab.break_writes(device(1))
     with pytest.raises(OSError, match=r"cannot be (failed|set faulty)"):
         await lab.write(2 * array(10).chunk_sectors * SECTOR, b"x" * BLOCK)
@@ -707,27 +708,29 @@ async def test_members_in_use_that_differ_are_made_equal_after_a_recovery(lab: E
 async def test_reads_of_the_last_good_member_are_waited_for(lab: EmbeddedLab) -> None:
     await lab.start(array())
     await lab.write(0, b"x" * BLOCK)
-    await lab.release(device(1))
+    await lab.fail_and_unblock(device(1))
     freeze = lab.freeze()
-    lab.before(device(0), freeze, Direction.READ, Purpose.DATA)
+    lab.add_hook(device(0), freeze, Direction.READ, Purpose.DATA)
     read = asyncio.create_task(lab.read(0, BLOCK))
-    await lab.overdue(freeze)
-    await lab.failure_of(device(0))
+    await lab.time_out(freeze)
+    await lab.wait_for_failure(device(0))
     assert not read.done()
     freeze.thaw()
-    assert await asyncio.wait_for(read, PATIENCE_S) == b"x" * BLOCK
+    assert await asyncio.wait_for(read, TIMEOUT_S) == b"x" * BLOCK
 
 
-async def test_time_in_which_the_process_stood_still_fails_no_member(lab: EmbeddedLab) -> None:
+async def test_a_paused_process_fails_no_member(lab: EmbeddedLab) -> None:
     freeze = lab.freeze()
-    lab.before(device(1), freeze, Direction.WRITE, Purpose.DATA)
+    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA)
     await lab.start(array())
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await reached(freeze)
-    lab.leap(2 * DEADLINE_S)  # As after SIGSTOP, the deadline passes while no timer can run.
+    await wait_until_frozen(freeze)
+    lab.advance_clock(
+        2 * DEADLINE_S
+    )  # As after SIGSTOP, the deadline passes while no timer can run.
     await lab.read(8 * BLOCK, BLOCK)
     freeze.thaw()
-    await asyncio.wait_for(write, PATIENCE_S)
+    await asyncio.wait_for(write, TIMEOUT_S)
     assert lab.failures() == []
 
 
@@ -752,7 +755,7 @@ async def test_too_little_memory_fails_no_member(
 async def test_a_replaced_faulty_member_does_not_keep_bits(lab: EmbeddedLab) -> None:
     """The faulty member is still attached, but another member has its role."""
     await lab.start(array())
-    await lab.release(device(1))
+    await lab.fail_and_unblock(device(1))
     await lab.driver.add(ARRAY, member(4, MemberState.RECOVERING, role=1), lab.path(device(4)))
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
@@ -763,29 +766,29 @@ async def test_a_replaced_faulty_member_does_not_keep_bits(lab: EmbeddedLab) -> 
     assert lab.slot_of(device(0)) == lab.slot_of(device(4)) == bytes(4096)
 
 
-async def test_add_waits_for_writes_that_know_nothing_of_the_member(lab: EmbeddedLab) -> None:
+async def test_add_waits_for_writes_that_began_without_the_member(lab: EmbeddedLab) -> None:
     await lab.start(array())
-    await lab.release(device(1))
+    await lab.fail_and_unblock(device(1))
     await lab.driver.remove(ARRAY, device(1))
     freeze = lab.freeze()
-    lab.before(device(0), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(0), freeze, Direction.WRITE, Purpose.DATA, times=1)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await reached(freeze)
+    await wait_until_frozen(freeze)
     add = asyncio.create_task(
         lab.driver.add(ARRAY, member(4, MemberState.RECOVERING, role=1), lab.path(device(4)))
     )
-    await until(lambda: len(lab.driver.status(ARRAY).members) == 2)
+    await wait_until(lambda: len(lab.driver.status(ARRAY).members) == 2)
     await lab.write(8 * BLOCK, b"y" * BLOCK)
     assert lab.data_of(device(4))[8 * BLOCK :][:1] == b"y"
     assert not add.done()
     freeze.thaw()
-    await asyncio.wait_for(asyncio.gather(add, write), PATIENCE_S)
+    await asyncio.wait_for(asyncio.gather(add, write), TIMEOUT_S)
 
 
 async def test_the_bit_of_a_torn_write_outlasts_a_recovery(lab):
     """The recovery copies only to the new member, so the other two still differ."""
     await lab.start(array(10, 3))
-    await lab.release(device(0))
+    await lab.fail_and_unblock(device(0))
     await lab.driver.remove(ARRAY, device(0))
     lab.break_writes(device(1))
     with pytest.raises(OSError, match="cannot be set faulty"):

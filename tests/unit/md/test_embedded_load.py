@@ -8,21 +8,21 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model import Member, MemberState, SyncKind
+from mdcluster.core.model.array import Member, MemberState, SyncKind
 from mdcluster.md.raid import geometry_of
-from tests.unit.md.embedded_lab import EmbeddedLab
-from tests.unit.md.port_suite import (
+from tests.unit.md.driver_suite import (
     ARRAY,
     BLOCK,
-    PATIENCE_S,
     SECTOR,
     SHAPES,
     SIZE_SECTORS,
+    TIMEOUT_S,
     array,
     device,
-    images,
+    first_and_last_copies,
     member,
 )
+from tests.unit.md.embedded_lab import EmbeddedLab
 
 WORKERS = 8
 
@@ -99,9 +99,9 @@ async def test_members_stay_equal_under_load(lab: EmbeddedLab, level: int, disks
     state = array(level, disks, chunk_sectors=64)
     await lab.start(state)
     load = Load(lab, geometry_of(state).array_sectors * SECTOR // BLOCK, seed=disks)
-    await asyncio.wait_for(load.run(60), PATIENCE_S)
+    await asyncio.wait_for(load.run(60), TIMEOUT_S)
     await lab.driver.stop(ARRAY)
-    first, last = images(lab, state)
+    first, last = first_and_last_copies(lab, state)
     assert first == last
     load.check(first)
 
@@ -115,15 +115,15 @@ async def test_fail_replace_and_recover_under_load(
     load = Load(lab, geometry_of(state).array_sectors * SECTOR // BLOCK, seed=disks)
     running = asyncio.ensure_future(load.run(10_000))
     lab.break_writes(device(1))
-    await lab.failure_of(device(1))
-    await lab.release(device(1))
+    await lab.wait_for_failure(device(1))
+    await lab.fail_and_unblock(device(1))
     await lab.driver.remove(ARRAY, device(1))
     fresh = member(8, MemberState.RECOVERING, role=1)
     await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
     state = replace(state, members=(*state.members[:1], *state.members[2:], fresh))
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
     for hi in range(512, SIZE_SECTORS + 1, 512):
-        step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, hi), PATIENCE_S)
+        step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, hi), TIMEOUT_S)
         assert step.planned_sectors == step.copied_sectors
     await lab.driver.stop_sync(ARRAY)
     await lab.driver.hold(ARRAY, 0, geometry_of(state).array_sectors)
@@ -131,9 +131,9 @@ async def test_fail_replace_and_recover_under_load(
     await lab.driver.take_in(ARRAY, [fresh.device])
     await lab.driver.hold(ARRAY, 0, 0)
     load.stop = True
-    await asyncio.wait_for(running, PATIENCE_S)
+    await asyncio.wait_for(running, TIMEOUT_S)
     await lab.driver.stop(ARRAY)
-    first, last = images(lab, state)
+    first, last = first_and_last_copies(lab, state)
     assert first == last
     load.check(first)
     assert sum(load.issued) > WORKERS
@@ -149,10 +149,10 @@ async def test_resync_under_load_loses_nothing(lab: EmbeddedLab) -> None:
         await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
         await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
         for hi in range(256, SIZE_SECTORS + 1, 256):
-            await asyncio.wait_for(lab.driver.limit_sync(ARRAY, hi), PATIENCE_S)
+            await asyncio.wait_for(lab.driver.limit_sync(ARRAY, hi), TIMEOUT_S)
         await lab.driver.stop_sync(ARRAY)
     load.stop = True
-    await asyncio.wait_for(running, PATIENCE_S)
+    await asyncio.wait_for(running, TIMEOUT_S)
     await lab.driver.stop(ARRAY)
     assert lab.data_of(device(0)) == lab.data_of(device(1)) == lab.data_of(device(2))
     load.check(lab.data_of(device(0)))
@@ -169,7 +169,7 @@ async def test_the_shape_changes_under_load(lab: EmbeddedLab) -> None:
     await recover(lab, member(5, MemberState.RECOVERING, role=2), half)
     await recover(lab, replace(member(6, MemberState.RECOVERING, role=0), replacement=True), half)
     for number in (0, 1):
-        await lab.release(device(number))
+        await lab.fail_and_unblock(device(number))
         await lab.driver.remove(ARRAY, device(number))
     await lab.driver.set_raid_disks(ARRAY, 2)
     roles = {m.device: m.role for m in lab.driver.status(ARRAY).members}
@@ -180,12 +180,12 @@ async def test_the_shape_changes_under_load(lab: EmbeddedLab) -> None:
     await lab.driver.set_bits(ARRAY, half, SIZE_SECTORS)
     first = min(half, lab.driver.next_dirty(ARRAY, 0))  # Bits remain from the degraded period.
     await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, first)
-    step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, SIZE_SECTORS), PATIENCE_S)
+    step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, SIZE_SECTORS), TIMEOUT_S)
     assert half <= step.copied_sectors < SIZE_SECTORS + half
     await lab.driver.stop_sync(ARRAY)
     await lab.driver.set_size(ARRAY, SIZE_SECTORS, SIZE_SECTORS)
     load.stop = True
-    await asyncio.wait_for(running, PATIENCE_S)
+    await asyncio.wait_for(running, TIMEOUT_S)
     await lab.driver.stop(ARRAY)
     assert lab.data_of(device(5)) == lab.data_of(device(6))
     load.check(lab.data_of(device(5)))
@@ -197,7 +197,7 @@ async def recover(lab: EmbeddedLab, fresh: Member, size_sectors: int) -> None:
     await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
     for hi in range(256, size_sectors + 1, 256):
-        step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, hi), PATIENCE_S)
+        step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, hi), TIMEOUT_S)
         assert step.planned_sectors == step.copied_sectors
     await lab.driver.stop_sync(ARRAY)
     await lab.driver.hold(ARRAY, 0, size_sectors)

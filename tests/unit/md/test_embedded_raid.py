@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from mdcluster.core.rules import geometry as core
 from mdcluster.md.raid import Geometry, GeometryError, differing_sectors, geometry_of
-from tests.unit.md.port_suite import array
+from tests.unit.md.driver_suite import array
 
 
-def reference(geometry: Geometry) -> list[tuple[tuple[int, int], ...]]:
+def reference_layout(geometry: Geometry) -> list[tuple[tuple[int, int], ...]]:
     """Return each chunk's copies as (role, row) pairs, by filling the devices row by row."""
     rows, copies = geometry.size_sectors // geometry.chunk_sectors, geometry.copies
     cells = [(role, row) for row in range(rows) for role in range(geometry.raid_disks)]
@@ -34,7 +34,7 @@ geometries = st.builds(
 @given(geometries, st.data())
 def test_raid10_places_match_the_reference(geometry: Geometry, data: st.DataObject) -> None:
     chunk = geometry.chunk_sectors
-    table = reference(geometry)
+    table = reference_layout(geometry)
     assert geometry.array_sectors == len(table) * chunk
     lo = data.draw(st.integers(0, geometry.array_sectors))
     hi = data.draw(st.integers(lo, geometry.array_sectors))
@@ -52,22 +52,22 @@ def test_raid10_places_match_the_reference(geometry: Geometry, data: st.DataObje
 
 
 @given(geometries, st.data())
-def test_windows_share_nothing_leave_nothing_and_are_held(
+def test_windows_partition_the_array_and_are_suspended(
     geometry: Geometry, data: st.DataObject
 ) -> None:
     size, chunk = geometry.size_sectors, geometry.chunk_sectors
     rows = size // chunk
     cuts = sorted(data.draw(st.lists(st.integers(0, rows), max_size=4)))
     edges = [0, *(cut * chunk for cut in cuts), size]
-    table = reference(geometry)
+    table = reference_layout(geometry)
     reached = 0
     for lo, hi in itertools.pairwise(edges):
-        first, end = geometry.copy_range(lo, hi)
+        first, end = geometry.range_to_copy(lo, hi)
         if first == end:
             continue
         assert first == reached
         reached = end
-        held_lo, held_hi = geometry.array_range(lo, hi)
+        held_lo, held_hi = geometry.range_to_suspend(lo, hi)
         assert held_lo <= first and end <= held_hi
         for number, places in enumerate(table):
             touched = any(lo <= row * chunk < hi for _, row in places)
@@ -82,21 +82,23 @@ def test_windows_share_nothing_leave_nothing_and_are_held(
 def test_sync_position_never_skips(geometry: Geometry, data: st.DataObject) -> None:
     sector = data.draw(st.integers(0, geometry.array_sectors))
     position = geometry.sync_position(sector)
-    first, _ = geometry.copy_range(position, geometry.size_sectors)
+    first, _ = geometry.range_to_copy(position, geometry.size_sectors)
     assert first <= sector
     if sector == geometry.array_sectors:
         assert position == geometry.size_sectors
 
 
 def test_groups_share_data() -> None:
-    assert Geometry(1, 3, 0, 8).groups == {frozenset({0, 1, 2})}
-    assert Geometry(10, 4, 8, 8).groups == {frozenset({0, 1}), frozenset({2, 3})}
+    assert Geometry(1, 3, 0, 8).mirror_sets == {frozenset({0, 1, 2})}
+    assert Geometry(10, 4, 8, 8).mirror_sets == {frozenset({0, 1}), frozenset({2, 3})}
     pairs = {frozenset({0, 1}), frozenset({1, 2}), frozenset({0, 2})}
-    assert Geometry(10, 3, 8, 8).groups == pairs
+    assert Geometry(10, 3, 8, 8).mirror_sets == pairs
 
 
 @given(geometries, st.sampled_from([8, 64, 1024, 8192]), st.data())
-def test_the_core_reckons_the_same(geometry: Geometry, bits: int, data: st.DataObject) -> None:
+def test_the_core_computes_the_same_geometry(
+    geometry: Geometry, bits: int, data: st.DataObject
+) -> None:
     state = replace(
         array(10, geometry.raid_disks, geometry.chunk_sectors),
         layout=0x100 + geometry.copies,
@@ -105,25 +107,25 @@ def test_the_core_reckons_the_same(geometry: Geometry, bits: int, data: st.DataO
     )
     assert geometry_of(state) == geometry
     assert core.array_size_sectors(state) == geometry.array_sectors
-    assert frozenset(core.data_sets(10, state.layout, state.raid_disks)) == geometry.groups
+    assert frozenset(core.mirror_sets(10, state.layout, state.raid_disks)) == geometry.mirror_sets
     chunk = geometry.chunk_sectors
     lo, hi = sorted(data.draw(st.integers(0, geometry.size_sectors // chunk)) for _ in range(2))
-    assert core.hold_range(state, lo * chunk, hi * chunk) == geometry.array_range(
+    assert core.suspend_range(state, lo * chunk, hi * chunk) == geometry.range_to_suspend(
         lo * chunk, hi * chunk
     )
-    # A sync that restarts at `chunk_start` must cover the whole bitmap chunk.
-    begun = core.chunk_start(state, lo * chunk)
+    # A sync that restarts at `bitmap_chunk_start` must cover the whole bitmap chunk.
+    begun = core.bitmap_chunk_start(state, lo * chunk)
     assert begun <= lo * chunk
-    first = geometry.copy_range(lo * chunk, geometry.size_sectors)[0]
-    assert geometry.copy_range(begun, geometry.size_sectors)[0] <= first // bits * bits
-    grain = core.chunk_grain(state)
-    end = geometry.copy_range(0, grain)[1]
+    first = geometry.range_to_copy(lo * chunk, geometry.size_sectors)[0]
+    assert geometry.range_to_copy(begun, geometry.size_sectors)[0] <= first // bits * bits
+    grain = core.bitmap_chunk_stride(state)
+    end = geometry.range_to_copy(0, grain)[1]
     assert end % bits == 0 or end == geometry.array_sectors
     # Real arrays consist of whole chunks. After a grow, the resync must cover all the new space.
     if geometry.size_sectors % chunk == 0:
         larger = replace(geometry, size_sectors=geometry.size_sectors + 4 * chunk)
-        from_sectors = core.unequal_from_sectors(state)
-        added = larger.copy_range(from_sectors, larger.size_sectors)[0]
+        from_sectors = core.growth_resync_start(state)
+        added = larger.range_to_copy(from_sectors, larger.size_sectors)[0]
         assert added <= geometry.array_sectors
 
 
@@ -138,8 +140,8 @@ def test_sectors_that_differ_are_counted(length: int, differ: set[int]) -> None:
 def test_raid1_positions_are_array_sectors() -> None:
     state = array()
     geometry = geometry_of(state)
-    assert geometry.array_range(100, 200) == (100, 200)
-    assert geometry.array_range(100, 10**9) == (100, state.size_sectors)
+    assert geometry.range_to_suspend(100, 200) == (100, 200)
+    assert geometry.range_to_suspend(100, 10**9) == (100, state.size_sectors)
     assert geometry.sync_position(77) == 77
 
 
@@ -157,6 +159,6 @@ def test_raid1_positions_are_array_sectors() -> None:
         replace(array(), raid_disks=0),
     ],
 )
-def test_what_is_not_proven_is_refused(state: object) -> None:
+def test_unsupported_geometries_are_refused(state: object) -> None:
     with pytest.raises(GeometryError):
         geometry_of(state)  # type: ignore[arg-type]

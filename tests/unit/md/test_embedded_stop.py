@@ -5,29 +5,29 @@ from contextlib import suppress
 
 import pytest
 
-from mdcluster.core.model import ArrayId, Life, NodeId
+from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.faults import Direction, Purpose
 from mdcluster.md.nbd.protocol import NbdError
-from mdcluster.md.plan import Start, Stop, carry_out
+from mdcluster.md.plan import Start, Stop, run_steps
 from tests.nbd_client import NbdClient, NbdConnectError, NbdDisconnectedError
-from tests.unit.md.embedded_lab import EmbeddedLab, reached
-from tests.unit.md.port_suite import (
+from tests.unit.md.driver_suite import (
     ARRAY,
     BLOCK,
     CHUNK_SECTORS,
-    PATIENCE_S,
     SECTOR,
     SLOT_SECTORS,
+    TIMEOUT_S,
     array,
     device,
-    until,
+    wait_until,
 )
+from tests.unit.md.embedded_lab import EmbeddedLab, wait_until_frozen
 
-ME = Life(NodeId("me"), "boot")
+ME = Incarnation(NodeId("me"), "boot")
 
 
-def start_of(lab: EmbeddedLab) -> Start:
+def start_step(lab: EmbeddedLab) -> Start:
     state = array()
     paths = tuple((m.device, lab.path(m.device)) for m in state.members)
     return Start(state, paths, SLOT_SECTORS[0], read_only=False)
@@ -48,11 +48,13 @@ async def test_no_write_before_the_first_activate(lab: EmbeddedLab) -> None:
     assert await lab.read(8 * SECTOR, BLOCK) == bytes(BLOCK)
     assert not write.done()
     await lab.driver.hold(ARRAY, 0, 0)
-    await asyncio.wait_for(write, PATIENCE_S)
+    await asyncio.wait_for(write, TIMEOUT_S)
 
 
 @pytest.mark.parametrize("kind", ["all", "range"])
-async def test_a_write_that_comes_with_the_socket_is_held(lab: EmbeddedLab, kind: str) -> None:
+async def test_a_suspension_before_run_applies_to_the_first_write(
+    lab: EmbeddedLab, kind: str
+) -> None:
     """A suspension that is set before `run` applies to the very first write."""
     socket = lab.folder / "data.sock"
     writes: list[asyncio.Task[None]] = []
@@ -74,25 +76,25 @@ async def test_a_write_that_comes_with_the_socket_is_held(lab: EmbeddedLab, kind
         else:
             await lab.driver.hold(made, 0, 8)
 
-    await carry_out(lab.driver, (start_of(lab),), before_run)
+    await run_steps(lab.driver, (start_step(lab),), before_run)
     await lab.driver.activate(ARRAY)
-    await until(lambda: lab.driver.status(ARRAY).openers == 1)
+    await wait_until(lambda: lab.driver.status(ARRAY).openers == 1)
     backend = lab.driver.backend(ARRAY)
     for _ in range(20):
         await backend.read(16 * BLOCK, BLOCK)
     assert not writes[0].done() and lab.data_of(device(0))[:1] == b"\0"
     await lab.driver.hold(ARRAY, 0, 0)
     await lab.driver.hold_all(ARRAY, False)
-    await asyncio.wait_for(writes[0], PATIENCE_S)
+    await asyncio.wait_for(writes[0], TIMEOUT_S)
     assert lab.data_of(device(0))[:1] == lab.data_of(device(1))[:1] == b"x"
 
 
-async def test_what_cannot_be_set_up_fully_is_not_run(lab: EmbeddedLab) -> None:
+async def test_an_array_is_not_run_if_its_setup_fails(lab: EmbeddedLab) -> None:
     async def before_run(_: ArrayId) -> None:
         raise DriverError("no hold")
 
     with pytest.raises(DriverError, match="no hold"):
-        await carry_out(lab.driver, (start_of(lab),), before_run)
+        await run_steps(lab.driver, (start_step(lab),), before_run)
     assert lab.driver.arrays() == ()
     assert not (lab.folder / "data.sock").exists()
 
@@ -105,7 +107,7 @@ async def test_a_stop_while_a_failure_is_pending_is_refused(lab: EmbeddedLab) ->
     await lab.driver.fail(ARRAY, device(1))
     with pytest.raises(ArrayBusyError, match="failure"):
         await lab.driver.stop(ARRAY)
-    await lab.release(device(1))
+    await lab.fail_and_unblock(device(1))
     await lab.write(0, b"x" * BLOCK)
     assert await lab.driver.stop(ARRAY)
 
@@ -115,19 +117,19 @@ async def test_force_cuts_clients_off_and_finishes_what_was_admitted(lab: Embedd
     await lab.driver.hold(ARRAY, 1024, 2048)
     client = await NbdClient.connect(lab.folder / "data.sock")
     freeze = lab.freeze()
-    lab.before(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
     admitted = asyncio.create_task(client.write(0, b"a" * BLOCK))
-    await reached(freeze)
+    await wait_until_frozen(freeze)
     held = asyncio.create_task(client.write(1024 * SECTOR, b"h" * BLOCK))
     assert bytes(await client.read(0, BLOCK))[1:2] in (b"\0", b"a")
     stop = asyncio.create_task(lab.driver.stop(ARRAY, force=True))
     done, _ = await asyncio.wait([held, stop], timeout=0.1)
     assert not done
     freeze.thaw()
-    assert await asyncio.wait_for(stop, PATIENCE_S) is True
-    await asyncio.wait_for(admitted, PATIENCE_S)
+    assert await asyncio.wait_for(stop, TIMEOUT_S) is True
+    await asyncio.wait_for(admitted, TIMEOUT_S)
     with pytest.raises(NbdDisconnectedError):
-        await asyncio.wait_for(held, PATIENCE_S)
+        await asyncio.wait_for(held, TIMEOUT_S)
     with pytest.raises(NbdError):
         await client.read(0, BLOCK)
     await client.close()
@@ -138,28 +140,28 @@ async def test_force_cuts_clients_off_and_finishes_what_was_admitted(lab: Embedd
     assert lab.driver.arrays() == ()
 
 
-async def test_a_forced_stop_over_a_held_write_is_not_clean(lab: EmbeddedLab) -> None:
+async def test_a_forced_stop_with_a_blocked_write_is_not_clean(lab: EmbeddedLab) -> None:
     await lab.start(array())
     lab.break_writes(device(1))
     held = asyncio.create_task(lab.write(3 * CHUNK_SECTORS * SECTOR, b"x" * BLOCK))
-    await lab.failure_of(device(1))
+    await lab.wait_for_failure(device(1))
     assert await lab.driver.stop(ARRAY, force=True) is False
     with pytest.raises(OSError, match="closed"):
         await held
     assert lab.slot_of(device(0))[:1] == b"\x08"  # The bit stays, so that other nodes resync it.
 
 
-async def test_a_write_given_up_half_way_is_not_clean(lab: EmbeddedLab) -> None:
+async def test_a_stop_after_a_cancelled_write_is_not_clean(lab: EmbeddedLab) -> None:
     await lab.start(array())
     freeze = lab.freeze()
-    lab.before(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await reached(freeze)
+    await wait_until_frozen(freeze)
     write.cancel()
     await asyncio.wait([write])
     stop = asyncio.create_task(lab.driver.stop(ARRAY, force=True))
     freeze.thaw()
-    assert await asyncio.wait_for(stop, PATIENCE_S) is False
+    assert await asyncio.wait_for(stop, TIMEOUT_S) is False
 
 
 @pytest.mark.parametrize("removed", [False, True])
@@ -170,38 +172,38 @@ async def test_a_stop_waits_for_a_late_write(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """The stop waits even if the application has its reply and the member has been removed."""
-    monkeypatch.setattr("mdcluster.md.embedded.driver.TELL_S", 0.0)
+    monkeypatch.setattr("mdcluster.md.embedded.driver.SLOW_STOP_WARNING_S", 0.0)
     await lab.start(array())
     freeze = lab.freeze()
-    lab.before(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await lab.overdue(freeze)
-    await lab.failure_of(device(1))
+    await lab.time_out(freeze)
+    await lab.wait_for_failure(device(1))
     if removed:
-        await lab.release(device(1))
+        await lab.fail_and_unblock(device(1))
         await lab.driver.remove(ARRAY, device(1))
-        await asyncio.wait_for(write, PATIENCE_S)
-    stop = asyncio.create_task(carry_out(lab.driver, (Stop(ARRAY),)))
-    await until(lambda: "not stopped yet" in caplog.text)
+        await asyncio.wait_for(write, TIMEOUT_S)
+    stop = asyncio.create_task(run_steps(lab.driver, (Stop(ARRAY),)))
+    await wait_until(lambda: "not stopped yet" in caplog.text)
     done, _ = await asyncio.wait({stop}, timeout=0.3)
     assert not done and lab.driver.arrays() == (ARRAY,)
     assert caplog.text.count("not stopped yet") == 1
     with pytest.raises(OSError, match="closed"):
         await lab.read(0, BLOCK)
     freeze.thaw()
-    await asyncio.wait_for(stop, PATIENCE_S)
+    await asyncio.wait_for(stop, TIMEOUT_S)
     assert lab.data_of(device(1))[:1] == b"x"
     assert lab.driver.arrays() == ()
     await asyncio.gather(write, return_exceptions=True)
 
 
-async def test_a_close_goes_on_where_a_stop_was_given_up(lab: EmbeddedLab) -> None:
+async def test_close_finishes_a_cancelled_stop(lab: EmbeddedLab) -> None:
     await lab.start(array())
     freeze = lab.freeze()
-    lab.before(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
+    lab.add_hook(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-    await lab.overdue(freeze)
-    await lab.failure_of(device(1))
+    await lab.time_out(freeze)
+    await lab.wait_for_failure(device(1))
     stop = asyncio.create_task(lab.driver.stop(ARRAY, force=True))
     await asyncio.wait({stop, write}, timeout=0.2)
     stop.cancel()
@@ -210,6 +212,6 @@ async def test_a_close_goes_on_where_a_stop_was_given_up(lab: EmbeddedLab) -> No
     await asyncio.wait({close}, timeout=0.1)
     assert not close.done()
     freeze.thaw()
-    await asyncio.wait_for(close, PATIENCE_S)
+    await asyncio.wait_for(close, TIMEOUT_S)
     assert lab.driver.arrays() == ()
     await asyncio.gather(write, return_exceptions=True)

@@ -6,12 +6,12 @@ import os
 
 import pytest
 
-from mdcluster.core.model import SyncKind
+from mdcluster.core.model.array import SyncKind
 from mdcluster.md import member_io
 from mdcluster.md.embedded import array as embedded_array
 from mdcluster.md.faults import Direction, Purpose
-from tests.unit.md.port_suite import ARRAY, BLOCK, SECTOR, SIZE_SECTORS, array, device, until
-from tests.unit.md.test_embedded_clients import connect, killed
+from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, SIZE_SECTORS, array, device, wait_until
+from tests.unit.md.test_embedded_clients import abort_client, connect
 
 MIB = 1 << 20
 
@@ -52,7 +52,7 @@ async def test_a_member_without_holes_stays_equal_and_ends_trimming(lab, monkeyp
 async def test_bits_are_on_disk_before_the_hole(lab):
     await lab.start(array())
     bits = []
-    lab.before(
+    lab.add_hook(
         device(0), lambda _: bits.append(lab.slot_of(device(1))[0]), Direction.WRITE, Purpose.DATA
     )
     await lab.driver.backend(ARRAY).trim(0, BLOCK)
@@ -63,10 +63,10 @@ async def test_a_failed_trim_waits_until_the_member_is_faulty(lab):
     await lab.start(array())
     lab.break_writes(device(1))
     trim = asyncio.create_task(lab.driver.backend(ARRAY).trim(0, BLOCK))
-    await lab.failure_of(device(1))
+    await lab.wait_for_failure(device(1))
     await lab.driver.hold(ARRAY, 0, 8)  # `hold` returns once the trim is blocked or finished.
     assert not trim.done()
-    await lab.release(device(1))
+    await lab.fail_and_unblock(device(1))
     await trim
     assert lab.driver.next_dirty(ARRAY, 0) == 0
 
@@ -78,7 +78,7 @@ async def test_a_suspended_trim_ends_with_its_client(lab):
     client = await connect(lab)
     trim = asyncio.create_task(client.trim(0, BLOCK))
     await client.read(0, BLOCK)
-    await killed(client, trim)
+    await abort_client(client, trim)
     await lab.driver.hold(ARRAY, 0, 0)
-    await until(lambda: lab.driver.status(ARRAY).openers == 0)
+    await wait_until(lambda: lab.driver.status(ARRAY).openers == 0)
     assert await lab.read(0, BLOCK) == b"x" * BLOCK

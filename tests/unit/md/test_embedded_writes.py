@@ -1,4 +1,4 @@
-"""Tests of the embedded driver's write admission (`Writes`) and durable writes."""
+"""Tests of the embedded driver's write admission (`WriteTracker`) and durable writes."""
 
 import asyncio
 import os
@@ -6,23 +6,25 @@ import os
 import pytest
 
 from mdcluster.md import member_io
-from mdcluster.md.embedded.writes import Writes
+from mdcluster.md.embedded.writes import WriteTracker
 
 
-async def test_held_writes_cost_the_others_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_suspended_writes_are_not_woken_by_other_writes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Hundreds of writes may wait for a sync window. Waking them on each write would be slow."""
-    writes, looks = Writes(), 0
+    writes, looks = WriteTracker(), 0
 
     def look() -> None:
         nonlocal looks
         looks += 1
 
     async def write(lo_sectors: int) -> None:
-        ticket = await writes.enter(lo_sectors, lo_sectors + 8)
+        ticket = await writes.admit(lo_sectors, lo_sectors + 8)
         await asyncio.sleep(0)
-        writes.leave(ticket)
+        writes.finish(ticket)
 
-    writes.starting = False
+    writes.awaiting_activation = False
     writes.suspend(0, 8)
     held = [asyncio.create_task(write(0)) for _ in range(100)]
     await asyncio.sleep(0)

@@ -3,7 +3,7 @@
 import os
 import threading
 
-from mdcluster.md.kernel.flush_all import flush_all
+from mdcluster.md.kernel.linux.flush_all import flush_all
 
 
 def test_all_are_flushed_at_once(tmp_path, monkeypatch):

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.control.arrays import MemberInfo, MemberWord
-from mdcluster.md.kernel import flushes
-from mdcluster.md.kernel.attached import Attached
-from mdcluster.requests import caches
+from mdcluster.control.arrays import MemberInfo, MemberStateName
+from mdcluster.md.kernel import flush_monitor
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.status import write_caches
 
 
 async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_path, monkeypatch):
@@ -20,12 +20,14 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
         (tmp_path / name).touch()
         entry = SimpleNamespace(device=name, role=0)
         written = 0 if name in ("idle", "uncounted") else 8
-        counters = SimpleNamespace(sectors_written=written, flags={"in_sync"}, unacknowledged=())
-        counters.is_counted, counters.block = name != "uncounted", tmp_path / f"{name}.block"
+        counters = SimpleNamespace(
+            sectors_written=written, flags={"in_sync"}, unacknowledged_bad_blocks=()
+        )
+        counters.has_iostats, counters.block = name != "uncounted", tmp_path / f"{name}.block"
         counters.block.mkdir()
         (counters.block / "stat").write_text(str(written))
         path = str(tmp_path / name)
-        members[name] = Attached(entry, path, (0, 0), counters, True, failed=name == "faulty")
+        members[name] = AttachedMember(entry, path, (0, 0), counters, True, failed=name == "faulty")
     array = SimpleNamespace(
         table=SimpleNamespace(members=members),
         md=SimpleNamespace(read_only=False, state=SimpleNamespace(uuid="r")),
@@ -40,8 +42,10 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
             raise OSError(errno.EIO, "I/O error")
 
     monkeypatch.setattr(os, "fsync", fsync)
-    monkeypatch.setattr(flushes, "INTERVAL_S", 0.01)
-    monitor = flushes.FlushMonitor(lambda: [array], lambda *why: reports.put_nowait(why), 60_000)
+    monkeypatch.setattr(flush_monitor, "INTERVAL_S", 0.01)
+    monitor = flush_monitor.FlushMonitor(
+        lambda: [array], lambda *why: reports.put_nowait(why), 60_000
+    )
     monitor.start()
     try:
         async with asyncio.timeout(30):
@@ -66,8 +70,8 @@ def test_ordering_follows_the_queue(tmp_path, monkeypatch, name, cache, fua, ord
     for file, text in {"queue/write_cache": cache, "queue/fua": fua, "sda1/partition": 1}.items():
         (tmp_path / "sda" / file).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "sda" / file).write_text(f"{text}\n")
-    monkeypatch.setattr(caches, "sysfs_dir", lambda path: tmp_path / path)
-    shown = caches._with_cache(MemberInfo(0, 0, MemberWord.IN_SYNC, path=name))
+    monkeypatch.setattr(write_caches, "sysfs_dir", lambda path: tmp_path / path)
+    shown = write_caches._with_cache(MemberInfo(0, 0, MemberStateName.IN_SYNC, path=name))
     assert (shown.write_cache, shown.fua, shown.ordering) == (cache, bool(fua), ordering)
 
 
@@ -82,5 +86,5 @@ def test_no_flush_waits_at_an_error_gate(tmp_path, monkeypatch, number, counts):
         raise OSError(number, "failed")
 
     monkeypatch.setattr(os, "fsync", fsync)
-    member = SimpleNamespace(path=str(disk), number=(0, 0), gate=object())
-    assert bool(flushes._flush(member)) == counts and flushed == [str(disk)]
+    member = SimpleNamespace(path=str(disk), number=(0, 0), gate_check=object())
+    assert bool(flush_monitor._flush(member)) == counts and flushed == [str(disk)]

@@ -15,7 +15,7 @@ from mdcluster.md.kernel import _helper, _syscalls
 @pytest.fixture
 def helper(monkeypatch):
     monkeypatch.setattr(_helper, "_helpers", [])
-    with _helper.running():
+    with _helper.helper_process():
         yield _helper._helpers[0]
 
 
@@ -26,7 +26,7 @@ def test_results_and_errors_come_back_while_another_call_sleeps(helper, tmp_path
         sleeping = pool.submit(_helper.call, _syscalls.write, str(fifo), b"late")
         _helper.call(_syscalls.write, str(file), b"idle")
         with pytest.raises(FileNotFoundError):
-            _helper.call(_syscalls.claim, str(tmp_path / "absent"))
+            _helper.call(_syscalls.probe_exclusive, str(tmp_path / "absent"))
         assert (file.read_bytes(), sleeping.done()) == (b"idle", False)
         assert fifo.read_bytes() == b"late"
 
@@ -52,7 +52,7 @@ def test_a_lost_helper_ends_the_daemon_and_is_no_error_of_a_device(helper, monke
     helper.process.kill()
     assert ended.wait(60)
     with pytest.raises(_helper.HelperLostError):
-        _helper.call(_syscalls.claim, "/dev/null")
+        _helper.call(_syscalls.probe_exclusive, "/dev/null")
 
 
 def test_the_helper_dies_with_its_daemon():

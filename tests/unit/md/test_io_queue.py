@@ -4,8 +4,8 @@ import asyncio
 import threading
 
 from mdcluster.md import buffers, io_threads
-from mdcluster.md.io_queue import THREADS, IoQueue, IoRequest
-from tests.unit.md.port_suite import PATIENCE_S, until
+from mdcluster.md.io_queue import THREADS_MAX, IoQueue, IoRequest
+from tests.unit.md.driver_suite import TIMEOUT_S, wait_until
 
 DEADLINE_MS = 600_000
 
@@ -19,16 +19,16 @@ async def test_hung_members_starve_nobody_and_idle_threads_exit(monkeypatch):
         recovered.wait()
 
     queues = [IoQueue(f"hung{n}", DEADLINE_MS) for n in range(20)]
-    hung = [queue.submit(IoRequest(hang)) for queue in queues for _ in range(2 * THREADS)]
+    hung = [queue.submit(IoRequest(hang)) for queue in queues for _ in range(2 * THREADS_MAX)]
     try:
-        await until(lambda: len(threads) >= len(queues) * THREADS)
+        await wait_until(lambda: len(threads) >= len(queues) * THREADS_MAX)
         healthy = IoQueue("healthy", DEADLINE_MS).submit(IoRequest(int, "7"))
-        assert await asyncio.wait_for(healthy.future, PATIENCE_S) == 7
-        assert len(threads) == len(queues) * THREADS
+        assert await asyncio.wait_for(healthy.future, TIMEOUT_S) == 7
+        assert len(threads) == len(queues) * THREADS_MAX
     finally:
         recovered.set()
     await asyncio.gather(*(request.future for request in hung))
-    await until(lambda: not any(thread.is_alive() for thread in threads))
+    await wait_until(lambda: not any(thread.is_alive() for thread in threads))
 
 
 async def test_a_shortage_of_threads_fails_no_request(monkeypatch):
@@ -38,7 +38,7 @@ async def test_a_shortage_of_threads_fails_no_request(monkeypatch):
 
     monkeypatch.setattr(io_threads, "spawn", refuse)
     request = IoQueue("disk", DEADLINE_MS).submit(IoRequest(int, "7"))
-    assert await asyncio.wait_for(request.future, PATIENCE_S) == 7
+    assert await asyncio.wait_for(request.future, TIMEOUT_S) == 7
 
 
 def test_a_buffer_is_reused_only_after_its_last_view(monkeypatch):

@@ -15,43 +15,44 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from mdcluster.core.model import DeviceId, Doubt, MemberState, SyncKind
+from mdcluster.core.model.array import MemberState, SyncKind
+from mdcluster.core.model.changes import FailureKind
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.driver import DriverError, MemberStatus
-from mdcluster.md.kernel import blocked as kernel_blocked
-from mdcluster.md.kernel import copy as kernel_copy
-from mdcluster.md.kernel import holds as kernel_holds
-from mdcluster.md.kernel import reads as kernel_reads
-from mdcluster.md.kernel import state as kernel_state
-from mdcluster.md.kernel import sysfs
-from mdcluster.md.kernel import watch as kernel_watch
+from mdcluster.md.kernel import array_watcher as kernel_watch
 from mdcluster.md.kernel.array import KernelArray
-from mdcluster.md.kernel.attached import Attached, status_of
-from mdcluster.md.kernel.bits import OwnSlot
-from mdcluster.md.kernel.driver import KernelDriver, _Running
-from mdcluster.md.kernel.failure import Event as GateEvent
-from mdcluster.md.kernel.failure import GatePolicy, Phase, Position
-from mdcluster.md.kernel.gates import Disk, Gate, Gates
-from mdcluster.md.kernel.notes import Notes, read_notes
-from mdcluster.md.kernel.state import ArrayDevice
+from mdcluster.md.kernel.array_watcher import ArrayWatcher
+from mdcluster.md.kernel.device import array_device as kernel_state
+from mdcluster.md.kernel.device.array_device import ArrayDevice
+from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.device.takeover_file import TakeoverNotes, read_notes
+from mdcluster.md.kernel.driver import KernelDriver, _RunningArray
+from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGate, ErrorGates
+from mdcluster.md.kernel.error_gates.state import GateEvent, GatePhase, GatePolicy, GatePosition
+from mdcluster.md.kernel.linux import sysfs
+from mdcluster.md.kernel.linux.sysfs import MemberDir
+from mdcluster.md.kernel.parts import blocked_writes as kernel_blocked
+from mdcluster.md.kernel.parts import read_policy as kernel_reads
+from mdcluster.md.kernel.parts import suspended_ranges as kernel_holds
+from mdcluster.md.kernel.parts import userspace_copy as kernel_copy
+from mdcluster.md.kernel.parts.local_slot import LocalBitmapSlot
 from mdcluster.md.kernel.sync import KernelSync
-from mdcluster.md.kernel.sysfs import MemberDir
-from mdcluster.md.kernel.table import MemberTable
-from mdcluster.md.kernel.watch import Watch
-from mdcluster.workers import AccessLateError
-from tests.unit.md.port_suite import (
+from mdcluster.workers import IoTimeoutError
+from tests.unit.md.driver_suite import (
     ARRAY,
     CHUNK_SECTORS,
     DATA_OFFSET_SECTORS,
-    PATIENCE_S,
     SECTOR,
     SIZE_SECTORS,
+    TIMEOUT_S,
     array,
     device,
     member,
-    until,
+    wait_until,
 )
 
-SHOWN = {"writemostly": "write_mostly"}
+FLAG_SPELLINGS = {"writemostly": "write_mostly"}
 """The flags that a member's `state` shows in a different spelling (md.c, state_show)."""
 
 
@@ -69,50 +70,52 @@ class FakeMd:
         set_kernel(monkeypatch, (6, 12))
         self.path = root / "block/md_data/md"
         for number in (0, 1):
-            self.member(number, "in_sync")
-        self.attribute("array_state", "active")
-        self.attribute("sync_action", "frozen")
+            self.set_member(number, "in_sync")
+        self.set_attribute("array_state", "active")
+        self.set_attribute("sync_action", "frozen")
         for end in ("lo", "hi"):
-            self.attribute(f"suspend_{end}", "0")
+            self.set_attribute(f"suspend_{end}", "0")
 
-    def attribute(self, name: str, text: str) -> None:
+    def set_attribute(self, name: str, text: str) -> None:
         place = self.path / name
         place.parent.mkdir(parents=True, exist_ok=True)
         place.write_text(f"{text}\n")
 
-    def member(self, number: int, flags: str, errors: int = 0) -> None:
+    def set_member(self, number: int, flags: str, errors: int = 0) -> None:
         for name, text in (("state", flags), ("unacknowledged_bad_blocks", ""), ("errors", errors)):
-            self.attribute(f"dev-{number}/{name}", str(text))
-        self.attribute(f"dev-{number}/bad_blocks", "")
-        self.attribute(f"dev-{number}/block/inflight", "0 0")
+            self.set_attribute(f"dev-{number}/{name}", str(text))
+        self.set_attribute(f"dev-{number}/bad_blocks", "")
+        self.set_attribute(f"dev-{number}/block/inflight", "0 0")
 
     def _write(self, path: Path, value: str | int) -> None:
         text = str(value)
         self.written.append((str(path.relative_to(self.path)), text))
         if path.name == "state":
             word = text.removeprefix("-")
-            flags = set(path.read_text().strip().split(",")) - {SHOWN.get(word, word)}
-            flags |= set() if text.startswith("-") else {SHOWN.get(word, word)}
+            flags = set(path.read_text().strip().split(",")) - {FLAG_SPELLINGS.get(word, word)}
+            flags |= set() if text.startswith("-") else {FLAG_SPELLINGS.get(word, word)}
             text = ",".join(sorted(flags))
         path.write_text(f"{text}\n")
 
-    def running(self, root: Path, *, read_only: bool = False, state=None) -> KernelArray:
+    def kernel_array(self, root: Path, *, read_only: bool = False, state=None) -> KernelArray:
         """Return the driver's `KernelArray` for this sysfs tree, with all members attached."""
         state = state or array()
         found = KernelArray(state, read_only=read_only, notes_dir=root / "run", root=root)
         for number, entry in enumerate(state.members):
             place = MemberDir(self.path / f"dev-{number}")
-            found.table.add(Attached(entry, "/dev/x", (7, number), place, good=True))
+            found.table.add(
+                AttachedMember(entry, "/dev/x", (7, number), place, committed_in_sync=True)
+            )
         return found
 
-    def spare(self, found: KernelArray) -> None:
+    def add_spare(self, found: KernelArray) -> None:
         """Attach a third device as a spare."""
         for number, slot in enumerate(("0", "1", "none")):
-            self.attribute(f"dev-{number}/slot", slot)
-        self.member(2, "spare")
+            self.set_attribute(f"dev-{number}/slot", slot)
+        self.set_member(2, "spare")
         entry = member(2, MemberState.SPARE, role=-1)
         place = MemberDir(self.path / "dev-2")
-        found.table.add(Attached(entry, "/dev/x", (7, 2), place, good=False))
+        found.table.add(AttachedMember(entry, "/dev/x", (7, 2), place, committed_in_sync=False))
 
 
 @pytest.fixture
@@ -120,26 +123,24 @@ def md(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeMd:
     return FakeMd(tmp_path, monkeypatch)
 
 
-def test_reads_are_pinned_anew_only_when_no_failed_write_is_held(
-    md: FakeMd, tmp_path: Path
-) -> None:
+def test_reads_are_repinned_only_when_no_write_is_blocked(md: FakeMd, tmp_path: Path) -> None:
     """Since Linux 6.7, changing write-mostly waits for all writes, so it would hang while a failed
     write is blocked (md.c, rdev_attr_store)."""
-    found = md.running(tmp_path)
+    found = md.kernel_array(tmp_path)
     first, second = found.table.members.values()
     found.reads.apply()
     assert first.dir.flags == {"in_sync"}
     assert second.dir.flags == {"in_sync", "write_mostly"}
 
-    md.member(0, "faulty,blocked")
-    md.attribute("array_state", "write-pending")
+    md.set_member(0, "faulty,blocked")
+    md.set_attribute("array_state", "write-pending")
     first.failed = True
     found.reads.apply()
     found.admission.activate()
     assert second.dir.flags == {"in_sync", "write_mostly"}, "changed while a write is held"
     assert found.md.dir.state == "write-pending", "released while a write is held"
 
-    md.member(0, "faulty")
+    md.set_member(0, "faulty")
     found.admission.activate()
     assert found.md.dir.state == "active"
     assert second.dir.flags == {"in_sync"}, "the last one is still avoided"
@@ -147,10 +148,10 @@ def test_reads_are_pinned_anew_only_when_no_failed_write_is_held(
     assert written.index("array_state") < len(written) - 1 - written[::-1].index("dev-1/state")
 
 
-def test_pinned_reads_avoid_who_recovers(md: FakeMd, tmp_path: Path) -> None:
+def test_pinned_reads_avoid_a_recovering_member(md: FakeMd, tmp_path: Path) -> None:
     """md reads a recovering member below its recovery position (raid1.c, rdev_in_recovery)."""
-    found = md.running(tmp_path)
-    md.spare(found)
+    found = md.kernel_array(tmp_path)
+    md.add_spare(found)
     found.roles.add(replace(member(2, MemberState.RECOVERING, role=0), replacement=True), "/dev/x")
     assert "write_mostly" in found.table.members[device(2)].dir.flags
     found.reads.pinned = False
@@ -158,48 +159,48 @@ def test_pinned_reads_avoid_who_recovers(md: FakeMd, tmp_path: Path) -> None:
     assert "write_mostly" not in found.table.members[device(2)].dir.flags
 
 
-def test_older_kernels_avoid_who_recovers_where_one_has_the_data(
+def test_old_kernels_read_only_the_last_good_member(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If both members were write-mostly, md would read the first up to its recovery position."""
     set_kernel(monkeypatch, (6, 1))
-    found = md.running(tmp_path)
+    found = md.kernel_array(tmp_path)
     found.reads.apply()
     first, second = found.table.members.values()
     assert {"write_mostly", "failfast"} <= first.dir.flags & second.dir.flags
-    first.good = False
+    first.committed_in_sync = False
     found.reads.apply()
     assert first.dir.flags == {"in_sync", "write_mostly"}
     assert second.dir.flags == {"in_sync"}
 
 
-def test_a_spectator_that_holds_no_writes_pins_at_once(md: FakeMd, tmp_path: Path) -> None:
-    found = md.running(tmp_path, read_only=True)
+def test_a_spectator_repins_reads_at_once(md: FakeMd, tmp_path: Path) -> None:
+    found = md.kernel_array(tmp_path, read_only=True)
     found.reads.apply()
-    md.member(0, "faulty,blocked")
+    md.set_member(0, "faulty,blocked")
     found.reads.apply()
     assert "write_mostly" not in found.table.members[device(1)].dir.flags
 
 
-def test_a_failure_is_told_once_and_again_when_md_may_have_gone_past_it(
+def test_a_failure_is_reported_again_only_if_writes_may_have_missed_the_member(
     md: FakeMd, tmp_path: Path
 ) -> None:
-    told: list[tuple[DeviceId, Doubt]] = []
-    found = md.running(tmp_path)
-    watch = Watch(found, lambda failed, _, doubt: told.append((failed, doubt)))
+    told: list[tuple[DeviceId, FailureKind]] = []
+    found = md.kernel_array(tmp_path)
+    watch = ArrayWatcher(found, lambda failed, _, doubt: told.append((failed, doubt)))
 
-    md.member(1, "blocked,in_sync")
+    md.set_member(1, "blocked,in_sync")
     for _ in range(2):
-        watch.look()
-    assert told == [(device(1), Doubt.NONE)]
+        watch.report_failures()
+    assert told == [(device(1), FailureKind.NONE)]
 
-    md.member(1, "blocked,faulty")  # md sets it faulty when a bitmap write fails too.
+    md.set_member(1, "blocked,faulty")  # md sets it faulty when a bitmap write fails too.
     for _ in range(2):
-        watch.look()
-    assert told[1:] == [(device(1), Doubt.MISSED)]
+        watch.report_failures()
+    assert told[1:] == [(device(1), FailureKind.MISSED_WRITES)]
 
     found.table.members[device(1)].failed = True  # The failure is committed.
-    watch.look()
+    watch.report_failures()
     assert len(told) == 2
 
 
@@ -222,20 +223,20 @@ def lose_the_member(md: FakeMd) -> None:
         lose_the_member,
     ],
 )
-def test_whatever_shows_a_failure_is_seen(
+def test_every_sign_of_a_failure_is_detected(
     md: FakeMd, tmp_path: Path, happens: Callable[[FakeMd], None]
 ) -> None:
     """The failure must be detected even after another member has been removed."""
     told: SimpleQueue[DeviceId] = SimpleQueue()
-    found = md.running(tmp_path)
-    watch = Watch(found, lambda failed, *_: told.put(failed))
+    found = md.kernel_array(tmp_path)
+    watch = ArrayWatcher(found, lambda failed, *_: told.put(failed))
     watch.start()
-    md.member(0, "faulty")
-    assert told.get(timeout=PATIENCE_S) == device(0)
+    md.set_member(0, "faulty")
+    assert told.get(timeout=TIMEOUT_S) == device(0)
     found.table.remove(device(0))
     watch.wake()
     happens(md)
-    assert told.get(timeout=PATIENCE_S) == device(1)
+    assert told.get(timeout=TIMEOUT_S) == device(1)
     watch.stop()
 
 
@@ -243,81 +244,79 @@ def test_an_array_that_was_stopped_leaves_no_file_open(md: FakeMd, tmp_path: Pat
     """Some arrays are stopped and started for each backup, so a leak would add up."""
     before, threads = len(os.listdir("/proc/self/fd")), set(threading.enumerate())
     for _ in range(8):
-        watch = Watch(md.running(tmp_path), lambda *_: None)
+        watch = ArrayWatcher(md.kernel_array(tmp_path), lambda *_: None)
         watch.start()
         watch.stop()
     for thread in set(threading.enumerate()) - threads:
-        thread.join(PATIENCE_S)
+        thread.join(TIMEOUT_S)
     assert len(os.listdir("/proc/self/fd")) <= before
 
 
-def taken_in(md: FakeMd, member: Attached) -> MemberStatus:
+def being_marked_in_sync(md: FakeMd, member: AttachedMember) -> MemberStatus:
     """Sample a recovered member while the driver briefly sets it faulty to mark it in sync."""
-    member.set_changing(True)
-    md.member(1, "blocked,faulty")
+    member.set_in_transition(True)
+    md.set_member(1, "blocked,faulty")
     status = status_of(member)
-    md.member(1, "in_sync")
-    member.set_changing(False)
+    md.set_member(1, "in_sync")
+    member.set_in_transition(False)
     return status
 
 
-def failed_by_a_commit(md: FakeMd, member: Attached) -> MemberStatus:
+def failed_by_a_commit(md: FakeMd, member: AttachedMember) -> MemberStatus:
     member.failed = True
-    md.member(1, "blocked,in_sync")
+    md.set_member(1, "blocked,in_sync")
     return status_of(member)
 
 
-@pytest.mark.parametrize("meanwhile", [taken_in, failed_by_a_commit])
+@pytest.mark.parametrize("meanwhile", [being_marked_in_sync, failed_by_a_commit])
 def test_what_the_driver_does_to_a_member_is_no_failure(
     md: FakeMd,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    meanwhile: Callable[[FakeMd, Attached], MemberStatus],
+    meanwhile: Callable[[FakeMd, AttachedMember], MemberStatus],
 ) -> None:
-    """The driver may change the member's flags in the middle of a `Watch.look`."""
+    """The driver may change the member's flags in the middle of a `ArrayWatcher.report_failures`."""
     told: list[DeviceId] = []
-    watch = Watch(md.running(tmp_path), lambda failed, *_: told.append(failed))
+    watch = ArrayWatcher(md.kernel_array(tmp_path), lambda failed, *_: told.append(failed))
     monkeypatch.setattr(kernel_watch, "status_of", partial(meanwhile, md))
-    watch.look()
+    watch.report_failures()
     assert not told
 
 
-def test_a_member_that_md_has_mended_is_in_doubt_for_that(md: FakeMd, tmp_path: Path) -> None:
-    told: list[Doubt] = []
-    watch = Watch(md.running(tmp_path), lambda _, __, doubt: told.append(doubt))
-    md.member(0, "faulty", errors=1)
-    watch.look()
-    assert told == [Doubt.REWRITTEN]
+def test_a_member_that_md_rewrote_is_reported_as_rewritten(md: FakeMd, tmp_path: Path) -> None:
+    told: list[FailureKind] = []
+    watch = ArrayWatcher(md.kernel_array(tmp_path), lambda _, __, doubt: told.append(doubt))
+    md.set_member(0, "faulty", errors=1)
+    watch.report_failures()
+    assert told == [FailureKind.REWRITTEN]
 
 
 def test_md_may_be_waiting_for_a_disk_that_shows_nothing(md: FakeMd, tmp_path: Path) -> None:
     """A host with a hung md is fenced, but a host with a one-minute SAN outage must not be."""
-    found = md.running(tmp_path)
+    found = md.kernel_array(tmp_path)
     waits = [found.table.waits_for_devices]
-    md.attribute("../inflight", "0 1")  # The array has a request in flight, but no member does.
+    md.set_attribute("../inflight", "0 1")  # The array has a request in flight, but no member does.
     waits.append(found.table.waits_for_devices)
-    md.member(0, "blocked,in_sync")  # The request now waits to be unblocked, not for a disk.
+    md.set_member(0, "blocked,in_sync")  # The request now waits to be unblocked, not for a disk.
     waits.append(found.table.waits_for_devices)
-    md.attribute("dev-1/block/device/state", "offline")
-    md.attribute("dev-1/slot", "1")
+    md.set_attribute("dev-1/block/device/state", "offline")
+    md.set_attribute("dev-1/slot", "1")
     waits.append(found.table.waits_for_devices)
     assert waits == [False, True, False, True]
-    md.member(0, "in_sync")
+    md.set_member(0, "in_sync")
     assert "/dev/x does not answer" in found.table.why_not_change()
-    md.member(1, "faulty")
+    md.set_member(1, "faulty")
     assert not found.table.why_not_change(), "a dead disk keeps its successor out"
 
 
-def test_what_is_written_without_a_member_is_copied_whoever_set_it_faulty(
-    md: FakeMd, tmp_path: Path
-) -> None:
+def test_a_member_failed_by_md_marks_the_array_as_degraded(md: FakeMd, tmp_path: Path) -> None:
     """When a bitmap write fails, md sets the member faulty before the failure is committed.
 
     The driver must still note that md has set bits by itself since then. Otherwise a re-add would
     copy only the other nodes' dirty chunks, and the member would miss this node's writes.
     """
-    found = md.running(tmp_path)
-    md.member(1, "blocked,faulty")
+    found = md.kernel_array(tmp_path)
+    md.set_member(1, "blocked,faulty")
     found.failures.unblock(device(1))
     assert found.table.was_degraded
     assert found.table.members[device(1)].dir.flags == {"faulty"}
@@ -328,13 +327,13 @@ def test_a_spare_that_md_gives_no_role_stays_one(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Removing the spare would wait for the writes that the failure blocks (Linux 6.7, md.c)."""
-    md.member(1, "blocked,faulty")
-    md.member(2, "spare")
-    found = md.running(tmp_path)
+    md.set_member(1, "blocked,faulty")
+    md.set_member(2, "spare")
+    found = md.kernel_array(tmp_path)
     spare = member(2, MemberState.SPARE, role=-1)
     place = MemberDir(tmp_path / "block/md_data/md/dev-2")
     (place.path / "slot").write_text("none\n")
-    found.table.add(Attached(spare, "/dev/x", (7, 2), place, good=False))
+    found.table.add(AttachedMember(spare, "/dev/x", (7, 2), place, committed_in_sync=False))
 
     def busy(*_: object) -> None:
         raise DriverError("a sync is under way")
@@ -346,12 +345,12 @@ def test_a_spare_that_md_gives_no_role_stays_one(
     assert not any(value == "remove" for _, value in md.written)
 
 
-def test_what_mdadm_has_attached_is_out_before_md_may_copy(md: FakeMd, tmp_path: Path) -> None:
+def test_a_disk_added_by_mdadm_is_removed_before_a_sync(md: FakeMd, tmp_path: Path) -> None:
     """Such a disk has no data offset, so a recovery would overwrite it from its first sector."""
-    found = md.running(tmp_path)
-    md.spare(found)
-    md.member(3, "spare")
-    md.attribute("sync_completed", "0 / 8")
+    found = md.kernel_array(tmp_path)
+    md.add_spare(found)
+    md.set_member(3, "spare")
+    md.set_attribute("sync_completed", "0 / 8")
     KernelSync(found, SyncKind.CHECK, 0, lambda: None).start()
     words = [value for name, value in md.written if name == "dev-3/state"]
     assert words == ["faulty", "remove"]
@@ -359,69 +358,69 @@ def test_what_mdadm_has_attached_is_out_before_md_may_copy(md: FakeMd, tmp_path:
     assert not any(value == "remove" for name, value in md.written if name != "dev-3/state")
 
 
-def test_after_a_recovery_that_came_to_nothing_md_copies_all(md: FakeMd, tmp_path: Path) -> None:
+def test_an_aborted_recovery_forces_a_full_sync(md: FakeMd, tmp_path: Path) -> None:
     """md then ignores its bitmap (raid1.c, fullsync), so other nodes must suspend every range."""
-    found = md.running(tmp_path)
-    slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
-    found.bitmap.mark_what_md_copies()
+    found = md.kernel_array(tmp_path)
+    slot = found.bitmap.slot = LocalBitmapSlot(found, 64, has_header=False)
+    found.bitmap.mark_implicit_chunks()
     assert slot.next_needed(0) is None
-    md.spare(found)
+    md.add_spare(found)
     new = replace(member(2, MemberState.RECOVERING, role=0), replacement=True)
     found.roles.add(new, "/dev/x")
     found.table.members[device(2)].failed = True
 
     notes = read_notes(tmp_path / "run/md_data.json")
-    assert notes is not None and notes.copies_all  # The next daemon must know this too.
-    found.bitmap.mark_what_md_copies()
+    assert notes is not None and notes.full_sync  # The next daemon must know this too.
+    found.bitmap.mark_implicit_chunks()
     assert slot.needed_sectors(0, SIZE_SECTORS) == SIZE_SECTORS
     assert md.written.count(("bitmap_set_bits", f"0-{SIZE_SECTORS // CHUNK_SECTORS - 1} ")) == 1
 
-    slot.copied(0, SIZE_SECTORS)
-    found.record.set_copies_all(False)  # The driver does this when a sync completes.
-    found.bitmap.mark_what_md_copies()
+    slot.mark_copied(0, SIZE_SECTORS)
+    found.record.set_full_sync(False)  # The driver does this when a sync completes.
+    found.bitmap.mark_implicit_chunks()
     assert slot.next_needed(0) is None
 
 
-def test_bits_are_set_while_who_recovers_has_no_role(
+def test_a_recovering_member_leaves_its_role_while_bits_are_set(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Until `resync_start` is `none` again, md would read even an empty recovering member."""
     monkeypatch.setattr(kernel_state, "MdDevice", MagicMock())
-    found = md.running(tmp_path)
-    slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
-    md.spare(found)
+    found = md.kernel_array(tmp_path)
+    slot = found.bitmap.slot = LocalBitmapSlot(found, 64, has_header=False)
+    md.add_spare(found)
     found.table.members[device(0)].failed = True
     found.roles.add(member(2, MemberState.RECOVERING, role=0), "/dev/x")
     md.written.clear()
-    with found.roles.marking():
+    with found.roles.setting_bits():
         slot.set(0, CHUNK_SECTORS)
     steps = [x for x in md.written if x[0] in ("dev-2/slot", "bitmap_set_bits", "resync_start")]
     marked, equal = ("bitmap_set_bits", "0 "), ("resync_start", "none")
     assert steps == [("dev-2/slot", "none"), marked, equal, equal, ("dev-2/slot", "0")]
 
 
-def test_what_a_growth_adds_md_copies_on_every_host(md: FakeMd, tmp_path: Path) -> None:
+def test_every_host_marks_grown_space_for_resync(md: FakeMd, tmp_path: Path) -> None:
     """md marks the new space dirty only in memory, even on hosts that did not run the resync."""
-    found, half = md.running(tmp_path), SIZE_SECTORS // 2
-    slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
+    found, half = md.kernel_array(tmp_path), SIZE_SECTORS // 2
+    slot = found.bitmap.slot = LocalBitmapSlot(found, 64, has_header=False)
     found.shape.set_size(half, half)
     assert slot.next_needed(0) is None
     found.shape.set_size(SIZE_SECTORS, half)
-    assert list(slot.needed_in(0, SIZE_SECTORS)) == [(half, SIZE_SECTORS)]
+    assert list(slot.needed_ranges(0, SIZE_SECTORS)) == [(half, SIZE_SECTORS)]
     notes = read_notes(tmp_path / "run/md_data.json")
-    assert notes is not None and notes.copies_all  # The next daemon must assume a full sync.
-    slot.copied(0, SIZE_SECTORS)
-    found.record.resynced()
+    assert notes is not None and notes.full_sync  # The next daemon must assume a full sync.
+    slot.mark_copied(0, SIZE_SECTORS)
+    found.record.mark_resynced()
     notes = read_notes(tmp_path / "run/md_data.json")
-    assert notes is not None and not notes.copies_all and slot.next_needed(0) is None
+    assert notes is not None and not notes.full_sync and slot.next_needed(0) is None
 
 
 def test_merged_bits_are_waited_for(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """md may return before the bits are on disk, and the source slots are cleared next."""
-    found, slots = md.running(tmp_path), {64: b"", 72: b"\x05"}
-    slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
+    found, slots = md.kernel_array(tmp_path), {64: b"", 72: b"\x05"}
+    slot = found.bitmap.slot = LocalBitmapSlot(found, 64, has_header=False)
     reads = list[int]()
 
     def read(offset_sectors: int) -> dict[str, bytes]:
@@ -436,51 +435,51 @@ def test_merged_bits_are_waited_for(
     assert reads == [72, 64, 64, 64]
 
 
-def test_an_array_that_nobody_has_written_to_gets_another_shape(
+def test_a_clean_array_can_change_raid_disks_before_activation(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a clean array, md enters write-pending and waits under its lock. After a daemon restart,
     `activate` comes only after this change is applied, so `set_raid_disks` must answer md."""
     for number in (0, 1):
-        md.attribute(f"dev-{number}/slot", str(number))
-    md.attribute("array_state", "clean")
-    found, write = md.running(tmp_path), md._write
+        md.set_attribute(f"dev-{number}/slot", str(number))
+    md.set_attribute("array_state", "clean")
+    found, write = md.kernel_array(tmp_path), md._write
 
     def reshape(path: Path, value: str | int) -> None:
         write(path, value)
         if path.name == "raid_disks":
-            md.attribute("array_state", "write-pending")
-            found.md.until(lambda: found.md.dir.state == "active", "nobody answers", PATIENCE_S)
+            md.set_attribute("array_state", "write-pending")
+            found.md.wait_until(lambda: found.md.dir.state == "active", "nobody answers", TIMEOUT_S)
 
     monkeypatch.setattr(sysfs, "write_attribute", reshape)
     found.shape.set_raid_disks(3)
     assert found.md.geometry.raid_disks == 3 and not found.admission.activated
 
 
-class Bits:
+class BitmapSyncSetup:
     """An array with a dead node's dirty bits, in which the third device is replacing the first.
 
     The driver then copies in user space. Each member is an image filled with the member's number.
     """
 
     def __init__(self, md: FakeMd, root: Path) -> None:
-        self.gate: Callable[[], None] = lambda: None
-        self.array = md.running(root)
-        md.spare(self.array)
+        self.gate_check: Callable[[], None] = lambda: None
+        self.array = md.kernel_array(root)
+        md.add_spare(self.array)
         self.images = [root / str(number) for number in range(3)]
         for number, one in enumerate(self.array.table.members.values()):
             one.path = str(self.images[number])
             size_bytes = (DATA_OFFSET_SECTORS + SIZE_SECTORS) * SECTOR
             self.images[number].write_bytes(bytes([number]) * size_bytes)
-        md.attribute("sync_completed", "none")
-        self.slot = self.array.bitmap.slot = OwnSlot(self.array, 64, has_head=False)
+        md.set_attribute("sync_completed", "none")
+        self.slot = self.array.bitmap.slot = LocalBitmapSlot(self.array, 64, has_header=False)
         self.array.roles.add(
             replace(member(2, MemberState.RECOVERING, role=0), replacement=True), ""
         )
         self.slot.set(SIZE_SECTORS // 2, SIZE_SECTORS)
 
     def check(self) -> None:
-        self.gate()
+        self.gate_check()
 
     def sync(self) -> KernelSync:
         begun = KernelSync(self.array, SyncKind.BITMAP, SIZE_SECTORS // 2, self.check)
@@ -489,25 +488,25 @@ class Bits:
 
 
 @pytest.fixture
-def bits(md: FakeMd, tmp_path: Path) -> Bits:
-    return Bits(md, tmp_path)
+def bits(md: FakeMd, tmp_path: Path) -> BitmapSyncSetup:
+    return BitmapSyncSetup(md, tmp_path)
 
 
 def test_nothing_is_copied_any_more_when_a_sync_was_stopped(
-    bits: Bits, monkeypatch: pytest.MonkeyPatch
+    bits: BitmapSyncSetup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Once `stop` returns, other nodes resume writing to the range that was being copied."""
     sync, under_way, stopping = bits.sync(), Event(), Event()
 
     def gate() -> None:
         under_way.set()
-        assert stopping.wait(PATIENCE_S)
+        assert stopping.wait(TIMEOUT_S)
 
-    bits.gate = gate
+    bits.gate_check = gate
     monkeypatch.setattr(bits.array.freezer, "freeze", stopping.set)
     with ThreadPoolExecutor(1) as copying:
-        step = copying.submit(sync.limit, SIZE_SECTORS)
-        assert under_way.wait(PATIENCE_S)
+        step = copying.submit(sync.copy_up_to, SIZE_SECTORS)
+        assert under_way.wait(TIMEOUT_S)
         sync.stop()
         left = [image.read_bytes() for image in bits.images]
         with pytest.raises(DriverError, match="stopped"):
@@ -517,18 +516,20 @@ def test_nothing_is_copied_any_more_when_a_sync_was_stopped(
 
 
 @pytest.mark.parametrize("number", [0, 1, 2])
-def test_a_member_that_refuses_what_the_driver_copies_has_failed(bits: Bits, number: int) -> None:
+def test_a_member_that_refuses_what_the_driver_copies_has_failed(
+    bits: BitmapSyncSetup, number: int
+) -> None:
     """Otherwise the bitmap sync would be retried forever, and no recovery could follow it."""
     sync = bits.sync()
     bits.images[number].unlink()
     with pytest.raises(DriverError, match="cannot open"):
-        sync.limit(SIZE_SECTORS)
+        sync.copy_up_to(SIZE_SECTORS)
     assert "blocked" in bits.array.table.members[device(number)].dir.flags
     with pytest.raises(DriverError, match="failure pending"):
-        sync.limit(SIZE_SECTORS)
+        sync.copy_up_to(SIZE_SECTORS)
 
 
-def test_a_range_that_is_listed_during_a_step_is_copied_again(bits, monkeypatch):
+def test_a_range_marked_unreadable_during_a_step_is_copied_again(bits, monkeypatch):
     """The step skipped the range, because only ranges listed as unreadable may receive poison."""
     start, sync = SIZE_SECTORS // 2, bits.sync()
     lost = ((start, start + 8),)
@@ -538,20 +539,23 @@ def test_a_range_that_is_listed_during_a_step_is_copied_again(bits, monkeypatch)
         return 0, 0, lost
 
     monkeypatch.setattr("mdcluster.md.kernel.sync.copy_range", copy_range)
-    assert [sync.limit(SIZE_SECTORS).position_sectors for _ in range(2)] == [start, SIZE_SECTORS]
+    assert [sync.copy_up_to(SIZE_SECTORS).position_sectors for _ in range(2)] == [
+        start,
+        SIZE_SECTORS,
+    ]
 
 
-def test_but_not_the_last_one_that_has_the_data(bits: Bits) -> None:
+def test_a_copy_error_does_not_fail_the_last_good_member(bits: BitmapSyncSetup) -> None:
     bits.array.table.members[device(1)].failed = True
     sync = bits.sync()
     bits.images[0].unlink()
     with pytest.raises(DriverError, match="cannot open"):
-        sync.limit(SIZE_SECTORS)
+        sync.copy_up_to(SIZE_SECTORS)
     assert bits.array.table.members[device(0)].dir.flags == {"in_sync", "want_replacement"}
 
 
-def test_md_copies_no_bits_once_who_recovered_beside_them_has_failed(
-    md: FakeMd, bits: Bits
+def test_no_bitmap_sync_starts_after_the_recovering_member_failed(
+    md: FakeMd, bits: BitmapSyncSetup
 ) -> None:
     """md would copy everything (raid1.c, fullsync), but other nodes suspend only dirty chunks."""
     bits.array.table.members[device(2)].failed = True
@@ -560,15 +564,17 @@ def test_md_copies_no_bits_once_who_recovered_beside_them_has_failed(
     assert "sync_action" not in dict(md.written)
 
 
-def test_what_stays_in_use_gets_each_refused_write_before_that_may_end(
+def test_the_last_copy_gets_each_failed_write_before_it_is_acknowledged(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One sysfs read lists only a page of refused writes, and more writes may fail meanwhile."""
-    found = md.running(tmp_path)
+    found = md.kernel_array(tmp_path)
     first, last = found.table.members.values()
     first.failed = True
     to_come, complete, seen = ["24 8", "8 8"], list[tuple[int, int]](), 0
-    monkeypatch.setattr(kernel_blocked, "complete", lambda _, __, refused: complete.extend(refused))
+    monkeypatch.setattr(
+        kernel_blocked, "copy_missed_writes", lambda _, __, refused: complete.extend(refused)
+    )
     write = sysfs.write_attribute
 
     def acknowledge(path: Path, value: str | int) -> None:
@@ -576,46 +582,46 @@ def test_what_stays_in_use_gets_each_refused_write_before_that_may_end(
         write(path, value)
         if path.name == "bad_blocks":
             assert tuple(map(int, str(value).split())) in complete
-            md.attribute("dev-1/unacknowledged_bad_blocks", to_come.pop() if to_come else "")
+            md.set_attribute("dev-1/unacknowledged_bad_blocks", to_come.pop() if to_come else "")
             seen += 1
 
     monkeypatch.setattr(sysfs, "write_attribute", acknowledge)
-    md.attribute("dev-1/unacknowledged_bad_blocks", "0 8")
+    md.set_attribute("dev-1/unacknowledged_bad_blocks", "0 8")
     found.failures.unblock(last.device)
     assert seen == 3
 
 
-def test_what_a_write_keeps_md_from_is_done_once_that_is_released(
+def test_a_removal_is_postponed_until_writes_are_unblocked(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A write fails while a removal waits for it. Unblocking is queued behind that removal."""
-    found = md.running(tmp_path)
+    found = md.kernel_array(tmp_path)
     gone, broken = found.table.members.values()
     gone.failed, back = True, Event()
-    md.member(0, "faulty")
+    md.set_member(0, "faulty")
 
     def suspend() -> None:
-        md.member(1, "blocked,in_sync")
-        assert back.wait(PATIENCE_S)
+        md.set_member(1, "blocked,in_sync")
+        assert back.wait(TIMEOUT_S)
 
     monkeypatch.setattr(found.ranges, "suspend", suspend)
     found.roles.remove(gone.device)
     assert ("dev-0/state", "remove") not in md.written
     back.set()
     monkeypatch.setattr(found.ranges, "suspend", lambda: None)
-    md.member(1, "in_sync")
+    md.set_member(1, "in_sync")
     found.admission.activate()
     assert ("dev-0/state", "remove") in md.written
     assert list(found.table.members) == [broken.device]
 
 
-def test_what_was_cut_short_as_a_member_failed_is_done_again(
+def test_an_interrupted_fail_is_completed_by_a_retry(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without the retry, this host would keep reading a member that no other host writes."""
     ioctl = MagicMock(side_effect=DriverError("md does not answer"))
     monkeypatch.setattr(kernel_state, "MdDevice", ioctl)
-    found = md.running(tmp_path)
+    found = md.kernel_array(tmp_path)
     with pytest.raises(DriverError, match="does not answer"):
         found.failures.fail(device(1), 0)
     ioctl.side_effect = None
@@ -623,45 +629,45 @@ def test_what_was_cut_short_as_a_member_failed_is_done_again(
     assert ioctl.return_value.__enter__.return_value.set_disk_faulty.called
 
 
-async def test_a_second_member_that_fails_is_let_go_as_well(
+async def test_a_running_unblock_also_covers_a_second_failed_member(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """md waits for writes that failed on both members, while `release` runs for only the first."""
     monkeypatch.setattr(ArrayDevice, "thread_idle", True)
     monkeypatch.setattr(MemberTable, "is_last_good", lambda *_: False)
-    found, looked = md.running(tmp_path), Event()
+    found, looked = md.kernel_array(tmp_path), Event()
     for number in (0, 1):
-        md.member(number, "blocked,in_sync")
-    md.attribute("array_state", "write-pending")
-    is_free = found.blocked._may_release
+        md.set_member(number, "blocked,in_sync")
+    md.set_attribute("array_state", "write-pending")
+    is_free = found.blocked._may_unblock
 
     def look() -> bool:
         looked.set()
         return is_free()
 
-    monkeypatch.setattr(found.blocked, "_may_release", look)
+    monkeypatch.setattr(found.blocked, "_may_unblock", look)
     waits = found.blocked.md_waiting()
     with ThreadPoolExecutor(1) as others:
         with waits:
-            first = others.submit(found.blocked.release, [device(0)])
-            assert looked.wait(PATIENCE_S)
+            first = others.submit(found.blocked.unblock, [device(0)])
+            assert looked.wait(TIMEOUT_S)
             assert found.md.dir.state == "write-pending"
             found.blocked.add_failed([device(0), device(1)])
-            await until(lambda: found.md.dir.state == "active")
-        first.result(PATIENCE_S)
+            await wait_until(lambda: found.md.dir.state == "active")
+        first.result(TIMEOUT_S)
 
 
-def taken_over(md, root, monkeypatch, notes=None):
+def inherited_array(md, root, monkeypatch, notes=None):
     """Return the array as the next daemon sees it after `inherit` and `settle`."""
     monkeypatch.setattr(ArrayDevice, "keep_open", lambda _: None)
     shape = {"raid_disks": 2, "component_size": SIZE_SECTORS // 2, "array_size": "default"}
     for name, value in {**shape, "sync_completed": "none", "bitmap/metadata": "external"}.items():
-        md.attribute(name, str(value))
+        md.set_attribute(name, str(value))
     members = {str(number): ((7, number), device(number), "/dev/x") for number in (0, 1)}
     found = KernelArray(array(), read_only=False, notes_dir=root / "run", root=root, dev=root)
-    found.inherit(notes or Notes(ARRAY, 64, False, members))
-    assert not found.settled
-    found.settle()
+    found.inherit(notes or TakeoverNotes(ARRAY, 64, False, members))
+    assert not found.quiesced
+    found.quiesce()
     return found
 
 
@@ -669,46 +675,46 @@ def test_a_daemon_takes_over_an_array_whose_failed_disk_was_pulled(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """md keeps the member until it is removed, but no longer shows its device number."""
-    md.member(1, "faulty")
+    md.set_member(1, "faulty")
     (tmp_path / "block/md_data/md/dev-1/block/inflight").unlink()
     (tmp_path / "block/md_data/md/dev-1/block").rmdir()
     for number, slot in enumerate(("0", "none")):
-        md.attribute(f"dev-{number}/slot", slot)
-    found = taken_over(md, tmp_path, monkeypatch)
+        md.set_attribute(f"dev-{number}/slot", slot)
+    found = inherited_array(md, tmp_path, monkeypatch)
     assert [status.faulty for status in found.table.member_statuses()] == [False, True]
 
 
-def test_a_daemon_that_stops_the_copying_of_the_one_before_can_apply_what_was_committed(
+def test_a_takeover_suspends_writes_before_it_stops_the_sync(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a sync ends, md blocks writes until the commit is applied. Writes must be suspended
     before that, or from Linux 6.7 on md would wait for them before it applies the change."""
     for number in (0, 1):
-        md.attribute(f"dev-{number}/slot", str(number))
-    found = taken_over(md, tmp_path, monkeypatch)
+        md.set_attribute(f"dev-{number}/slot", str(number))
+    found = inherited_array(md, tmp_path, monkeypatch)
     held, frozen = ("suspend_hi", str(SIZE_SECTORS)), ("sync_action", "frozen")
     assert md.written.index(held) < md.written.index(frozen)
-    md.attribute("array_state", "write-pending")
+    md.set_attribute("array_state", "write-pending")
     found.shape.set_raid_disks(3)
     assert ("raid_disks", "3") in md.written
 
 
 @pytest.mark.parametrize("spectator", [False, True])
-def test_a_device_that_is_gone_is_told_but_by_no_spectator(
+def test_a_missing_device_is_reported_except_by_a_spectator(
     md: FakeMd, tmp_path: Path, *, spectator: bool
 ) -> None:
     """A spectator's lost path must not fail a member that all other nodes can still use."""
     told: list[DeviceId] = []
-    found = md.running(tmp_path, read_only=spectator)
+    found = md.kernel_array(tmp_path, read_only=spectator)
     shutil.rmtree(tmp_path / "block/md_data/md/dev-1/block")
-    Watch(found, lambda device, *_: told.append(device)).look()
+    ArrayWatcher(found, lambda device, *_: told.append(device)).report_failures()
     assert told == ([] if spectator else [device(1)])
 
 
 @pytest.mark.parametrize(("version", "held"), [((6, 1), False), ((6, 6), True), ((5, 14), True)])
 def test_an_untested_kernel_may_have_backports(md, tmp_path, monkeypatch, version, held):
     set_kernel(monkeypatch, version)
-    with md.running(tmp_path).ranges.drained():
+    with md.kernel_array(tmp_path).ranges.drained():
         assert (("suspend_hi", str(SIZE_SECTORS)) in md.written) == held
 
 
@@ -721,63 +727,65 @@ def test_an_untested_kernel_may_have_backports(md, tmp_path, monkeypatch, versio
         (False, "9000 16", False),
     ],
 )
-def test_writes_of_the_last_copy_are_let_go_only_if_no_mirror_took_them(
+def test_writes_of_the_last_copy_are_unblocked_only_if_no_mirror_took_them(
     md, tmp_path, monkeypatch, dropped, on_mirror, free
 ):
     """md would acknowledge a write that only the dropped mirror has."""
     monkeypatch.setattr(ArrayDevice, "thread_idle", True)
-    found = md.running(tmp_path)
+    found = md.kernel_array(tmp_path)
     for number, extents in enumerate((on_mirror, "9008 8")):
-        md.member(number, "blocked,in_sync,write_error")
-        md.attribute(f"dev-{number}/unacknowledged_bad_blocks", extents)
+        md.set_member(number, "blocked,in_sync,write_error")
+        md.set_attribute(f"dev-{number}/unacknowledged_bad_blocks", extents)
     with found.blocked.md_waiting():
         found.blocked.add_failed([device(0)] * dropped)
-        assert found.blocked._may_release() is free
+        assert found.blocked._may_unblock() is free
 
 
-async def test_hasten_lets_go_what_the_last_copy_and_a_recovering_member_refused(
+async def test_hasten_unblocks_writes_that_the_last_copy_and_a_recovering_member_refused(
     md, tmp_path, monkeypatch
 ):
     """`unblock` of the last copy is queued behind `fail`, which waits for a range move."""
     monkeypatch.setattr(ArrayDevice, "thread_idle", True)
-    found = md.running(tmp_path)
-    found.table.members[device(1)].good = False
-    md.member(0, "blocked,in_sync,write_error")
-    md.member(1, "blocked,write_error")
-    md.attribute("array_state", "write-pending")
+    found = md.kernel_array(tmp_path)
+    found.table.members[device(1)].committed_in_sync = False
+    md.set_member(0, "blocked,in_sync,write_error")
+    md.set_member(1, "blocked,write_error")
+    md.set_attribute("array_state", "write-pending")
     with ThreadPoolExecutor(1) as others:
         with found.blocked.md_waiting():
-            assert not found.blocked._may_release(), "the recovering member has not been failed yet"
-            hastened = others.submit(found.failures.hasten, frozenset([device(1)]), free=True)
-            await until(lambda: found.md.dir.state == "active")
-        hastened.result(PATIENCE_S)
+            assert not found.blocked._may_unblock(), "the recovering member has not been failed yet"
+            hastened = others.submit(
+                found.failures.fail_early, frozenset([device(1)]), applied_everywhere=True
+            )
+            await wait_until(lambda: found.md.dir.state == "active")
+        hastened.result(TIMEOUT_S)
 
 
 async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_path):
     """Linux 6.1 waits under md's lock for I/O at the error gate, and `hasten` waits for md."""
-    found, md_returns = md.running(tmp_path), Event()
-    gate = Gate(Disk("/dev/x", (7, 1)), MagicMock(), GatePolicy(), Position.CLOSED)
-    gate.tend = lambda: None
+    found, md_returns = md.kernel_array(tmp_path), Event()
+    gate = ErrorGate(Disk("/dev/x", (7, 1)), MagicMock(), GatePolicy(), GatePosition.CLOSED)
+    gate.wake_thread = lambda: None
     gate.handle(GateEvent.COMMITTED_FAULTY)
     found.table.members[device(1)].gate = gate
-    found.blocked.release = lambda _: md_returns.wait(PATIENCE_S)
-    driver = KernelDriver(lambda: None, hold_deadline_ms=10, notes_dir=tmp_path, root=tmp_path)
-    driver._arrays[ARRAY] = _Running(found, Watch(found, lambda *_: None))
+    found.blocked.unblock = lambda _: md_returns.wait(TIMEOUT_S)
+    driver = KernelDriver(lambda: None, suspend_deadline_ms=10, notes_dir=tmp_path, root=tmp_path)
+    driver._arrays[ARRAY] = _RunningArray(found, ArrayWatcher(found, lambda *_: None))
     with found.blocked.md_waiting():
-        with pytest.raises(AccessLateError):
+        with pytest.raises(IoTimeoutError):
             await driver.hasten(ARRAY, [], free=True)
-        assert gate.phase is Phase.ISOLATED
+        assert gate.phase is GatePhase.ISOLATED
         await driver.hasten(ARRAY, [device(1)], free=True)
     md_returns.set()
-    assert gate.phase is Phase.RELEASED
+    assert gate.phase is GatePhase.RELEASED
     gate.device.fail_io.assert_called_once()
 
 
 async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path):
-    found, gates, upgraded = md.running(tmp_path), Gates(GatePolicy()), Event()
+    found, gates, upgraded = md.kernel_array(tmp_path), ErrorGates(GatePolicy()), Event()
     found.table.gates, found.roles.reattach, found.admission.activated = gates, MagicMock(), True
     driver = KernelDriver(lambda: None, notes_dir=tmp_path, root=tmp_path, gates=gates)
-    driver._arrays[ARRAY] = _Running(found, Watch(found, lambda *_: None))
+    driver._arrays[ARRAY] = _RunningArray(found, ArrayWatcher(found, lambda *_: None))
     driver.postpone_gates(until=upgraded.is_set)
     await driver.add_gates(ARRAY)
     assert len(driver.ungated()) == 2 and not found.roles.reattach.called
@@ -787,7 +795,7 @@ async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path
 
 
 def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, monkeypatch):
-    found = md.running(tmp_path)
+    found = md.kernel_array(tmp_path)
     mirror, last = found.table.members.values()
     start, copied = last.entry.data_offset_sectors, []
     monkeypatch.setattr(kernel_copy, "_read", lambda *source: source)
@@ -795,49 +803,49 @@ def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, mo
         kernel_copy, "_write", lambda to, at, data, _: copied.append((to, at, data))
     )
     found.table.mark_failed(mirror)
-    md.attribute("dev-0/state", "faulty")
-    md.attribute("dev-0/unacknowledged_bad_blocks", f"{start + 8} 8")
+    md.set_attribute("dev-0/state", "faulty")
+    md.set_attribute("dev-0/unacknowledged_bad_blocks", f"{start + 8} 8")
     for _ in range(2):
-        found.blocked.complete(last, [(start, 32)])
+        found.blocked.copy_missed_writes(last, [(start, 32)])
     assert copied == [(last, 0, (mirror, 0, 8)), (last, 16, (mirror, 16, 16))]
 
     found.admission.activate()
-    found.blocked.complete(last, [(start + 64, 8)])
+    found.blocked.copy_missed_writes(last, [(start + 64, 8)])
     assert len(copied) == 2, "the mirror is outdated once writes have gone on"
 
 
 def test_the_last_copy_is_written_again_where_it_has_refused_a_write(md, tmp_path):
     """With `write_error` set, md would skip those blocks forever (raid1.c, raid1_write_request)."""
-    found = md.running(tmp_path)
+    found = md.kernel_array(tmp_path)
     first, last = found.table.members.values()
     first.failed = True
-    md.member(1, "blocked,in_sync,write_error")
+    md.set_member(1, "blocked,in_sync,write_error")
     found.failures.unblock(last.device)
     assert last.dir.flags == {"in_sync"}
 
 
 def test_a_last_copy_that_fails_again_at_once_is_reported_again(md, tmp_path):
-    found, told = md.running(tmp_path), []
+    found, told = md.kernel_array(tmp_path), []
     found.table.members[device(0)].failed = True
-    watch = Watch(found, lambda failed, *_: told.append(failed))
+    watch = ArrayWatcher(found, lambda failed, *_: told.append(failed))
     for _ in range(2):
-        md.member(1, "blocked,in_sync")
-        watch.look()
+        md.set_member(1, "blocked,in_sync")
+        watch.report_failures()
         found.failures.unblock(device(1))
     assert told == [device(1)] * 2
 
 
 def test_single_sectors_are_rescued_also_by_the_next_daemon(md, tmp_path, monkeypatch):
     monkeypatch.setattr(kernel_state, "MdDevice", MagicMock())
-    found, start = md.running(tmp_path), DATA_OFFSET_SECTORS
+    found, start = md.kernel_array(tmp_path), DATA_OFFSET_SECTORS
     for number, one in enumerate(found.table.members.values()):
-        md.attribute(f"dev-{number}/slot", str(number))
+        md.set_attribute(f"dev-{number}/slot", str(number))
         one.path = str(tmp_path / str(number))
         Path(one.path).write_bytes(bytes([number]) * (start + 16) * SECTOR)
     found.failures.fail(device(0), 0)
-    md.member(0, "faulty")
-    found = taken_over(md, tmp_path, monkeypatch, read_notes(tmp_path / "run/md_data.json"))
-    found.blocked.complete(found.table.members[device(1)], [(start + 3, 2)])
+    md.set_member(0, "faulty")
+    found = inherited_array(md, tmp_path, monkeypatch, read_notes(tmp_path / "run/md_data.json"))
+    found.blocked.copy_missed_writes(found.table.members[device(1)], [(start + 3, 2)])
     data = (tmp_path / "1").read_bytes()[start * SECTOR :: SECTOR]
     assert list(data[:6]) == [1, 1, 1, 0, 0, 1]
 
@@ -846,24 +854,24 @@ def test_single_sectors_are_rescued_also_by_the_next_daemon(md, tmp_path, monkey
 def test_a_refused_rescue_is_needless_if_the_copies_are_equal(
     md, tmp_path, monkeypatch, mirror_took_it
 ):
-    found, start = md.running(tmp_path), DATA_OFFSET_SECTORS
+    found, start = md.kernel_array(tmp_path), DATA_OFFSET_SECTORS
     mirror, last = found.table.members.values()
     for one, fill in ((mirror, mirror_took_it), (last, 0)):
         one.path = str(tmp_path / one.device)
         Path(one.path).write_bytes(bytes([fill]) * (start + 8) * SECTOR)
     found.table.mark_failed(mirror)
-    refusal = kernel_copy.RefusedError("write error", last)
+    refusal = kernel_copy.MemberIoError("write error", last)
     monkeypatch.setattr(kernel_copy, "_write", MagicMock(side_effect=refusal))
-    with suppress(kernel_copy.RefusedError):
-        kernel_copy.complete(found.table, last, [(start, 8)])
-    assert last.rescued == ([] if mirror_took_it else [(0, 8)])
+    with suppress(kernel_copy.MemberIoError):
+        kernel_copy.copy_missed_writes(found.table, last, [(start, 8)])
+    assert last.rescued_ranges == ([] if mirror_took_it else [(0, 8)])
 
 
 def test_raid10_blocks_writes_for_a_late_role_through_an_early_one(md, tmp_path):
     """A raid10 honours `blocked` only on its first two roles (raid10.c, wait_blocked_dev)."""
     for number in (2, 3):
-        md.member(number, "in_sync")
-    found = md.running(tmp_path, state=array(level=10, disks=4))
+        md.set_member(number, "in_sync")
+    found = md.kernel_array(tmp_path, state=array(level=10, disks=4))
     first, *_, last = found.table.members.values()
     found.failures.report(last)
     assert "blocked" in first.dir.flags
@@ -873,21 +881,21 @@ def test_raid10_blocks_writes_for_a_late_role_through_an_early_one(md, tmp_path)
         False,
         True,
     ]
-    assert read_notes(tmp_path / "run/md_data.json").standing_in == (first.device,)
-    md.member(3, "blocked,faulty")
+    assert read_notes(tmp_path / "run/md_data.json").blocked_as_proxy == (first.device,)
+    md.set_member(3, "blocked,faulty")
     found.failures.unblock(last.device)
     assert "blocked" not in first.dir.flags
 
 
-def test_a_first_write_is_answered_without_waiting_for_the_next_look(md, tmp_path, monkeypatch):
-    found, answered, calm = md.running(tmp_path), Event(), iter([False, False])
-    found.admission.activated, found.admission.answer_write_pending = True, answered.set
-    md.attribute("array_state", "write-pending")
+def test_a_first_write_is_answered_without_waiting_for_the_next_poll(md, tmp_path, monkeypatch):
+    found, answered, calm = md.kernel_array(tmp_path), Event(), iter([False, False])
+    found.admission.activated, found.admission.end_write_pending = True, answered.set
+    md.set_attribute("array_state", "write-pending")
     monkeypatch.setattr(MemberTable, "is_quiet", property(lambda _: next(calm, True)))
-    monkeypatch.setattr(kernel_watch, "LOOK_MS", 2000 * PATIENCE_S)
-    watch = Watch(found, lambda *_: None)
+    monkeypatch.setattr(kernel_watch, "POLL_MS", 2000 * TIMEOUT_S)
+    watch = ArrayWatcher(found, lambda *_: None)
     watch.start()
     try:
-        assert answered.wait(PATIENCE_S)
+        assert answered.wait(TIMEOUT_S)
     finally:
         watch.stop()

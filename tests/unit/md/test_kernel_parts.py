@@ -15,20 +15,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.core.model import SMALL_ARRAYS_MAX, DeviceId
+from mdcluster.core.model.ids import SMALL_ARRAYS_MAX, DeviceId
 from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.kernel import array as kernel_array
-from mdcluster.md.kernel import ioctl, sysfs
 from mdcluster.md.kernel.array import KernelArray
-from mdcluster.md.kernel.blocked import BlockedWrites
-from mdcluster.md.kernel.driver import KernelDriver, _Running
-from mdcluster.md.kernel.holds import moves
-from mdcluster.md.kernel.notes import Notes, read_notes, write_notes
+from mdcluster.md.kernel.array_watcher import ArrayWatcher
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.device.takeover_file import TakeoverNotes, read_notes, write_notes
+from mdcluster.md.kernel.driver import KernelDriver, _RunningArray
+from mdcluster.md.kernel.linux import ioctl, sysfs
+from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
+from mdcluster.md.kernel.parts.suspended_ranges import range_move_writes
 from mdcluster.md.kernel.sync import KernelSync
-from mdcluster.md.kernel.table import MemberTable
-from mdcluster.md.kernel.watch import Watch
-from mdcluster.workers import AccessLateError
-from tests.unit.md.port_suite import ARRAY, SIZE_SECTORS, array, until
+from mdcluster.workers import IoTimeoutError
+from tests.unit.md.driver_suite import ARRAY, SIZE_SECTORS, array, wait_until
 
 END = 12
 ranges = st.one_of(
@@ -45,38 +45,36 @@ def test_ioctl_numbers_are_those_of_md_u_h() -> None:
     assert (ioctl.STOP_ARRAY, ioctl.STOP_ARRAY_RO, ioctl.RESTART_ARRAY_RW) == (0x932, 0x933, 0x934)
 
 
-def held(lo: int, hi: int) -> set[int]:
+def sectors_in(lo: int, hi: int) -> set[int]:
     return set(range(lo, hi))
 
 
 @given(ranges, ranges)
-def test_a_move_always_holds_what_old_and_new_have_in_common(
-    old: tuple[int, int], new: tuple[int, int]
-) -> None:
+def test_a_move_keeps_the_overlap_suspended(old: tuple[int, int], new: tuple[int, int]) -> None:
     now = {"suspend_lo": old[0], "suspend_hi": old[1]}
-    common = held(*old) & held(*new)
-    for attribute, value in moves(old, new):
+    common = sectors_in(*old) & sectors_in(*new)
+    for attribute, value in range_move_writes(old, new):
         now[attribute] = value
-        assert common <= held(now["suspend_lo"], now["suspend_hi"])
-    assert held(now["suspend_lo"], now["suspend_hi"]) == held(*new)
+        assert common <= sectors_in(now["suspend_lo"], now["suspend_hi"])
+    assert sectors_in(now["suspend_lo"], now["suspend_hi"]) == sectors_in(*new)
 
 
 @given(ranges)
-def test_what_is_held_already_is_not_written_again(same: tuple[int, int]) -> None:
+def test_an_unchanged_range_is_not_written_again(same: tuple[int, int]) -> None:
     if same[0] < same[1] or same == (0, 0):
-        assert moves(same, same) == []
+        assert range_move_writes(same, same) == []
 
 
-def test_a_window_that_slides_never_holds_from_the_start() -> None:
-    assert moves((0, 0), (8, 12)) == [("suspend_lo", 8), ("suspend_hi", 12)]
-    assert moves((4, 8), (8, 12)) == [("suspend_hi", 12), ("suspend_lo", 8)]
-    assert moves((4, 8), (0, 0)) == [("suspend_lo", 8)]
-    assert moves((8, 8), (8, 12)) == [("suspend_hi", 12)]
-    assert moves((99, 99), (8, 12)) == [("suspend_hi", 12), ("suspend_lo", 8)]
+def test_a_sliding_window_never_suspends_from_sector_0() -> None:
+    assert range_move_writes((0, 0), (8, 12)) == [("suspend_lo", 8), ("suspend_hi", 12)]
+    assert range_move_writes((4, 8), (8, 12)) == [("suspend_hi", 12), ("suspend_lo", 8)]
+    assert range_move_writes((4, 8), (0, 0)) == [("suspend_lo", 8)]
+    assert range_move_writes((8, 8), (8, 12)) == [("suspend_hi", 12)]
+    assert range_move_writes((99, 99), (8, 12)) == [("suspend_hi", 12), ("suspend_lo", 8)]
 
 
 def test_notes_survive_a_process(tmp_path: Path) -> None:
-    notes = Notes(ARRAY, 1024, False, {"sdb": ((8, 16), DeviceId("one"), "/dev/sdb")})
+    notes = TakeoverNotes(ARRAY, 1024, False, {"sdb": ((8, 16), DeviceId("one"), "/dev/sdb")})
     path = tmp_path / "run/md_data.json"
     assert read_notes(path) is None
     write_notes(path, notes)
@@ -92,7 +90,7 @@ def test_damaged_notes_say_so(tmp_path: Path, text: str) -> None:
         read_notes(path)
 
 
-def a_running_array(root: Path, state: str) -> None:
+def make_sysfs_array(root: Path, state: str) -> None:
     md = root / "block/md_data/md"
     md.mkdir(parents=True)
     (md / "metadata_version").write_text("external:mdcluster\n")
@@ -101,20 +99,18 @@ def a_running_array(root: Path, state: str) -> None:
         (md / f"suspend_{end}").write_text("0\n")
 
 
-async def test_a_running_array_that_nobody_can_name_lets_no_daemon_go_on(tmp_path: Path) -> None:
+async def test_inherit_refuses_a_running_array_without_notes(tmp_path: Path) -> None:
     """If the array were taken as stopped, its incarnation would be ended while it still writes."""
-    a_running_array(tmp_path, "active")
+    make_sysfs_array(tmp_path, "active")
     driver = KernelDriver(lambda: None, notes_dir=tmp_path / "run", root=tmp_path)
     with pytest.raises(DriverError, match=r"md_data.*mdadm --stop"):
         await driver.inherit(())
 
 
 @pytest.mark.parametrize("state", ["active", "inactive"])
-async def test_what_is_none_of_ours_or_does_not_run_is_not_taken_over(
-    tmp_path: Path, state: str
-) -> None:
-    a_running_array(tmp_path, state)
-    write_notes(tmp_path / "run/md_data.json", Notes(ARRAY, 1024, False, {}))
+async def test_unknown_and_inactive_arrays_are_not_inherited(tmp_path: Path, state: str) -> None:
+    make_sysfs_array(tmp_path, state)
+    write_notes(tmp_path / "run/md_data.json", TakeoverNotes(ARRAY, 1024, False, {}))
     driver = KernelDriver(lambda: None, notes_dir=tmp_path / "run", root=tmp_path)
     assert await driver.inherit(()) == ()
     assert driver.strangers == (("md_data",) if state == "active" else ())
@@ -127,24 +123,24 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, waits: bool
 ) -> None:
     """A host that waited would be silent and get fenced. That is acceptable only if md hangs."""
-    a_running_array(tmp_path, "active")
+    make_sysfs_array(tmp_path, "active")
     (tmp_path / "block/md_data/md/bitmap").mkdir()
     (tmp_path / "block/md_data/md/bitmap/metadata").write_text("external\n")
-    write_notes(tmp_path / "run/md_data.json", Notes(ARRAY, 1024, False, {}))
+    write_notes(tmp_path / "run/md_data.json", TakeoverNotes(ARRAY, 1024, False, {}))
     answers, settled = threading.Event(), list[str]()
 
     def settle(found: KernelArray) -> None:
         answers.wait()
-        found.settled = True
+        found.quiesced = True
         settled.append(found.md.name)
 
     monkeypatch.setattr(KernelArray, "inherit", lambda found, _: setattr(found, "settled", False))
-    monkeypatch.setattr(KernelArray, "settle", settle)
+    monkeypatch.setattr(KernelArray, "quiesce", settle)
     monkeypatch.setattr(MemberTable, "waits_for_devices", waits)
     driver = KernelDriver(
-        lambda: None, hold_deadline_ms=50, notes_dir=tmp_path / "run", root=tmp_path
+        lambda: None, suspend_deadline_ms=50, notes_dir=tmp_path / "run", root=tmp_path
     )
-    with nullcontext() if waits else pytest.raises(AccessLateError):
+    with nullcontext() if waits else pytest.raises(IoTimeoutError):
         assert await driver.inherit([array()]) == (ARRAY,)
     still = asyncio.create_task(driver.stop_sync(ARRAY))
     await asyncio.sleep(0.1)
@@ -154,20 +150,20 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
     assert settled == ["data"]
 
 
-class Named:
-    """A fake host with existing md devices. `made` is the device created for an array named 0."""
+class NamingHost:
+    """A fake host with existing md devices. `created_name` is the device created for an array named 0."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.root, self.made = root, ""
+        self.root, self.created_name = root, ""
         monkeypatch.setattr(kernel_array, "write_attribute", self._make)
         monkeypatch.setattr(sysfs, "write_attribute", lambda *_: None)
 
     def _make(self, path: Path, value: str | int) -> None:
         assert path.name == "new_array"
-        self.made = str(value)
+        self.created_name = str(value)
         (self.root / f"block/{value}/md/bitmap").mkdir(parents=True)
 
-    def has(self, name: str, metadata: str, state: str) -> None:
+    def add_device(self, name: str, metadata: str, state: str) -> None:
         md = self.root / f"block/{name}/md"
         md.mkdir(parents=True)
         (md / "metadata_version").write_text(f"{metadata}\n")
@@ -180,8 +176,8 @@ class Named:
 
 
 @pytest.fixture
-def named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Named:
-    return Named(tmp_path, monkeypatch)
+def named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> NamingHost:
+    return NamingHost(tmp_path, monkeypatch)
 
 
 @pytest.mark.parametrize(
@@ -195,25 +191,25 @@ def named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Named:
     ],
 )
 def test_an_array_called_0_is_md0_unless_the_host_has_its_own(
-    named: Named, name: str, metadata: str, state: str, made: str
+    named: NamingHost, name: str, metadata: str, state: str, made: str
 ) -> None:
-    named.has(name, metadata, state)
+    named.add_device(name, metadata, state)
     found = named.array()
     with pytest.raises(DriverError, match="no member in sync"):
         found.assemble({}, 0)
-    assert (named.made, found.md.device_path) == (made, str(named.root / "dev" / made))
+    assert (named.created_name, found.md.device_path) == (made, str(named.root / "dev" / made))
 
 
 @pytest.mark.parametrize("name", ["md0", "md_0"])
-def test_no_array_is_made_beside_one_that_may_be_itself(named: Named, name: str) -> None:
-    named.has(name, "external:mdcluster", "active")
+def test_an_array_that_may_already_run_is_not_assembled_again(named: NamingHost, name: str) -> None:
+    named.add_device(name, "external:mdcluster", "active")
     with pytest.raises(DriverError, match=f"already has an array {name}"):
         named.array().assemble({}, 0)
-    assert not named.made
+    assert not named.created_name
 
 
 def test_a_name_that_leads_to_another_array_is_left_to_it(
-    named: Named, caplog: pytest.LogCaptureFixture
+    named: NamingHost, caplog: pytest.LogCaptureFixture
 ) -> None:
     link = named.root / "dev/md/0"
     link.parent.mkdir(parents=True)
@@ -230,9 +226,9 @@ def test_a_name_that_leads_to_another_array_is_left_to_it(
     assert os.readlink(link) == "../md127" and "on this host; use" in caplog.text
 
 
-def test_nothing_is_held_before_an_array_runs(tmp_path: Path) -> None:
+def test_nothing_is_suspended_before_an_array_runs(tmp_path: Path) -> None:
     """A status request must work even though md has not yet created its suspend attributes."""
-    a_running_array(tmp_path, "inactive")
+    make_sysfs_array(tmp_path, "inactive")
     found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
     assert found.md.suspended_sectors == (0, 0)
 
@@ -251,7 +247,7 @@ def test_a_size_changes_in_an_order_that_md_takes(
             seen.append((2 * used, 2 * (used if shown == "default" else int(shown))))
 
     monkeypatch.setattr(sysfs, "write_attribute", write)
-    a_running_array(tmp_path, "active")
+    make_sysfs_array(tmp_path, "active")
     found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
     half = SIZE_SECTORS // 2
     for sizes in ((SIZE_SECTORS, half), (half, half), (SIZE_SECTORS, half)):
@@ -265,12 +261,12 @@ def test_a_size_changes_in_an_order_that_md_takes(
 @pytest.fixture
 def in_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> KernelArray:
     """An array that a program holds open without O_EXCL, so every sysfs write fails with EBUSY."""
-    a_running_array(tmp_path, "active")
+    make_sysfs_array(tmp_path, "active")
     (tmp_path / "dev").mkdir()
     (tmp_path / "dev/md_data").touch()
 
     def busy(path: Path, value: str | int) -> None:
-        raise sysfs.AttributeFault(path, str(value), OSError(errno.EBUSY, "busy"))
+        raise sysfs.SysfsError(path, str(value), OSError(errno.EBUSY, "busy"))
 
     monkeypatch.setattr(sysfs, "write_attribute", busy)
     return KernelArray(
@@ -279,7 +275,7 @@ def in_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> KernelArray:
 
 
 @pytest.mark.parametrize("what", [KernelArray.stop, lambda one: one.set_read_only(True)])
-def test_an_array_that_is_open_goes_on_while_it_is_asked_to_end(
+def test_an_open_array_keeps_working_between_stop_attempts(
     what: Callable[[KernelArray], object], in_use: KernelArray, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each attempt logs a kernel message. Between attempts, writes and failures must be handled."""
@@ -289,8 +285,8 @@ def test_an_array_that_is_open_goes_on_while_it_is_asked_to_end(
         nonlocal attempts
         attempts += 1
         now_s[0] += for_s
-        assert not in_use.admission.answering.locked()
-        assert not any(member.changing for member in in_use.table.members.values())
+        assert not in_use.admission.activation_lock.locked()
+        assert not any(member.in_transition for member in in_use.table.members.values())
 
     monkeypatch.setattr(
         kernel_array, "time", SimpleNamespace(monotonic=lambda: now_s[0], sleep=sleep)
@@ -300,11 +296,11 @@ def test_an_array_that_is_open_goes_on_while_it_is_asked_to_end(
     assert 3 <= now_s[0] < 4 and attempts <= 20
 
 
-async def test_an_array_is_not_stopped_after_it_was_given_up(
+async def test_stopping_an_open_array_gives_up_before_the_deadline(
     in_use: KernelArray, tmp_path: Path
 ) -> None:
     driver = KernelDriver(lambda: None, write_deadline_ms=400, notes_dir=tmp_path, root=tmp_path)
-    driver._arrays[ARRAY] = _Running(in_use, Watch(in_use, lambda *_: None))
+    driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     with pytest.raises(ArrayBusyError, match="open by a program"):
         await driver.stop(ARRAY)
 
@@ -314,7 +310,7 @@ def test_a_member_that_fails_while_an_array_is_still_open_is_not_forgotten(
 ) -> None:
     """After a clean stop, the members would count as equal and the bitmap bits would be lost."""
     pending = [""]
-    monkeypatch.setattr(in_use.table, "held_by_failure", lambda: pending[0])
+    monkeypatch.setattr(in_use.table, "pending_failure", lambda: pending[0])
 
     def closes(_: float) -> None:
         pending[0] = "the failure of a member is pending"
@@ -324,12 +320,12 @@ def test_a_member_that_fails_while_an_array_is_still_open_is_not_forgotten(
     assert in_use.stop() is False
 
 
-async def test_a_hold_that_waits_for_a_disk_is_not_taken_for_a_hung_md(
+async def test_a_suspend_that_waits_for_a_disk_is_not_a_hung_md(
     in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A host with a hung md is fenced, but a dying disk may merely delay writes for minutes."""
-    driver = KernelDriver(lambda: None, hold_deadline_ms=50, notes_dir=tmp_path, root=tmp_path)
-    driver._arrays[ARRAY] = _Running(in_use, Watch(in_use, lambda *_: None))
+    driver = KernelDriver(lambda: None, suspend_deadline_ms=50, notes_dir=tmp_path, root=tmp_path)
+    driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     answers, asked = threading.Event(), 0
 
     def waits(_: KernelArray) -> bool:
@@ -350,12 +346,12 @@ async def test_a_hold_that_waits_for_a_disk_is_not_taken_for_a_hung_md(
 
 
 @pytest.mark.parametrize("within_md", [True, False])
-async def test_a_move_that_a_failed_write_keeps_in_md_is_not_answered(
+async def test_a_range_move_blocked_inside_md_does_not_time_out(
     in_use, tmp_path, monkeypatch, within_md
 ):
     """The reply lets the next node move its range, and two nodes stuck in md would deadlock."""
-    driver = KernelDriver(lambda: None, hold_deadline_ms=20, notes_dir=tmp_path, root=tmp_path)
-    driver._arrays[ARRAY] = _Running(in_use, Watch(in_use, lambda *_: None))
+    driver = KernelDriver(lambda: None, suspend_deadline_ms=20, notes_dir=tmp_path, root=tmp_path)
+    driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     freed, deadlines = threading.Event(), []
 
     def waits_for_devices(_):
@@ -366,7 +362,7 @@ async def test_a_move_that_a_failed_write_keeps_in_md_is_not_answered(
 
     monkeypatch.setattr(in_use.ranges, "suspend", lambda _: freed.wait())
     monkeypatch.setattr(
-        in_use.table, "held_by_failure", lambda: "the failure of a member is pending"
+        in_use.table, "pending_failure", lambda: "the failure of a member is pending"
     )
     monkeypatch.setattr(BlockedWrites, "md_waits", within_md)
     monkeypatch.setattr(MemberTable, "waits_for_devices", property(waits_for_devices))
@@ -379,34 +375,36 @@ async def test_a_move_that_a_failed_write_keeps_in_md_is_not_answered(
         freed.set()
 
 
-async def test_a_disk_that_keeps_all_other_arrays_waiting_keeps_no_hold_from_being_moved(
+async def test_other_blocked_arrays_do_not_starve_a_range_move(
     in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each other array blocks four threads: a sync, a range move, `fail` and `hasten`."""
     driver = KernelDriver(lambda: None, notes_dir=tmp_path, root=tmp_path)
-    driver._arrays[ARRAY] = _Running(in_use, Watch(in_use, lambda *_: None))
+    driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     answers, calls = threading.Event(), 4 * (SMALL_ARRAYS_MAX - 1)
     others = [
         asyncio.create_task(driver._workers.run(f"other {number}", 60_000, answers.wait))
         for number in range(calls)
     ]
-    await until(lambda: driver._workers.outstanding == calls)
+    await wait_until(lambda: driver._workers.outstanding == calls)
     monkeypatch.setattr(in_use.ranges, "suspend", lambda _: None)
     await driver.hold(ARRAY, 0, 8)
     answers.set()
     await asyncio.gather(*others)
 
 
-async def test_an_md_that_does_not_come_back_from_stopping_a_sync_hangs(
-    in_use: KernelArray, tmp_path: Path
-) -> None:
+async def test_a_stuck_stop_sync_raises_hung_error(in_use: KernelArray, tmp_path: Path) -> None:
     """Other hosts keep their writes suspended until this host confirms that the sync stopped."""
     driver = KernelDriver(
-        lambda: None, write_deadline_ms=50, hold_deadline_ms=50, notes_dir=tmp_path, root=tmp_path
+        lambda: None,
+        write_deadline_ms=50,
+        suspend_deadline_ms=50,
+        notes_dir=tmp_path,
+        root=tmp_path,
     )
     back = threading.Event()
     sync = cast(KernelSync, SimpleNamespace(stop=back.wait))
-    driver._arrays[ARRAY] = _Running(in_use, Watch(in_use, lambda *_: None), sync)
+    driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None), sync)
     with pytest.raises(HungError, match="hung while stopping"):
         await driver.stop_sync(ARRAY)
     back.set()
@@ -414,17 +412,17 @@ async def test_an_md_that_does_not_come_back_from_stopping_a_sync_hangs(
     assert driver._arrays[ARRAY].sync is None
 
 
-def test_what_is_asked_for_while_md_moves_a_hold_is_done_as_well(
+def test_a_request_during_a_range_move_is_applied_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The caller may have timed out already, and will not repeat its request."""
-    a_running_array(tmp_path, "active")
+    make_sysfs_array(tmp_path, "active")
     md = {"suspend_lo": 0, "suspend_hi": 0}
     found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
 
     def write(path: Path, value: str | int) -> None:
         """Withdraw the request to suspend all writes while md is still moving the range."""
-        found.ranges.all_held = False
+        found.ranges.all_requested = False
         md[path.name] = int(value)
 
     monkeypatch.setattr(sysfs, "write_attribute", write)
@@ -433,17 +431,17 @@ def test_what_is_asked_for_while_md_moves_a_hold_is_done_as_well(
         "suspended_sectors",
         property(lambda _: (md["suspend_lo"], md["suspend_hi"])),
     )
-    found.ranges.all_held = True
+    found.ranges.all_requested = True
     found.ranges.suspend()
     assert md == {"suspend_lo": 0, "suspend_hi": 0}
 
 
-def test_no_hold_is_moved_on_while_a_failure_is_pending(
+def test_a_range_move_pauses_while_a_failure_is_pending(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A disk fails during the first of two sysfs writes. An application write that resumed between
     the two would hang the second write, and md, forever (Linux 6.1, raid10.c, wait_blocked_dev)."""
-    a_running_array(tmp_path, "active")
+    make_sysfs_array(tmp_path, "active")
     found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
     pending, moved = [""], []
 
@@ -459,9 +457,9 @@ def test_no_hold_is_moved_on_while_a_failure_is_pending(
 
     monkeypatch.setattr(sysfs, "write_attribute", write)
     monkeypatch.setattr(sysfs.ArrayDir, "suspended_sectors", (8, 16))
-    monkeypatch.setattr(found.table, "held_by_failure", lambda: pending[0])
-    monkeypatch.setattr(found.md, "until", released)
-    found.ranges.held_sectors = (16, 24)
+    monkeypatch.setattr(found.table, "pending_failure", lambda: pending[0])
+    monkeypatch.setattr(found.md, "wait_until", released)
+    found.ranges.requested_sectors = (16, 24)
     found.ranges.suspend()
     assert moved == ["suspend_hi", "suspend_lo"]
 

@@ -2,7 +2,7 @@
 
 import shutil
 
-from mdcluster.md.kernel.kthreads import KernelThreads
+from mdcluster.md.kernel.linux.kthreads import KernelThreads
 
 
 def spawn(proc, pid, name):

@@ -45,7 +45,7 @@ GO = proto.encode_option(Option.GO, InfoRequest("").pack())
 
 
 class MemoryBackend:
-    """An in-memory array that records calls. Writes wait for `open`, and I/O raises `failure`."""
+    """An in-memory array that records calls. Writes wait for `may_write`, and I/O raises `failure`."""
 
     def __init__(self, size_bytes: int = 8 * MIB, *, read_only: bool = False) -> None:
         self.size_bytes = size_bytes
@@ -54,8 +54,8 @@ class MemoryBackend:
         self.calls: list[tuple[str, int, int]] = []
         self.fua: list[bool] = []
         self.failure: Exception | None = None
-        self.open = asyncio.Event()
-        self.open.set()
+        self.may_write = asyncio.Event()
+        self.may_write.set()
         self.short_bytes = 0
         self.writes_done = 0
         self._begun: dict[str, int] = defaultdict(int)
@@ -69,7 +69,7 @@ class MemoryBackend:
         if self.failure is not None:
             raise self.failure
 
-    async def begun(self, name: str, count: int) -> None:
+    async def wait_for_calls(self, name: str, count: int) -> None:
         """Wait until `count` calls of the method `name` have begun."""
         async with asyncio.timeout(TIMEOUT_S), self._changed:
             await self._changed.wait_for(lambda: self._begun[name] >= count)
@@ -90,7 +90,7 @@ class MemoryBackend:
         assert wanted()
         await self._begin("write", offset_bytes, len(data))
         self.fua.append(fua)
-        await self.open.wait()
+        await self.may_write.wait()
         self.data[offset_bytes : offset_bytes + len(data)] = data
         self.writes_done += 1
 
@@ -116,7 +116,7 @@ async def serving(
         async with asyncio.timeout(TIMEOUT_S):
             yield server
     finally:
-        backend.open.set()
+        backend.may_write.set()
         await server.stop(1.0)
         assert server.connections == 0
 
@@ -146,7 +146,7 @@ class RawClient:
         return client
 
     @classmethod
-    async def transmitting(cls, path: Path) -> "RawClient":
+    async def connect_and_negotiate(cls, path: Path) -> "RawClient":
         client = await cls.connect(path, CLIENT_FLAGS, GO)
         assert (await client.option_reply())[0] == OptionReply.INFO
         assert (await client.option_reply())[0] == OptionReply.ACK
@@ -160,11 +160,11 @@ class RawClient:
     async def reply(self) -> proto.Reply:
         return proto.decode_reply(await self.reader.readexactly(proto.REPLY_BYTES))
 
-    async def leave(self) -> None:
+    async def close(self) -> None:
         self.writer.close()
         await self.writer.wait_closed()
 
-    async def ended(self) -> bytes:
+    async def read_until_closed(self) -> bytes:
         """Return all remaining bytes once the server has closed the connection."""
         async with asyncio.timeout(TIMEOUT_S):
             try:
@@ -173,10 +173,10 @@ class RawClient:
                 return b""
             finally:
                 with suppress(ConnectionError):
-                    await self.leave()
+                    await self.close()
 
 
-async def settled(condition: Callable[[], bool]) -> None:
+async def wait_until(condition: Callable[[], bool]) -> None:
     """Let the event loop run until `condition` is true."""
     async with asyncio.timeout(TIMEOUT_S):
         while not condition():  # noqa: ASYNC110  (nothing announces the end of a connection)
@@ -319,23 +319,23 @@ async def test_flags_and_commands_reach_the_backend(
     assert backend.data[:1024] == bytes(1024)
 
 
-async def test_a_held_write_does_not_stop_reads(
+async def test_a_blocked_write_does_not_stop_reads(
     server: NbdServer, path: Path, backend: MemoryBackend
 ) -> None:
-    backend.open.clear()
+    backend.may_write.clear()
     async with await NbdClient.connect(path) as client:
         held = asyncio.create_task(client.write(0, b"x" * BLOCK))
-        await backend.begun("write", 1)
+        await backend.wait_for_calls("write", 1)
         for _ in range(100):
             assert await client.read(0, BLOCK) == bytes(BLOCK)
         assert not held.done()
-        backend.open.set()
+        backend.may_write.set()
         await held
         assert await client.read(0, BLOCK) == b"x" * BLOCK
 
 
 async def test_requests_in_flight_are_bounded(path: Path, backend: MemoryBackend) -> None:
-    backend.open.clear()
+    backend.may_write.clear()
     async with (
         serving(path, backend, limits=NbdLimits(requests_max=4)),
         await NbdClient.connect(path) as client,
@@ -343,18 +343,18 @@ async def test_requests_in_flight_are_bounded(path: Path, backend: MemoryBackend
     ):
         writes = [asyncio.create_task(client.write(n * BLOCK, b"x" * BLOCK)) for n in range(6)]
         read = asyncio.create_task(client.read(0, BLOCK))
-        await backend.begun("write", 4)
+        await backend.wait_for_calls("write", 4)
         for _ in range(20):  # The other connection is still served.
             await other.read(MIB, BLOCK)
         assert sum(call[0] == "write" for call in backend.calls) == 4
         assert ("read", 0, BLOCK) not in backend.calls
-        backend.open.set()
+        backend.may_write.set()
         await asyncio.gather(*writes, read)
 
 
 async def test_bytes_in_flight_are_bounded(path: Path) -> None:
     backend = MemoryBackend(40 * MIB)
-    backend.open.clear()
+    backend.may_write.clear()
     limits = NbdLimits(payload_max_bytes=proto.PAYLOAD_MAX_BYTES)
     async with (
         serving(path, backend, limits=limits),
@@ -362,12 +362,12 @@ async def test_bytes_in_flight_are_bounded(path: Path) -> None:
         await NbdClient.connect(path) as other,
     ):
         write = asyncio.create_task(client.write(0, bytes(20 * MIB)))
-        await backend.begun("write", 1)
+        await backend.wait_for_calls("write", 1)
         read = asyncio.create_task(client.read(20 * MIB, 20 * MIB))
         for _ in range(20):
             await other.read(0, BLOCK)
         assert ("read", 20 * MIB, 20 * MIB) not in backend.calls
-        backend.open.set()
+        backend.may_write.set()
         await asyncio.gather(write, read)
 
 
@@ -417,7 +417,7 @@ async def test_a_short_read_of_the_backend_is_an_error(
         assert await client.read(0, 512) == bytes(512)
 
 
-async def test_a_bug_drops_its_connection_only_even_at_the_bound(
+async def test_a_bug_drops_only_its_connection_even_at_the_request_limit(
     path: Path, backend: MemoryBackend, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with (
@@ -433,21 +433,21 @@ async def test_a_bug_drops_its_connection_only_even_at_the_bound(
         await client.close()
         backend.failure = None
         assert await other.read(0, 512) == bytes(512)
-        await settled(lambda: server.connections == 1)
+        await wait_until(lambda: server.connections == 1)
     assert "planted" in caplog.text
 
 
 async def test_a_cancelled_request_leaves_the_connection_usable(
     server: NbdServer, path: Path, backend: MemoryBackend
 ) -> None:
-    backend.open.clear()
+    backend.may_write.clear()
     async with await NbdClient.connect(path, requests_max=2) as client:
         held = asyncio.create_task(client.write(0, b"x" * 512))
-        await backend.begun("write", 1)
+        await backend.wait_for_calls("write", 1)
         held.cancel()
         await asyncio.wait([held])
         assert await client.read(0, 512) == bytes(512)
-        backend.open.set()
+        backend.may_write.set()
         assert (
             await asyncio.gather(*(client.read(BLOCK, 512) for _ in range(4))) == [bytes(512)] * 4
         )
@@ -487,7 +487,7 @@ async def test_export_name_with_and_without_padding(server: NbdServer, path: Pat
             Request(Command.FLUSH, 5).pack() + Request(Command.DISCONNECT, 6).pack()
         )
         assert await client.reply() == proto.Reply(5)
-        assert await client.ended() == b""
+        assert await client.read_until_closed() == b""
 
 
 async def test_options_refused_do_not_end_the_handshake(server: NbdServer, path: Path) -> None:
@@ -514,13 +514,13 @@ async def test_options_refused_do_not_end_the_handshake(server: NbdServer, path:
     assert replies[1][1] == b"\0\1r1"
     client.writer.write(Request(Command.READ, 9, 0, 4).pack())
     assert await client.reply() == proto.Reply(9)
-    await client.leave()
+    await client.close()
 
 
 async def test_abort_is_acknowledged(server: NbdServer, path: Path) -> None:
     client = await RawClient.connect(path, CLIENT_FLAGS, proto.encode_option(Option.ABORT))
     assert await client.option_reply() == (OptionReply.ACK, b"")
-    assert await client.ended() == b""
+    assert await client.read_until_closed() == b""
 
 
 BROKEN_HANDSHAKES = {
@@ -538,8 +538,8 @@ async def test_a_broken_handshake_ends_the_connection_with_one_line(
     server: NbdServer, path: Path, caplog: pytest.LogCaptureFixture, reason: str
 ) -> None:
     client = await RawClient.connect(path, BROKEN_HANDSHAKES[reason])
-    await client.ended()
-    await settled(lambda: server.connections == 0)
+    await client.read_until_closed()
+    await wait_until(lambda: server.connections == 0)
     warnings = [record for record in caplog.records if record.levelno >= logging.WARNING]
     assert len(warnings) == 1
     assert reason in warnings[0].getMessage()
@@ -551,7 +551,7 @@ async def test_a_silent_client_is_dropped(
 ) -> None:
     async with serving(path, backend, limits=NbdLimits(handshake_ms=20)):
         client = await RawClient.connect(path, CLIENT_FLAGS)
-        assert await client.ended() == b""
+        assert await client.read_until_closed() == b""
     assert "did not finish negotiating" in caplog.text
 
 
@@ -569,8 +569,8 @@ async def test_random_bytes_do_no_harm(
             junk[rng.randrange(len(junk))] ^= 1 << rng.randrange(8)
         client = await RawClient.connect(path, rng.choice(stages), bytes(junk))
         client.writer.write_eof()
-        await client.ended()
-    await settled(lambda: server.connections == 0)
+        await client.read_until_closed()
+    await wait_until(lambda: server.connections == 0)
     async with await NbdClient.connect(path) as good:
         await good.write(0, b"y" * 512)
         assert await good.read(0, 512) == b"y" * 512
@@ -582,7 +582,7 @@ async def test_random_bytes_do_no_harm(
 async def test_refused_requests_leave_the_stream_in_step(
     server: NbdServer, path: Path, backend: MemoryBackend
 ) -> None:
-    client = await RawClient.transmitting(path)
+    client = await RawClient.connect_and_negotiate(path)
     size = backend.size_bytes
     refused = [
         (Request(Command.READ, 1, size, 1), b"", errno.EINVAL),
@@ -599,7 +599,7 @@ async def test_refused_requests_leave_the_stream_in_step(
     assert backend.calls == []
     client.writer.write(Request(Command.FLUSH, 8).pack())
     assert await client.reply() == proto.Reply(8)
-    await client.leave()
+    await client.close()
 
 
 async def test_a_read_only_export_refuses_writes(path: Path) -> None:
@@ -631,13 +631,13 @@ async def test_misaligned_requests_are_refused(path: Path, backend: MemoryBacken
         (Request(Command.WRITE, 1, 0, proto.PAYLOAD_MAX_BYTES + 1).pack(), "at most"),
     ],
 )
-async def test_what_cannot_be_answered_drops_the_connection(
+async def test_an_unparsable_request_drops_the_connection(
     server: NbdServer, path: Path, caplog: pytest.LogCaptureFixture, data: bytes, reason: str
 ) -> None:
-    client = await RawClient.transmitting(path)
+    client = await RawClient.connect_and_negotiate(path)
     client.writer.write(data)
-    assert await client.ended() == b""
-    await settled(lambda: server.connections == 0)
+    assert await client.read_until_closed() == b""
+    await wait_until(lambda: server.connections == 0)
     lines = [record for record in caplog.records if "dropped" in record.getMessage()]
     assert len(lines) == 1
     assert reason in lines[0].getMessage()
@@ -647,54 +647,54 @@ async def test_what_cannot_be_answered_drops_the_connection(
 async def test_a_write_cut_short_is_never_begun(
     server: NbdServer, path: Path, backend: MemoryBackend, sent_bytes: int
 ) -> None:
-    client = await RawClient.transmitting(path)
+    client = await RawClient.connect_and_negotiate(path)
     whole = Request(Command.WRITE, 1, 0, MIB).pack() + b"x" * MIB
     client.writer.write(whole[:sent_bytes])
     client.writer.write_eof()
-    assert await client.ended() == b""
-    await settled(lambda: server.connections == 0)
+    assert await client.read_until_closed() == b""
+    await wait_until(lambda: server.connections == 0)
     assert backend.calls == []
 
 
 async def test_a_write_that_has_begun_is_finished_though_its_client_died(
     server: NbdServer, path: Path, backend: MemoryBackend
 ) -> None:
-    backend.open.clear()
+    backend.may_write.clear()
     client = await NbdClient.connect(path)
     held = asyncio.create_task(client.write(0, b"z" * 512))
-    await backend.begun("write", 1)
+    await backend.wait_for_calls("write", 1)
     await client.abort()
     with pytest.raises(NbdDisconnectedError):
         await held
     assert server.connections == 1
-    backend.open.set()
-    await settled(lambda: server.connections == 0)
+    backend.may_write.set()
+    await wait_until(lambda: server.connections == 0)
     assert backend.data[:512] == b"z" * 512
 
 
 async def test_disconnect_waits_for_what_is_in_flight(
     server: NbdServer, path: Path, backend: MemoryBackend
 ) -> None:
-    backend.open.clear()
+    backend.may_write.clear()
     client = await NbdClient.connect(path)
     held = asyncio.create_task(client.write(0, b"z" * 512))
-    await backend.begun("write", 1)
+    await backend.wait_for_calls("write", 1)
     closing = asyncio.create_task(client.close())
     async with await NbdClient.connect(path) as other:
         await other.read(0, 512)
     assert not closing.done()
-    backend.open.set()
+    backend.may_write.set()
     await closing
     await held
 
 
-async def test_close_does_not_wait_for_ever_for_a_held_write(
+async def test_close_times_out_on_a_blocked_write(
     server: NbdServer, path: Path, backend: MemoryBackend
 ) -> None:
-    backend.open.clear()
+    backend.may_write.clear()
     client = await NbdClient.connect(path)
     held = asyncio.create_task(client.write(0, b"z" * 512))
-    await backend.begun("write", 1)
+    await backend.wait_for_calls("write", 1)
     await client.close(0.01)
     with pytest.raises(NbdDisconnectedError):
         await held
@@ -731,7 +731,9 @@ async def test_a_live_socket_is_refused(
         assert client.size_bytes == backend.size_bytes
 
 
-async def test_what_is_not_ours_stays(tmp_path: Path, path: Path, backend: MemoryBackend) -> None:
+async def test_an_unusable_socket_path_is_refused_and_left_alone(
+    tmp_path: Path, path: Path, backend: MemoryBackend
+) -> None:
     path.write_text("precious")
     with pytest.raises(NbdServerError, match="not a socket"):
         await NbdServer(path, "r1", backend).start()
@@ -756,13 +758,13 @@ async def test_stop_leaves_the_socket_of_a_successor(path: Path, backend: Memory
 async def test_stop_answers_what_is_in_flight(path: Path, backend: MemoryBackend) -> None:
     server = NbdServer(path, "r1", backend)
     await server.start()
-    backend.open.clear()
+    backend.may_write.clear()
     client = await NbdClient.connect(path)
     held = asyncio.create_task(client.write(0, b"z" * 512))
-    await backend.begun("write", 1)
+    await backend.wait_for_calls("write", 1)
     stopping = asyncio.create_task(server.stop(TIMEOUT_S))
-    await settled(lambda: not path.exists())
-    backend.open.set()
+    await wait_until(lambda: not path.exists())
+    backend.may_write.set()
     await asyncio.gather(stopping, held)
     assert server.connections == 0
     with pytest.raises(NbdDisconnectedError):
@@ -770,15 +772,15 @@ async def test_stop_answers_what_is_in_flight(path: Path, backend: MemoryBackend
     await client.close()
 
 
-async def test_stop_gives_up_held_writes_after_the_drain_time(
+async def test_stop_cancels_blocked_writes_after_the_drain_time(
     path: Path, backend: MemoryBackend
 ) -> None:
     server = NbdServer(path, "r1", backend)
     await server.start()
-    backend.open.clear()
+    backend.may_write.clear()
     client = await NbdClient.connect(path)
     held = asyncio.create_task(client.write(0, b"z" * 512))
-    await backend.begun("write", 1)
+    await backend.wait_for_calls("write", 1)
     await server.stop(0.01)
     assert server.connections == 0
     with pytest.raises(NbdDisconnectedError):
@@ -800,7 +802,7 @@ async def test_connections_are_bounded(
             await NbdClient.connect(path)
         assert "the limit is 2 connections" in caplog.text
         await second.close()
-        await settled(lambda: server.connections == 1)
+        await wait_until(lambda: server.connections == 1)
         async with await NbdClient.connect(path) as third:
             assert await third.read(0, 512) == await first.read(0, 512)
 

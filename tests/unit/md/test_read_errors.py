@@ -1,7 +1,7 @@
 """Tests of finding a member's failed reads in the kernel log."""
 
-from mdcluster.md.kernel import read_errors
-from mdcluster.md.kernel.read_errors import REQUEST_SECTORS, failed_reads, kernel_log
+from mdcluster.md.kernel.parts import read_errors
+from mdcluster.md.kernel.parts.read_errors import REQUEST_SECTORS, failed_reads, kernel_log
 
 LOG = """\
 3,1,1000,-;md/raid1:md_data: dm-6: rescheduling sector 8

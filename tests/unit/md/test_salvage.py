@@ -4,9 +4,15 @@ import random
 
 import pytest
 
-from mdcluster.core import ranges
-from mdcluster.core.model import SyncKind
-from mdcluster.md.salvage import Unread, for_recovering, has_poison, poison, salvage
+from mdcluster.core.model import ranges
+from mdcluster.core.model.array import SyncKind
+from mdcluster.md.salvage import (
+    PartialRead,
+    has_poison,
+    poison,
+    ranges_for_recovering_member,
+    salvage,
+)
 
 
 def sectors(found):
@@ -61,8 +67,10 @@ def test_poison_counts_only_in_its_own_sector():
 
 def test_poison_outside_the_listed_ranges_is_data():
     data = poison(8, 10)
-    assert salvage(8, [data, data], SyncKind.CHECK, 1, listed=((9, 10),)).unreadable == ((9, 10),)
-    repaired = salvage(8, [Unread.of(8, 10), data], SyncKind.CHECK, 1, listed=())
+    assert salvage(8, [data, data], SyncKind.CHECK, 1, unreadable=((9, 10),)).unreadable == (
+        (9, 10),
+    )
+    repaired = salvage(8, [PartialRead.of(8, 10), data], SyncKind.CHECK, 1, unreadable=())
     assert (repaired.unreadable, repaired.writes) == ((), [((8, 10),), ()])
 
 
@@ -70,5 +78,8 @@ def test_poison_outside_the_listed_ranges_is_data():
     ("kind", "written"), [(SyncKind.RECOVER, ((8, 24),)), (SyncKind.REPAIR, ((16, 24),))]
 )
 def test_a_repair_brings_a_recovering_member_no_poison(kind, written):
-    copy = Unread.joined([bytes(512), Unread.of(9, 10), bytes(14 * 512)])
-    assert for_recovering(8, salvage(8, [copy], kind, 8, listed=()), kind, 8) == written
+    copy = PartialRead.joined([bytes(512), PartialRead.of(9, 10), bytes(14 * 512)])
+    assert (
+        ranges_for_recovering_member(8, salvage(8, [copy], kind, 8, unreadable=()), kind, 8)
+        == written
+    )

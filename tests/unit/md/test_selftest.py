@@ -7,7 +7,7 @@ import pytest
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel import selftest
 from mdcluster.md.kernel.selftest import Outcome, as_json, passed
-from mdcluster.md.kernel.selftest_bench import Fault, trial_state
+from mdcluster.md.kernel.selftest_fixtures import Fault, trial_state
 from mdcluster.md.raid import geometry_of
 
 GOOD = Outcome("holds hold", True, "12 ms")
@@ -41,7 +41,7 @@ def test_json_names_the_kernel() -> None:
         ([], False),
     ],
 )
-def test_what_was_not_tried_is_not_passed(outcomes: list[Outcome], good: bool) -> None:
+def test_skipped_checks_alone_do_not_pass(outcomes: list[Outcome], good: bool) -> None:
     assert passed(outcomes) is good
 
 
@@ -50,11 +50,11 @@ def test_a_check_that_hangs_is_the_last(monkeypatch: pytest.MonkeyPatch) -> None
 
     def in_time(name: str, check: selftest.Check, *, breakable: bool) -> Outcome:
         tried.append(name)
-        return selftest.Hung(name, False, "any words")
+        return selftest.HungOutcome(name, False, "any words")
 
-    monkeypatch.setattr(selftest, "_cannot_try", lambda: "")
-    monkeypatch.setattr(selftest, "have", lambda tool: True)
-    monkeypatch.setattr(selftest, "_in_time", in_time)
+    monkeypatch.setattr(selftest, "_missing_prerequisite", lambda: "")
+    monkeypatch.setattr(selftest, "is_installed", lambda tool: True)
+    monkeypatch.setattr(selftest, "_run_with_timeout", in_time)
     assert len(list(selftest.self_test())) == len(tried) == 1
 
 
@@ -63,7 +63,9 @@ def test_a_check_that_fails_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
         raise DriverError("losetup: no free loop device")
 
     monkeypatch.setattr(selftest, "_bench", no_bench)
-    outcome = selftest._in_time("holds hold", selftest.holds_hold, breakable=False)
+    outcome = selftest._run_with_timeout(
+        "holds hold", selftest.suspended_range_blocks_writes, breakable=False
+    )
     assert outcome == Outcome("holds hold", False, "losetup: no free loop device")
 
 

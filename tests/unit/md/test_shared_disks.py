@@ -13,12 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model import (
+from mdcluster.core.model.array import ArrayState, MemberState
+from mdcluster.core.model.changes import (
     AddMember,
     ArrayChange,
-    ArrayState,
     FailMember,
-    MemberState,
     NewMember,
     ReAddMember,
     RemoveMember,
@@ -33,7 +32,7 @@ from mdcluster.core.rules.geometry import needs_sync, survives_without
 from mdcluster.md import io_threads
 from mdcluster.md.driver import DriverError
 from mdcluster.md.faults import Direction, Purpose
-from tests.unit.md.port_suite import ARRAY, DATA_OFFSET_SECTORS, THREE_COPIES, array
+from tests.unit.md.driver_suite import ARRAY, DATA_OFFSET_SECTORS, THREE_COPIES, array
 from tests.unit.md.shared_disks import Disks
 from tests.unit.md.shared_hosts import Hosts
 
@@ -42,10 +41,10 @@ DISKS = 7
 NODES = ("node0", "node1", "node2")
 STEPS = 120
 SHAPES = [(1, 2), (1, 3), (10, 2), (10, 3), (10, 4), (10, 5), (THREE_COPIES, 4)]
-WORLDS = range(*map(int, os.environ.get("MDCLUSTER_WORLDS", "14:21").split(":")))
+SEEDS = range(*map(int, os.environ.get("MDCLUSTER_WORLDS", "14:21").split(":")))
 
 
-def any_array(shape: tuple[int, int], rng: random.Random) -> ArrayState:
+def random_array(shape: tuple[int, int], rng: random.Random) -> ArrayState:
     """Return a random array. Sync windows may end at a bitmap chunk boundary or inside a chunk."""
     state = array(*shape, rng.choice((64, 128)))
     return replace(
@@ -62,7 +61,7 @@ class World:
 
     def __init__(self, folder: Path, seed: int) -> None:
         self.rng = random.Random(seed)
-        state = any_array(SHAPES[seed % len(SHAPES)], self.rng)
+        state = random_array(SHAPES[seed % len(SHAPES)], self.rng)
         self.disks = Disks(folder, DISKS, SIZE_SECTORS)
         for member in state.members if state.resync_sectors is not None else ():
             self.disks.fill(member.device)
@@ -71,81 +70,88 @@ class World:
     async def run(self) -> None:
         hosts = self.hosts
         await self.all_join()
-        events = [self.copy, self.change, self.power_cut, self.join, self.disk_fails, self.rest]
+        events = [
+            self.advance_sync,
+            self.change,
+            self.power_cut,
+            self.join,
+            self.disk_fails,
+            self.rare_event,
+        ]
         for _ in range(STEPS):
-            if hosts.runners and self.rng.random() < 0.5:
-                await hosts.write(self.rng.choice(hosts.runners))
+            if hosts.running_hosts and self.rng.random() < 0.5:
+                await hosts.write(self.rng.choice(hosts.running_hosts))
             recovers = any(m.state is MemberState.RECOVERING for m in hosts.state.members)
             weights = (50, 5, 15, 25, 2, 3) if recovers else (30, 40, 5, 20, 2, 3)
             await self.rng.choices(events, weights)[0]()
-            await self.look()
+            await self.verify()
         await self.all_join()
         while await hosts.step():
-            await self.look()
+            await self.verify()
         await hosts.settle()
-        assert needs_sync(hosts.state) is None and not hosts.known.busy
-        hosts.known.made_equal(self.disks.copies(hosts.state))
+        assert needs_sync(hosts.state) is None and not hosts.model.busy
+        hosts.model.check_copies_equal(self.disks.copies(hosts.state))
 
-    async def look(self) -> None:
+    async def verify(self) -> None:
         hosts = self.hosts
-        if hosts.runners and self.rng.random() < 0.2:
-            await hosts.read(self.rng.choice(hosts.runners))
+        if hosts.running_hosts and self.rng.random() < 0.2:
+            await hosts.read(self.rng.choice(hosts.running_hosts))
         if needs_sync(hosts.state) is None and self.rng.random() < 0.2:
-            hosts.known.made_equal(self.disks.copies(hosts.state))
+            hosts.model.check_copies_equal(self.disks.copies(hosts.state))
 
-    async def copy(self) -> None:
+    async def advance_sync(self) -> None:
         for _ in range(self.rng.choice((1, 5, 25))):
             await self.hosts.step()
 
     async def all_join(self) -> None:
-        while len(self.hosts.runners) < len(NODES):
+        while len(self.hosts.running_hosts) < len(NODES):
             await self.join()
             await self.hosts.step()
 
     async def join(self) -> None:
-        alive = {host.life.node for host in self.hosts.alive}
+        alive = {host.incarnation.node for host in self.hosts.alive}
         for node in NODES:
             if node not in alive:
                 self.hosts.boot(node)
-        if idle := [host for host in self.hosts.alive if not host.runs]:
+        if idle := [host for host in self.hosts.alive if not host.runs_array]:
             await self.hosts.join(self.rng.choice(idle))
 
     async def power_cut(self) -> None:
         """Crash one or more hosts. The survivors' reads are checked even before the commit."""
         hosts = self.hosts
-        while hosts.runners:
-            await hosts.power_cut(self.rng.choice(hosts.runners))
-            if hosts.runners:
-                await hosts.read(self.rng.choice(hosts.runners))
+        while hosts.running_hosts:
+            await hosts.power_cut(self.rng.choice(hosts.running_hosts))
+            if hosts.running_hosts:
+                await hosts.read(self.rng.choice(hosts.running_hosts))
             if self.rng.random() < 0.7:
                 break
-        await hosts.bury()
+        await hosts.end_dead_incarnations()
 
     async def disk_fails(self) -> None:
         """Fail a disk's writes on one host, which may crash before it reports the failure."""
         hosts, disk = self.hosts, self.rng.choice(self.hosts.state.members).device
-        if not hosts.runners or not survives_without(hosts.state, disk):
+        if not hosts.running_hosts or not survives_without(hosts.state, disk):
             return
-        host, path = self.rng.choice(hosts.runners), self.disks.paths[disk]
+        host, path = self.rng.choice(hosts.running_hosts), self.disks.paths[disk]
         rule = host.faults.fail(path, Direction.WRITE, purpose=Purpose.DATA)
         await hosts.write(host)
         if self.rng.random() < 0.3:
             await hosts.power_cut(host)
-            await hosts.bury()
+            await hosts.end_dead_incarnations()
         else:
-            await hosts.commit(FailMember(ARRAY, disk, "", host.life.node))
-        host.faults.lift(rule)
+            await hosts.commit(FailMember(ARRAY, disk, "", host.incarnation.node))
+        host.faults.remove_rule(rule)
 
-    async def rest(self) -> None:
+    async def rare_event(self) -> None:
         """Run one of the rare events."""
         hosts = self.hosts
         what = self.rng.choice(("hand over", "hand over", "clear", "stop", "pause", "shape"))
         if what == "hand over":
-            await hosts.hand_over()
+            await hosts.transfer_writer()
         elif what == "clear":
-            for host in hosts.runners:
+            for host in hosts.running_hosts:
                 await host.driver.backend(ARRAY).bitmap.clear_idle(all_idle=True)
-        elif what == "stop" and not hosts.known.busy:
+        elif what == "stop" and not hosts.model.busy:
             await hosts.commit(StopArray(ARRAY))
             await hosts.commit(StartArray(ARRAY))
         elif what == "pause" and await hosts.commit(SetPaused(ARRAY, True, 1)):
@@ -179,7 +185,7 @@ class World:
             return
 
 
-@pytest.mark.parametrize("seed", WORLDS)
+@pytest.mark.parametrize("seed", SEEDS)
 async def test_no_world_loses_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -191,7 +197,7 @@ async def test_no_world_loses_data(
     try:
         await world.run()
     except (AssertionError, DriverError) as error:
-        error.add_note("\n".join((*world.hosts.done, str(world.hosts.state))))
+        error.add_note("\n".join((*world.hosts.history, str(world.hosts.state))))
         raise
     finally:
         await world.hosts.close()

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.md.kernel.sysfs import (
+from mdcluster.md.kernel.linux.sysfs import (
     ArrayDir,
-    AttributeFault,
     MemberDir,
+    SysfsError,
     block_name,
     external_arrays,
     read_attribute,
@@ -63,8 +63,8 @@ def test_a_member_is_read(root: Path) -> None:
     member = ArrayDir("md_data", root).member("sdb")
     assert member.flags == {"in_sync", "blocked", "external_bbl"}
     assert (member.slot, member.errors, member.recovery_start_sectors) == (1, 3, None)
-    assert member.unacknowledged == ((8, 16), (64, 8))
-    assert (member.writes_in_flight, member.sectors_moved) == (5, 128)
+    assert member.unacknowledged_bad_blocks == ((8, 16), (64, 8))
+    assert (member.writes_in_flight, member.sectors_transferred) == (5, 128)
     assert not member.is_gone
 
 
@@ -82,7 +82,7 @@ def test_a_member_is_read(root: Path) -> None:
         ({"slaves/loop0/size": "8"}, False),
     ],
 )
-def test_a_device_without_a_path_shows_no_request(
+def test_a_device_without_a_path_is_detected(
     root: Path, states: dict[str, str], *, silent: bool
 ) -> None:
     member = ArrayDir("md_data", root).member("sdb")
@@ -97,11 +97,11 @@ def test_a_device_without_a_path_shows_no_request(
 def test_accesses_are_counted_of_every_member(root: Path, disk: str) -> None:
     """The driver needs I/O statistics to see a resync's progress."""
     member = ArrayDir("md_data", root).member("sdb")
-    member.count_accesses()
+    member.enable_iostats()
     switch = member.block / disk / "iostats"
     switch.parent.mkdir()
     switch.write_text("0\n")
-    member.count_accesses()
+    member.enable_iostats()
     assert switch.read_text().strip() == "1"
 
 
@@ -111,20 +111,24 @@ def test_md_keeps_a_member_whose_device_is_gone(root: Path) -> None:
     member.block.symlink_to("../../../../pci/block/sdb")
     assert member.is_gone
     assert member.flags and member.slot == 1
-    assert (member.in_flight, member.answered, member.sectors_moved) == ((0, 0), 0, 0)
+    assert (member.in_flight, member.completed_requests, member.sectors_transferred) == (
+        (0, 0),
+        0,
+        0,
+    )
 
 
 @pytest.mark.parametrize(
     ("text", "done"), [("none", None), ("delayed", None), ("0 / 64", 0), ("64 / 64", 64)]
 )
-def test_progress_in_all_its_words(root: Path, text: str, done: int | None) -> None:
+def test_every_form_of_sync_completed_is_parsed(root: Path, text: str, done: int | None) -> None:
     array = ArrayDir("md_data", root)
     (array.path / "sync_completed").write_text(text)
     assert array.sync_completed_sectors == done
 
 
 @pytest.mark.parametrize(("text", "slot"), [("none", -1), ("0", 0), ("journal", -1)])
-def test_a_slot_in_all_its_words(root: Path, text: str, slot: int) -> None:
+def test_every_form_of_slot_is_parsed(root: Path, text: str, slot: int) -> None:
     member = ArrayDir("md_data", root).member("sdb")
     (member.path / "slot").write_text(text)
     assert member.slot == slot
@@ -138,16 +142,16 @@ def test_arrays_of_ours_are_found_among_others(root: Path) -> None:
 
 def test_a_device_number_has_a_name(root: Path) -> None:
     assert block_name((8, 16), root) == "sdb"
-    with pytest.raises(AttributeFault, match="8:17 cannot be read: No such file"):
+    with pytest.raises(SysfsError, match="8:17 cannot be read: No such file"):
         block_name((8, 17), root)
 
 
 def test_errors_name_attribute_value_and_reason(root: Path) -> None:
     member = MemberDir(root / "block/md_data/md/dev-sdc")
-    with pytest.raises(AttributeFault, match=r"dev-sdc/slot cannot be set to '1': No such") as info:
+    with pytest.raises(SysfsError, match=r"dev-sdc/slot cannot be set to '1': No such") as info:
         member.write("slot", 1)
     assert info.value.attribute == "slot" and info.value.errno
-    with pytest.raises(AttributeFault, match=r"dev-sdc/state cannot be read: .*ENOENT"):
+    with pytest.raises(SysfsError, match=r"dev-sdc/state cannot be read: .*ENOENT"):
         assert member.flags
 
 
@@ -171,4 +175,4 @@ def test_a_multipath_nvme_namespace_has_a_path_while_a_controller_is_live(
     (tmp_path / name / "stat").write_text("0 " * 17)
     (tmp_path / "block").symlink_to(name)
     assert MemberDir(tmp_path).has_no_path is lost
-    assert not MemberDir(tmp_path).is_counted
+    assert not MemberDir(tmp_path).has_iostats

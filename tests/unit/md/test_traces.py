@@ -1,6 +1,6 @@
 """Replay of the traces of real kernels on the embedded driver, which must behave the same.
 
-`DIFFERS` maps a script to the first step that differs, and the reason. A key that starts with a
+`KNOWN_DIFFERENCES` maps a script to the first step that differs, and the reason. A key that starts with a
 Linux version applies to that version only. The comparison ends before that step, or before a
 `restart`, because embedded arrays do not outlive their daemon.
 """
@@ -11,16 +11,17 @@ from typing import Final
 
 import pytest
 
-from mdcluster.core.model import ArrayState, DeviceId
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.faults import Direction, Purpose
 from tests.unit.md.embedded_lab import EmbeddedLab
-from tests.unit.md.trace_player import Line, Player
-from tests.unit.md.trace_replay import SERIES, recorded, replay
+from tests.unit.md.trace_player import Player, TraceLine
+from tests.unit.md.trace_replay import KERNEL_VERSIONS, load_traces, replay
 
-LIMIT_S: Final = 20.0
+STEP_TIMEOUT_S: Final = 20.0
 """How long a step may take to reach its recorded state. Only a mismatch waits this long."""
 
-DIFFERS: Final = {
+KNOWN_DIFFERENCES: Final = {
     "last good member": (10, "a kernel holds its failed write until it is unblocked"),
     "read error": (6, "a kernel has set the member faulty by itself"),
     "read error of the last one": (10, "a kernel does not tell of it"),
@@ -49,24 +50,24 @@ class EmbeddedBench(EmbeddedLab):
         raise AssertionError("arrays of the embedded driver do not outlive it")
 
 
-def _comparable(series: str, name: str, trace: list[Line]) -> list[Line]:
-    known = DIFFERS.get(f"{series} {name}") or DIFFERS.get(name)
+def _comparable(series: str, name: str, trace: list[TraceLine]) -> list[TraceLine]:
+    known = KNOWN_DIFFERENCES.get(f"{series} {name}") or KNOWN_DIFFERENCES.get(name)
     restart = next((at for at, line in enumerate(trace) if line.do == "restart"), len(trace))
     return trace[: min(known[0] if known else restart, restart)]
 
 
 CASES: Final = [
     pytest.param(_comparable(series, name, trace), id=f"{series} {name}")
-    for series in SERIES
-    for name, trace in recorded(series).items()
+    for series in KERNEL_VERSIONS
+    for name, trace in load_traces(series).items()
 ]
 
 
 @pytest.mark.parametrize("trace", CASES)
-async def test_embedded_does_as_the_kernel(trace: list[Line], tmp_path: Path) -> None:
+async def test_embedded_driver_matches_kernel_trace(trace: list[TraceLine], tmp_path: Path) -> None:
     bench = EmbeddedBench(tmp_path)
     try:
-        await replay(Player(bench), trace, LIMIT_S)
+        await replay(Player(bench), trace, STEP_TIMEOUT_S)
     finally:
         await bench.close()
 
@@ -74,7 +75,7 @@ async def test_embedded_does_as_the_kernel(trace: list[Line], tmp_path: Path) ->
 @pytest.mark.parametrize("at", range(4, 8))
 async def test_a_changed_line_is_noticed(at: int, tmp_path: Path) -> None:
     bench = EmbeddedBench(tmp_path)
-    lines = recorded("6.12")["failed write"]
+    lines = load_traces("6.12")["failed write"]
     changed = [*lines[:at], replace(lines[at], events=("failed 0",))]
     try:
         await replay(Player(bench), lines[:at])

@@ -10,15 +10,16 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, 
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Protocol
 
-from mdcluster.core.model import ArrayState, DeviceId, MemberState, SyncKind
-from mdcluster.gate import GateShutError
+from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.driver import ArrayStatus, DriverError, MemberLostError, MemberStatus, SyncStep
-from tests.unit.md.port_suite import (
+from mdcluster.write_gate import WriteGateClosedError
+from tests.unit.md.driver_suite import (
     ARRAY,
     BLOCK,
-    PATIENCE_S,
     SECTOR,
     SLOT_SECTORS,
+    TIMEOUT_S,
     Lab,
     array,
     device,
@@ -30,10 +31,10 @@ BLOCK_SECTORS: Final = 128
 BLOCK_BYTES: Final = BLOCK_SECTORS * SECTOR
 CHUNK_BLOCKS: Final = 2
 SLOTS: Final = 3
-Now = dict[str, Any]
+StateSnapshot = dict[str, Any]
 
 
-class Bench(Lab, Protocol):
+class TraceBench(Lab, Protocol):
     """A `Lab` that can run scripts. Its members hold at least `BLOCKS` blocks."""
 
     async def assemble(
@@ -45,99 +46,101 @@ class Bench(Lab, Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
-    """One step of a trace. `now` is the full state, of which a trace file stores the changes."""
+class TraceLine:
+    """One step of a trace. `state` is the full state, of which a trace file stores the changes."""
 
     do: str
-    gives: str
+    result: str
     events: tuple[str, ...]
-    now: Mapping[str, Any]
+    state: Mapping[str, Any]
 
 
-Settle = Callable[[Callable[[], Line]], Awaitable[None]]
+Settle = Callable[[Callable[[], TraceLine]], Awaitable[None]]
 """Waits until a step has settled. Its argument returns the step's trace line as of now."""
 
 
-def text_of(line: Line, before: Line | None) -> str:
+def encode_line(line: TraceLine, before: TraceLine | None) -> str:
     """Encode `line` as JSON, with only the state that differs from the previous line, `before`."""
-    old = before.now if before else {}
-    now = {key: value for key, value in line.now.items() if old.get(key) != value}
-    return json.dumps({"do": line.do, "gives": line.gives, "events": list(line.events), "now": now})
+    old = before.state if before else {}
+    now = {key: value for key, value in line.state.items() if old.get(key) != value}
+    return json.dumps(
+        {"do": line.do, "gives": line.result, "events": list(line.events), "now": now}
+    )
 
 
-def lines_of(texts: Iterable[str]) -> Iterator[Line]:
+def decode_lines(texts: Iterable[str]) -> Iterator[TraceLine]:
     """Decode the lines of a trace file, and restore the full state in each line."""
-    now: Now = {}
+    now: StateSnapshot = {}
     for text in texts:
         found = json.loads(text)
         now = {**now, **found["now"]}
         if not now["runs"]:
             now = {key: now[key] for key in ("waiting", "told", "runs", "data")}
-        yield Line(found["do"], found["gives"], tuple(found["events"]), now)
+        yield TraceLine(found["do"], found["gives"], tuple(found["events"]), now)
 
 
 @dataclass(eq=False)
 class Player:
     """Runs one script on a fresh bench. Closing the bench ends any calls that are still waiting."""
 
-    bench: Bench
+    bench: TraceBench
     _waiting: dict[str, "asyncio.Task[str]"] = field(default_factory=dict)
-    _told: int = 0
+    _failures_seen: int = 0
     _state: ArrayState = field(default_factory=array)  # the array's committed state
 
-    async def step(self, step: str, settle: Settle) -> Line:
+    async def step(self, step: str, settle: Settle) -> TraceLine:
         """Run one step and return its trace line. Raise TimeoutError if the step hangs."""
         name, *words = step.removeprefix("& ").split()
         call = getattr(self, f"_do_{name}")(*words)
         gives = ""
         if step.startswith("& "):
-            self._begin(step.removeprefix("& "), call)
+            self._start_in_background(step.removeprefix("& "), call)
         else:
-            gives = await asyncio.wait_for(_in_words(call), PATIENCE_S)
+            gives = await asyncio.wait_for(_describe_result(call), TIMEOUT_S)
 
-        def look() -> Line:
-            return Line(step, gives, tuple(self._events()), self._look())
+        def look() -> TraceLine:
+            return TraceLine(step, gives, tuple(self._events()), self._snapshot())
 
         await settle(look)
         line = look()
-        self._told = line.now["told"]
+        self._failures_seen = line.state["told"]
         self._waiting = {n: task for n, task in self._waiting.items() if not task.done()}
         return line
 
-    def _begin(self, name: str, call: Coroutine[Any, Any, Any]) -> None:
+    def _start_in_background(self, name: str, call: Coroutine[Any, Any, Any]) -> None:
         assert name not in self._waiting, f"{name} is waiting already"
-        self._waiting[name] = asyncio.create_task(_in_words(call))
+        self._waiting[name] = asyncio.create_task(_describe_result(call))
 
     # --- Observing events and state ------------------------------------------------------------
 
     def _events(self) -> list[str]:
         """Return the failures reported since the last step, then the calls that have finished."""
-        events = [f"failed {_number(one)}" for one in self.bench.failures()[self._told :]]
+        events = [f"failed {_number(one)}" for one in self.bench.failures()[self._failures_seen :]]
         ended = sorted(name for name, task in self._waiting.items() if task.done())
         return events + [f"{name}: {self._waiting[name].result()}" for name in ended]
 
-    def _look(self) -> Now:
+    def _snapshot(self) -> StateSnapshot:
         driver = self.bench.driver
         waiting = [name for name, task in self._waiting.items() if not task.done()]
-        now: Now = {"waiting": sorted(waiting), "told": len(self.bench.failures())}
+        now: StateSnapshot = {"waiting": sorted(waiting), "told": len(self.bench.failures())}
         if ARRAY not in driver.arrays():
             return {**now, "runs": False, "data": self._data()}
         status = driver.status(ARRAY)
         return {
             **now,
             "runs": True,
-            "members": {str(_number(m.device)): _member(m) for m in status.members},
+            "members": {str(_number(m.device)): _describe_member(m) for m in status.members},
             "pending": status.write_pending,
             "clean": status.clean,
-            "sync": _sync(status),
+            "sync": _describe_sync(status),
             "shape": f"{status.raid_disks} roles, {status.size_sectors // BLOCK_SECTORS} blocks, "
-            f"{status.shown_sectors // BLOCK_SECTORS} shown",
+            f"{status.visible_sectors // BLOCK_SECTORS} shown",
             "data": self._data(),
         }
 
     def _data(self) -> dict[str, str]:
         """Return the contents of each non-empty disk, as one letter per block."""
-        found = {n: letters(self.bench.data_of(device(n))) for n in range(7)}
+        found = {n: block_letters(self.bench.data_of(device(n))) for n in range(7)}
         return {str(n): text for n, text in found.items() if text.strip(".")}
 
     # --- Steps that call the driver ------------------------------------------------------------
@@ -181,7 +184,7 @@ class Player:
         entry = replace(
             member(int(number), state, role=int(role)),
             replacement=how == "replacement",
-            by_bitmap=how == "by_bitmap",
+            bitmap_covered=how == "by_bitmap",
         )
         await self.bench.driver.add(ARRAY, entry, self.bench.path(entry.device))
 
@@ -231,10 +234,12 @@ class Player:
 
     async def _do_write(self, letter: str, block: str) -> None:
         data = letter.encode() * BLOCK_BYTES
-        self._begin(f"write {letter}", self.bench.write(int(block) * BLOCK_BYTES, data))
+        self._start_in_background(
+            f"write {letter}", self.bench.write(int(block) * BLOCK_BYTES, data)
+        )
 
     async def _do_read(self, block: str) -> str:
-        return letters(await self.bench.read(int(block) * BLOCK_BYTES, BLOCK_BYTES))
+        return block_letters(await self.bench.read(int(block) * BLOCK_BYTES, BLOCK_BYTES))
 
     async def _do_put(self, number: str, letter: str, lo: str, hi: str) -> None:
         length = (int(hi) - int(lo)) * BLOCK_BYTES
@@ -265,7 +270,7 @@ def slot_offset_sectors(slot: int) -> int:
     return SLOT_SECTORS[slot]
 
 
-def letters(data: bytes) -> str:
+def block_letters(data: bytes) -> str:
     """Return one letter per block. `.` marks a zeroed block and `?` a block of mixed bytes."""
     found = ""
     for at in range(0, min(len(data), BLOCKS * BLOCK_BYTES), BLOCK_BYTES):
@@ -275,11 +280,11 @@ def letters(data: bytes) -> str:
     return found
 
 
-async def _in_words(call: Awaitable[Any]) -> str:
+async def _describe_result(call: Awaitable[Any]) -> str:
     """Await `call`, and describe its result or error as text for the trace."""
     try:
         given = await call
-    except GateShutError:
+    except WriteGateClosedError:
         return "the gate is shut"
     except DriverError as error:
         kind = DriverError if isinstance(error, MemberLostError) else type(error)
@@ -287,11 +292,11 @@ async def _in_words(call: Awaitable[Any]) -> str:
     except OSError:
         return "an I/O error"
     if isinstance(given, SyncStep):
-        return _step(given)
+        return _describe_sync_step(given)
     return "done" if given is None else str(given)
 
 
-def _step(step: SyncStep) -> str:
+def _describe_sync_step(step: SyncStep) -> str:
     found = f" differ {_blocks(step.mismatched_sectors)}" if step.mismatched_sectors else ""
     copied = f"{_blocks(step.copied_sectors)} of {_blocks(step.planned_sectors)}"
     return f"at {_blocks(step.position_sectors)} copied {copied}{found}" + (
@@ -299,13 +304,13 @@ def _step(step: SyncStep) -> str:
     )
 
 
-def _sync(status: ArrayStatus) -> str:
+def _describe_sync(status: ArrayStatus) -> str:
     if status.sync_kind is None:
         return ""
     return f"{status.sync_kind} at {_blocks(status.sync_completed_sectors)}"
 
 
-def _member(status: MemberStatus) -> str:
+def _describe_member(status: MemberStatus) -> str:
     words = [str(status.role)]
     words += ["in sync"] * status.in_sync + ["faulty"] * status.faulty
     words += ["blocked"] * (status.blocked or status.unacknowledged_errors > 0)

@@ -21,7 +21,7 @@ pin on
 run
 activate
 """
-RELEASE: Final = """
+FAIL_MEMBER_1: Final = """
 fail 1
 unblock 1
 activate
@@ -78,7 +78,7 @@ write a 0
 unblock 1
 activate
 stop
-{RELEASE}
+{FAIL_MEMBER_1}
 stop
 """,
     "fail by commit": f"""
@@ -97,7 +97,7 @@ stop
 break_writes 1
 write a 0
 break_writes 2
-{RELEASE}
+{FAIL_MEMBER_1}
 write b 1
 write c 2
 fail 2
@@ -150,7 +150,7 @@ remove 0
     "read error of the last one": f"""
 {RAID1}
 write a 0
-{RELEASE}
+{FAIL_MEMBER_1}
 remove 1
 break_reads 0
 read 0
@@ -181,7 +181,7 @@ break_writes 1
 write a 0
 & hold 0 24
 write b 2
-{RELEASE}
+{FAIL_MEMBER_1}
 hold 0 0
 write c 4
 """,
@@ -248,7 +248,7 @@ limit_sync 8
 write a 0
 limit_sync 8
 stop_sync
-{RELEASE}
+{FAIL_MEMBER_1}
 remove 1
 start_sync resync 0
 limit_sync 24
@@ -262,7 +262,7 @@ limit_sync 4
 break_writes 1
 write a 0
 limit_sync 8
-{RELEASE}
+{FAIL_MEMBER_1}
 stop_sync
 """,
     "a member faulty in a resync": f"""
@@ -271,7 +271,7 @@ put 2 z 0 24
 set_bits 0 24
 start_sync resync 0
 limit_sync 4
-{RELEASE}
+{FAIL_MEMBER_1}
 limit_sync 8
 stop_sync
 start_sync resync 0
@@ -284,7 +284,7 @@ next_dirty 0
 {RAID1}
 write a 0
 write b 20
-{RELEASE}
+{FAIL_MEMBER_1}
 remove 1
 put 2 z 0 24
 add 2 1
@@ -325,7 +325,7 @@ take_in 3
     "recovery of a member that fails": f"""
 {RAID1}
 write a 0
-{RELEASE}
+{FAIL_MEMBER_1}
 remove 1
 add 2 1
 start_sync recover 0
@@ -343,7 +343,7 @@ write c 1
     "added by bitmap": f"""
 {RAID1}
 write a 0
-{RELEASE}
+{FAIL_MEMBER_1}
 write b 10
 remove 1
 put 1 z 0 2
@@ -358,7 +358,7 @@ read 10
 """,
     "added while it copies": f"""
 {RAID1_OF_3}
-{RELEASE}
+{FAIL_MEMBER_1}
 remove 1
 put 2 z 0 24
 set_bits 0 24
@@ -500,7 +500,7 @@ write b 20
 """,
     "a degraded array's bits": f"""
 {RAID1}
-{RELEASE}
+{FAIL_MEMBER_1}
 write a 4
 next_dirty 0
 remove 1
@@ -531,7 +531,7 @@ break_writes 1
 write a 0
 restart
 write b 1
-{RELEASE}
+{FAIL_MEMBER_1}
 hold 0 0
 remove 1
 """,

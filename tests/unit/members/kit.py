@@ -10,40 +10,36 @@ from uuid import UUID
 
 import pytest
 
-from mdcluster.core.model import (
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import ArrayChange, CreateArray, NewMember
+from mdcluster.core.model.cluster import ClusterState, Entry, Voter
+from mdcluster.core.model.ids import (
     CLUSTER_KEY,
-    ArrayChange,
     ArrayId,
-    ArrayState,
-    ClusterState,
-    CreateArray,
+    CommitVersion,
     DeviceId,
-    Entry,
-    Life,
-    NewMember,
+    Incarnation,
     NodeId,
-    Stamp,
-    Voter,
 )
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.timing import Timing
-from mdcluster.gate import Gate
-from mdcluster.members import Members
-from mdcluster.members.look import Identity, identity_of
+from mdcluster.members import MemberDisks
+from mdcluster.members.discovery.device_scan import DiskIdentity, identity_of
 from mdcluster.metadata import layout
-from mdcluster.metadata.scan import Member as OnDisk
+from mdcluster.metadata.scan import ScannedDevice as OnDisk
 from mdcluster.metadata.scan import read_member
+from mdcluster.write_gate import WriteGate
 
 MIB = 1 << 20
 SIZE_BYTES = 16 * MIB
 CLUSTER = UUID(int=0xC1)
 ARRAY = ArrayId("aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee")
 NODES = tuple(NodeId(str(UUID(int=0x100 + n))) for n in range(3))
-LIVES = tuple(Life(node, str(UUID(int=0x200 + n))) for n, node in enumerate(NODES))
+INCARNATIONS = tuple(Incarnation(node, str(UUID(int=0x200 + n))) for n, node in enumerate(NODES))
 TIMING = Timing(write_deadline_ms=20_000, probe_deadline_ms=20_000)
 """Deadlines that are long enough for a busy test machine."""
 NOW_S = 1_700_000_000
-Break = Callable[[int], None]
+BreakSector = Callable[[int], None]
 
 
 def device(number: int) -> DeviceId:
@@ -57,7 +53,7 @@ def image(folder: Path, name: str, size_bytes: int = SIZE_BYTES) -> str:
     return str(path)
 
 
-def bad_sectors(path: str, monkeypatch: pytest.MonkeyPatch) -> Break:
+def bad_sectors(path: str, monkeypatch: pytest.MonkeyPatch) -> BreakSector:
     """Return a function that makes the sector at a given byte offset of this image unreadable."""
     bad: list[int] = []
     real = os.preadv
@@ -79,7 +75,9 @@ def new_member(path: str, number: int, role: int) -> NewMember:
     return NewMember(device(number), path, offset, SIZE_BYTES // 512 - offset, role)
 
 
-def creation(*paths: str, level: int = 1, raid_disks: int = 2, clean: bool = False) -> CreateArray:
+def create_request(
+    *paths: str, level: int = 1, raid_disks: int = 2, clean: bool = False
+) -> CreateArray:
     plan = layout.plan_layout(SIZE_BYTES, level, raid_disks)
     return CreateArray(
         array=ARRAY,
@@ -98,11 +96,11 @@ def creation(*paths: str, level: int = 1, raid_disks: int = 2, clean: bool = Fal
     )
 
 
-def after(
-    state: ArrayState | None, *changes: ArrayChange, runners: tuple[Life, ...] = ()
+def state_after(
+    state: ArrayState | None, *changes: ArrayChange, runners: tuple[Incarnation, ...] = ()
 ) -> ArrayState:
     for change in changes:
-        made = apply_change(state, change, others=(), runners=runners, now_s=NOW_S + 1)
+        made = apply_change(state, change, others=(), prepared=runners, now_s=NOW_S + 1)
         assert not isinstance(made, Refused), made.why
         state = made
     assert state is not None
@@ -110,26 +108,28 @@ def after(
 
 
 def entry(state: ArrayState, seq: int = 2, term: int = 1) -> Entry:
-    return Entry(state.uuid, Stamp(term, seq), state)
+    return Entry(state.uuid, CommitVersion(term, seq), state)
 
 
 class Host:
-    """One node's `Members`. The clock starts at 0, and the write gate is open for 1 s in term 1."""
+    """One node's `MemberDisks`. The clock starts at 0, and the write gate is open for 1 s in term 1."""
 
     def __init__(
         self,
         folder: Path,
         number: int = 0,
         timing: Timing = TIMING,
-        in_use: Mapping[DeviceId, Identity] | None = None,
+        in_use: Mapping[DeviceId, DiskIdentity] | None = None,
     ) -> None:
         voters = tuple(Voter(f"n{i}", node) for i, node in enumerate(NODES))
         cluster = ClusterState(str(CLUSTER), "lab", voters)
-        self.entries: dict[str, Entry] = {CLUSTER_KEY: Entry(CLUSTER_KEY, Stamp(1, 2), cluster)}
+        self.entries: dict[str, Entry] = {
+            CLUSTER_KEY: Entry(CLUSTER_KEY, CommitVersion(1, 2), cluster)
+        }
         self.now_ms = 0
-        self.gate = Gate(lambda: self.now_ms)
+        self.gate = WriteGate(lambda: self.now_ms)
         self.gate.open(1, 1000)
-        self.members = Members(
+        self.members = MemberDisks(
             NODES[number],
             self.gate,
             (str(folder),),
@@ -138,21 +138,21 @@ class Host:
             lambda: NOW_S,
             lambda: self._open() if in_use is None else in_use,
         )
-        self.runs = False  # whether this node runs the array, so that md has the members open
+        self.runs_array = False  # whether this node runs the array, so that md has the members open
 
-    def _open(self) -> dict[DeviceId, Identity]:
-        paths = self.members.registry.paths if self.runs else {}
+    def _open(self) -> dict[DeviceId, DiskIdentity]:
+        paths = self.members.registry.paths if self.runs_array else {}
         return {device: identity_of(path) for device, path in paths.items()}
 
-    def knows(self, one: Entry) -> None:
+    def set_entry(self, one: Entry) -> None:
         self.entries[one.key] = one
 
     async def create(self, change: CreateArray) -> ArrayState:
         """Write the nonces, commit the new array at version (1, 2), and write its superblocks."""
         problem, nonces = await self.members.write_nonces(1, ARRAY, change.members, False)
         assert problem == "" and len(nonces) == len(change.members)
-        state = after(None, change, runners=LIVES)
-        self.knows(entry(state))
+        state = state_after(None, change, runners=INCARNATIONS)
+        self.set_entry(entry(state))
         written, failed = await self.members.write_superblocks(entry(state))
         assert failed == () and len(written) == len(change.members)
         return state

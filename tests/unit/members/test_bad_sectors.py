@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.reasons import Code, reason_of
-from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES
+from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.metadata.layout import AREA_OFFSET_BYTES, HEADER_BYTES, LANE_RECORDS, RECORD_BYTES
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
 from tests.unit.members import kit
@@ -29,11 +29,11 @@ RINGS_AT = AREA_OFFSET_BYTES + 2 * HEADER_BYTES
         pytest.param(RINGS_AT + LANE_RECORDS * RECORD_BYTES, id="own ring"),
     ],
 )
-async def test_a_new_writer_finds_and_writes_it(
+async def test_a_new_writer_finds_and_rewrites_a_member_with_a_bad_sector(
     at: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     paths = [image(tmp_path, name) for name in "ab"]
-    state = await Host(tmp_path).create(kit.creation(*paths))
+    state = await Host(tmp_path).create(kit.create_request(*paths))
     bad_sectors(paths[0], monkeypatch)(at)
     host = Host(tmp_path)
     await host.members.registry.scan()
@@ -51,7 +51,7 @@ async def test_a_bitmap_slot_is_zeroed_all_the_same(
 ) -> None:
     paths = [image(tmp_path, name) for name in "ab"]
     host = Host(tmp_path)
-    state = await host.create(kit.creation(*paths))
+    state = await host.create(kit.create_request(*paths))
     header = on_disk(paths[0]).header
     assert header is not None
     at = header.area.slot_offset_bytes(1)
@@ -72,7 +72,7 @@ async def test_only_a_path_error_gets_the_retry_time(
     error, may_be_an_outage, tmp_path, monkeypatch
 ):
     host = Host(tmp_path)
-    state = await host.create(kit.creation(*(image(tmp_path, name) for name in "ab")))
+    state = await host.create(kit.create_request(*(image(tmp_path, name) for name in "ab")))
 
     def refuse(*_):
         raise OSError(getattr(errno, error), error)

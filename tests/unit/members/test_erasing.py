@@ -8,34 +8,36 @@ from uuid import UUID
 
 import pytest
 
-from mdcluster.core.model import CLUSTER_KEY, ClusterState, FailMember, RemoveMember
-from mdcluster.gate import GateShutError
+from mdcluster.core.model.changes import FailMember, RemoveMember
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.members import MembersError
+from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.erasing import erase
-from mdcluster.members.look import look
-from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES
+from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.layout import AREA_OFFSET_BYTES, HEADER_BYTES, HEADER_COPIES
-from tests.plain import patch
-from tests.real_mdadm import compares, run
+from mdcluster.write_gate import WriteGateClosedError
+from tests.plain_images import patch
+from tests.real_mdadm import needs_mdadm, run
 from tests.unit.members import kit
-from tests.unit.members.kit import ARRAY, Host, after, entry, image
+from tests.unit.members.kit import ARRAY, Host, entry, image, state_after
 
-GONE = kit.device(1)
+REMOVED_DEVICE = kit.device(1)
 
 
-def taken(path: str, offset_bytes: int, length_bytes: int) -> bytes:
+def read_at(path: str, offset_bytes: int, length_bytes: int) -> bytes:
     with open(path, "rb") as file:
         file.seek(offset_bytes)
         return file.read(length_bytes)
 
 
-async def removed(host: Host, folder: Path) -> str:
+async def make_removed_member(host: Host, folder: Path) -> str:
     """Create an array, fail and remove its second member, and return that member's path."""
     paths = image(folder, "a"), image(folder, "b")
-    state = await host.create(kit.creation(*paths, clean=True))
-    change = FailMember(ARRAY, GONE, "told to"), RemoveMember(ARRAY, GONE)
-    host.knows(entry(after(state, *change), seq=6))
+    state = await host.create(kit.create_request(*paths, clean=True))
+    change = FailMember(ARRAY, REMOVED_DEVICE, "told to"), RemoveMember(ARRAY, REMOVED_DEVICE)
+    host.set_entry(entry(state_after(state, *change), seq=6))
     return paths[1]
 
 
@@ -43,18 +45,18 @@ def mdadm(*words: str) -> int:
     return run(*words).returncode
 
 
-async def test_all_that_makes_it_a_member_goes_and_no_more(tmp_path: Path) -> None:
+async def test_only_the_md_and_cluster_metadata_is_erased(tmp_path: Path) -> None:
     host = Host(tmp_path)
-    path = await removed(host, tmp_path)
+    path = await make_removed_member(host, tmp_path)
     size = os.path.getsize(path)
     # md's metadata versions 1.0 and 0.90 keep their superblocks at these offsets.
     places = (size - 16 * sb.SECTOR & ~4095, (size & ~65535) - 65536)
     for at in places:
         patch(path, at, sb.MAGIC.to_bytes(4, "little") + bytes(range(200)))
     before = Path(path).read_bytes()
-    assert await host.members.erase(ARRAY, GONE, path, False) == ""
-    seen = look(path)
-    assert (seen.superblock, seen.header, seen.nonce, seen.in_md) == (None, None, None, "")
+    assert await host.members.erase(ARRAY, REMOVED_DEVICE, path, False) == ""
+    seen = scan_device(path)
+    assert (seen.superblock, seen.header, seen.nonce, seen.md_problem) == (None, None, None, "")
     blocks = [(at, sb.BLOCK) for at in (*places, sb.SUPER_OFFSET_BYTES)]
     blocks.append((AREA_OFFSET_BYTES, HEADER_COPIES * HEADER_BYTES))
     left = bytearray(before)
@@ -62,15 +64,17 @@ async def test_all_that_makes_it_a_member_goes_and_no_more(tmp_path: Path) -> No
         assert any(before[at : at + length])
         left[at : at + length] = bytes(length)
     assert Path(path).read_bytes() == left
-    assert "writer has that superblock" in await host.members.erase(ARRAY, GONE, path, True)
+    assert "writer has that superblock" in await host.members.erase(
+        ARRAY, REMOVED_DEVICE, path, True
+    )
 
 
-@compares
+@needs_mdadm
 async def test_it_leaves_a_plain_device_as_mdadm_does(tmp_path: Path) -> None:
     """Only the bytes up to the superblock's end are compared, as mdadm ignores the cluster area."""
     host = Host(tmp_path)
-    path = await removed(host, tmp_path)
-    found = look(path).superblock
+    path = await make_removed_member(host, tmp_path)
+    found = scan_device(path).superblock
     assert found is not None
     plain = str(tmp_path / "plain.img")
     shutil.copy(path, plain)
@@ -78,17 +82,21 @@ async def test_it_leaves_a_plain_device_as_mdadm_does(tmp_path: Path) -> None:
     assert mdadm("--examine", plain) == 0
     assert mdadm("--zero-superblock", plain) == 0
     os.rename(plain, tmp_path.parent / "plain.img")
-    assert await host.members.erase(ARRAY, GONE, path, False) == ""
+    assert await host.members.erase(ARRAY, REMOVED_DEVICE, path, False) == ""
     head = sb.SUPER_OFFSET_BYTES + sb.BLOCK
-    assert taken(path, 0, head) == taken(str(tmp_path.parent / "plain.img"), 0, head) == bytes(head)
+    assert (
+        read_at(path, 0, head)
+        == read_at(str(tmp_path.parent / "plain.img"), 0, head)
+        == bytes(head)
+    )
     assert mdadm("--examine", path) == mdadm("--examine", str(tmp_path.parent / "plain.img")) == 1
 
 
-async def test_no_member_whatever_its_state_and_with_force(tmp_path: Path) -> None:
+async def test_no_current_member_is_erased_even_with_force(tmp_path: Path) -> None:
     host = Host(tmp_path)
     paths = image(tmp_path, "a"), image(tmp_path, "b"), image(tmp_path, "c")
-    state = await host.create(kit.creation(*paths, clean=True))
-    host.knows(entry(after(state, FailMember(ARRAY, kit.device(0), "told to")), seq=4))
+    state = await host.create(kit.create_request(*paths, clean=True))
+    host.set_entry(entry(state_after(state, FailMember(ARRAY, kit.device(0), "told to")), seq=4))
     for number, path in enumerate(paths):
         before = Path(path).read_bytes()
         why = await host.members.erase(ARRAY, kit.device(number), path, True)
@@ -96,57 +104,57 @@ async def test_no_member_whatever_its_state_and_with_force(tmp_path: Path) -> No
         assert Path(path).read_bytes() == before
 
 
-async def test_one_of_another_cluster_only_by_force(tmp_path: Path) -> None:
+async def test_a_member_of_another_cluster_needs_force(tmp_path: Path) -> None:
     host = Host(tmp_path)
-    path = await removed(host, tmp_path)
+    path = await make_removed_member(host, tmp_path)
     other = Host(tmp_path)
     cluster = host.entries[CLUSTER_KEY]
     assert isinstance(cluster.state, ClusterState)
     state = replace(cluster.state, uuid=str(UUID(int=0xC2)), name="other")
-    other.knows(replace(cluster, state=state))
-    why = await other.members.erase(ARRAY, GONE, path, False)
+    other.set_entry(replace(cluster, state=state))
+    why = await other.members.erase(ARRAY, REMOVED_DEVICE, path, False)
     assert (
         why == f"{path} belongs to cluster lab; use --force only if that cluster no longer exists"
     )
-    assert await other.members.erase(ARRAY, GONE, path, True) == ""
+    assert await other.members.erase(ARRAY, REMOVED_DEVICE, path, True) == ""
 
 
-async def test_what_is_just_being_taken_and_a_clone_stay(tmp_path: Path) -> None:
+async def test_a_claimed_or_cloned_disk_is_not_erased(tmp_path: Path) -> None:
     host = Host(tmp_path)
-    path = await removed(host, tmp_path)
+    path = await make_removed_member(host, tmp_path)
     new = kit.new_member(path, 7, -1)
     assert (await host.members.write_nonces(9, ARRAY, [new], True))[0] == ""
-    assert "being added to" in await host.members.erase(ARRAY, GONE, path, True)
+    assert "being added to" in await host.members.erase(ARRAY, REMOVED_DEVICE, path, True)
     assert await host.members.drop_nonces(9) == ""
     shutil.copy(path, tmp_path / "clone")
-    why = await host.members.erase(ARRAY, GONE, path, False)
+    why = await host.members.erase(ARRAY, REMOVED_DEVICE, path, False)
     assert path in why and str(tmp_path / "clone") in why
     os.unlink(tmp_path / "clone")
-    assert await host.members.erase(ARRAY, GONE, path, False) == ""
+    assert await host.members.erase(ARRAY, REMOVED_DEVICE, path, False) == ""
 
 
-async def test_a_claim_that_nobody_has_goes_alone(tmp_path: Path) -> None:
+async def test_only_the_nonce_of_an_abandoned_claim_is_erased(tmp_path: Path) -> None:
     """The writer died after it wrote the nonce. The disk's other data is not the cluster's."""
     path = image(tmp_path, "new")
     patch(path, sb.SUPER_OFFSET_BYTES, b"somebody's")
     first, host = Host(tmp_path), Host(tmp_path)
-    await removed(first, tmp_path)
+    await make_removed_member(first, tmp_path)
     for key, known in first.entries.items():
         host.entries[key] = known
     new = kit.new_member(path, 7, -1)
     assert (await first.members.write_nonces(9, ARRAY, [new], True))[0] == ""
     assert await host.members.erase(ARRAY, new.device, path, False) == ""
-    assert taken(path, NONCE_OFFSET_BYTES, sb.BLOCK) == bytes(sb.BLOCK)
-    assert taken(path, sb.SUPER_OFFSET_BYTES, 10) == b"somebody's"
+    assert read_at(path, NONCE_OFFSET_BYTES, sb.BLOCK) == bytes(sb.BLOCK)
+    assert read_at(path, sb.SUPER_OFFSET_BYTES, 10) == b"somebody's"
 
 
-async def test_not_without_the_gate_nor_what_has_changed(tmp_path: Path) -> None:
+async def test_erasing_needs_the_write_gate_and_an_unchanged_disk(tmp_path: Path) -> None:
     host = Host(tmp_path)
-    path = await removed(host, tmp_path)
-    seen, before = look(path), Path(path).read_bytes()
-    host.gate.shut()
-    assert "not the writer" in await host.members.erase(ARRAY, GONE, path, False)
-    with pytest.raises(GateShutError):
+    path = await make_removed_member(host, tmp_path)
+    seen, before = scan_device(path), Path(path).read_bytes()
+    host.gate.close()
+    assert "not the writer" in await host.members.erase(ARRAY, REMOVED_DEVICE, path, False)
+    with pytest.raises(WriteGateClosedError):
         erase(seen, host.gate.check)
     assert Path(path).read_bytes() == before
     patch(path, sb.SUPER_OFFSET_BYTES, bytes(sb.BLOCK))

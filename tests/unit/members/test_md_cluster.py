@@ -2,17 +2,17 @@
 
 import pytest
 
-from mdcluster.core.features import required_level
+from mdcluster.core.model.features import required_level
 from mdcluster.core.rules.adoption import IMPORTED_SLOT, adoption_problem
-from mdcluster.members.adoption import adoption, read_plain
-from tests import plain
+from mdcluster.members.adoption import plan_adoption, read_plain_member
+from tests import plain_images
 from tests.md_cluster_images import members, set_bits
 
 NOTHING, DIRTY_CHUNKS, EVERYTHING = (None, ()), (None, (IMPORTED_SLOT,)), (0, ())
 
 
-def to_resync(paths):
-    change = adoption([read_plain(path, force=False) for path in paths], None)
+def resync_needed(paths):
+    change = plan_adoption([read_plain_member(path, force=False) for path in paths], None)
     assert adoption_problem(change, ()) == "" and required_level(change) == 3
     return change.state.resync_sectors, change.state.slots
 
@@ -27,14 +27,14 @@ def to_resync(paths):
         ("sync", EVERYTHING),
     ],
 )
-def test_as_the_kernel_left_it(tmp_path, kind, expected):
-    assert to_resync(members(tmp_path, kind)) == expected
+def test_resync_follows_the_bitmaps_of_md_cluster(tmp_path, kind, expected):
+    assert resync_needed(members(tmp_path, kind)) == expected
 
 
 def test_the_last_bit_of_the_last_node_on_one_member_counts(tmp_path):
     paths = members(tmp_path, "clean")
     set_bits(paths[1], 3, 30)
-    assert to_resync(paths) == DIRTY_CHUNKS
+    assert resync_needed(paths) == DIRTY_CHUNKS
 
 
 @pytest.mark.parametrize("node", [0, 3])
@@ -43,5 +43,5 @@ def test_the_last_bit_of_the_last_node_on_one_member_counts(tmp_path):
 )
 def test_a_damaged_bitmap_is_not_trusted(tmp_path, node, field):
     paths = members(tmp_path, "clean")
-    plain.patch(paths[1], 8192 + node * 4096 + field, b"\x02\0\0\0")
-    assert to_resync(paths) == EVERYTHING
+    plain_images.patch(paths[1], 8192 + node * 4096 + field, b"\x02\0\0\0")
+    assert resync_needed(paths) == EVERYTHING

@@ -1,4 +1,4 @@
-"""Tests of `Members` on image files: superblocks, nonces, prepare rounds, slots and probes."""
+"""Tests of `MemberDisks` on image files: superblocks, nonces, prepare rounds, slots and probes."""
 
 import asyncio
 import os
@@ -11,39 +11,36 @@ from uuid import UUID
 
 import pytest
 
-from mdcluster.core.model import (
-    ZERO,
+from mdcluster.core.model.array import ArrayState, SyncKind
+from mdcluster.core.model.changes import (
     AddMember,
-    ArrayId,
-    ArrayState,
+    AddRunningNode,
     BeginSync,
     Checkpoint,
-    Claim,
-    ClusterState,
-    Entry,
+    DeviceClaim,
     FailMember,
-    JoinRunner,
-    LeaveRunner,
     RemoveMember,
+    RemoveRunningNode,
     SetSize,
-    Stamp,
     StopArray,
-    SyncKind,
 )
-from mdcluster.core.reasons import Code
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion
+from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.members import MembersError, area
-from mdcluster.members.area import ENTRY_CODEC, payload_of
-from mdcluster.members.look import Hold, look
-from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES
-from mdcluster.members.nonces import mark, objection, unmark
+from mdcluster.members.area import payload_of
+from mdcluster.members.claims import claim_disk, claim_problem, undo_claim
+from mdcluster.members.discovery.device_scan import ExclusiveLock, scan_device
+from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
+from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.members.slots import area_layout, slot_offset_sectors
 from mdcluster.metadata import rings
-from mdcluster.metadata.cluster_area import Header
+from mdcluster.metadata.cluster_area import AreaHeader
 from mdcluster.metadata.superblock import BLOCK, SECTOR, SUPER_OFFSET_BYTES, Superblock, encode
-from tests.plain import patch
+from tests.plain_images import patch
 from tests.unit.members import kit
-from tests.unit.members.kit import ARRAY, Host, after, entry, image, on_disk
+from tests.unit.members.kit import ARRAY, Host, entry, image, on_disk, state_after
 from tests.unit.metadata.images import superblock as some_superblock
 
 
@@ -63,7 +60,7 @@ def superblock(path: str) -> Superblock:
     return found
 
 
-def header(path: str) -> Header:
+def header(path: str) -> AreaHeader:
     found = on_disk(path).header
     assert found is not None
     return found
@@ -79,7 +76,7 @@ def block(path: str, offset_bytes: int, length_bytes: int = BLOCK) -> bytes:
 
 
 async def test_a_creation_leaves_whole_members(host: Host, pair: tuple[str, str]) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     for number, path in enumerate(pair):
         seen = on_disk(path)
         assert seen.all_problems == ()
@@ -94,27 +91,27 @@ async def test_a_creation_leaves_whole_members(host: Host, pair: tuple[str, str]
 async def test_commits_follow_each_other_in_ring_and_superblock(
     host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     for seq in range(4, 16, 2):
         one = replace(state, updated_s=seq)
         written, failed = await host.members.write_superblocks(entry(one, seq))
         assert (len(written), failed) == (2, ())
     ring = on_disk(pair[0]).rings[0]
     assert [r.seq for r in ring.records] == [8, 10, 12, 14]
-    assert superblock(pair[1]).events == Stamp(1, 14).events
+    assert superblock(pair[1]).events == CommitVersion(1, 14).events
 
 
-async def test_new_stamps_alone_do_not_push_changes_out_of_the_ring(
+async def test_new_versions_alone_do_not_push_changes_out_of_the_ring(
     host: Host, pair: tuple[str, str]
 ) -> None:
     """Such commits alternate between two ring records, so the newest is never overwritten."""
-    host.runs = True
-    state = await host.create(kit.creation(*pair))
-    changed = after(state, LeaveRunner(ARRAY, kit.LIVES[1]))
+    host.runs_array = True
+    state = await host.create(kit.create_request(*pair))
+    changed = state_after(state, RemoveRunningNode(ARRAY, kit.INCARNATIONS[1]))
     for seq in range(4, 20, 2):
         await host.members.write_superblocks(entry(changed, seq))
         assert [r.seq for r in on_disk(pair[0]).rings[0].records][-2:] == [seq - 2, seq]
-    again = after(changed, JoinRunner(ARRAY, kit.LIVES[1]))
+    again = state_after(changed, AddRunningNode(ARRAY, kit.INCARNATIONS[1]))
     await host.members.write_superblocks(entry(again, 20))
     assert [r.seq for r in on_disk(pair[0]).rings[0].records] == [2, 16, 18, 20]
 
@@ -122,15 +119,15 @@ async def test_new_stamps_alone_do_not_push_changes_out_of_the_ring(
 async def test_an_old_copy_is_not_written_or_it_would_pass_for_the_real_one(
     host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair, clean=True))
+    state = await host.create(kit.create_request(*pair, clean=True))
     old = Path(pair[1]).read_bytes()
     await host.members.write_superblocks(entry(state, 4))
     Path(pair[1]).write_bytes(old)
     next_writer = Host(Path(pair[0]).parent, 1)
     next_writer.gate.open(2, 1000)
-    next_writer.knows(entry(state, 4))
+    next_writer.set_entry(entry(state, 4))
     written, failed = await next_writer.members.write_superblocks(
-        entry(state, 2, term=2), Stamp(1, 4)
+        entry(state, 2, term=2), CommitVersion(1, 4)
     )
     assert written == (kit.device(0),)
     assert [device for device, _ in failed] == [kit.device(1)]
@@ -138,16 +135,16 @@ async def test_an_old_copy_is_not_written_or_it_would_pass_for_the_real_one(
     assert Path(pair[1]).read_bytes() == old
 
 
-async def test_nor_while_the_array_is_stopped_and_the_writer_the_same(
+async def test_an_old_copy_is_not_written_while_the_array_is_stopped(
     host: Host, pair: tuple[str, str]
 ) -> None:
     """No process has the device open, so the writer's cached knowledge of it may be stale."""
-    state = await host.create(kit.creation(*pair, clean=True))
+    state = await host.create(kit.create_request(*pair, clean=True))
     old = Path(pair[1]).read_bytes()
-    stopped = after(state, StopArray(ARRAY))
+    stopped = state_after(state, StopArray(ARRAY))
     await host.members.write_superblocks(entry(stopped, 4))
     Path(pair[1]).write_bytes(old)
-    _, failed = await host.members.write_superblocks(entry(stopped, 6), Stamp(1, 4))
+    _, failed = await host.members.write_superblocks(entry(stopped, 6), CommitVersion(1, 4))
     assert "an old copy" in failed[0][1]
     assert Path(pair[1]).read_bytes() == old
 
@@ -156,7 +153,7 @@ async def test_nothing_is_written_to_the_disk_that_took_the_place_of_a_member(
     host: Host, pair: tuple[str, str]
 ) -> None:
     """Only other nodes run the array, so on this node the path can come to name another disk."""
-    state = await host.create(kit.creation(*pair, clean=True))
+    state = await host.create(kit.create_request(*pair, clean=True))
     foreign = bytes(4096) + b"of somebody else" * 100_000
     with Path(pair[1]).open("r+b") as file:
         file.write(foreign)
@@ -169,26 +166,28 @@ async def test_an_old_copy_of_a_member_that_recovers_is_not_written(
     host: Host, pair: tuple[str, str]
 ) -> None:
     """The recovery would not copy the range below its checkpoint again."""
-    host.runs = True
-    state = await host.create(kit.creation(*pair, clean=True))
+    host.runs_array = True
+    state = await host.create(kit.create_request(*pair, clean=True))
     failed_one = kit.device(1)
-    without = after(state, FailMember(ARRAY, failed_one, "EIO"), RemoveMember(ARRAY, failed_one))
-    host.knows(entry(without, 4))
+    without = state_after(
+        state, FailMember(ARRAY, failed_one, "EIO"), RemoveMember(ARRAY, failed_one)
+    )
+    host.set_entry(entry(without, 4))
     await host.members.write_superblocks(entry(without, 4))
     added = AddMember(ARRAY, kit.new_member(pair[1], 2, -1))
-    recovering = after(without, added)
+    recovering = state_after(without, added)
     _, nonces = await host.members.write_nonces(2, ARRAY, (added.member,), False)
     assert nonces
-    await host.members.write_superblocks(entry(recovering, 6), Stamp(1, 4))
+    await host.members.write_superblocks(entry(recovering, 6), CommitVersion(1, 4))
     old = Path(pair[1]).read_bytes()
-    begun = after(recovering, BeginSync(ARRAY, SyncKind.RECOVER))
-    serial = begun.last_serial
-    further = after(begun, Checkpoint(ARRAY, serial, 2048), StopArray(ARRAY))
-    host.runs = False
-    _, failed = await host.members.write_superblocks(entry(further, 8), Stamp(1, 6))
+    begun = state_after(recovering, BeginSync(ARRAY, SyncKind.RECOVER))
+    serial = begun.last_sync_serial
+    further = state_after(begun, Checkpoint(ARRAY, serial, 2048), StopArray(ARRAY))
+    host.runs_array = False
+    _, failed = await host.members.write_superblocks(entry(further, 8), CommitVersion(1, 6))
     assert failed == ()
     Path(pair[1]).write_bytes(old)
-    _, failed = await host.members.write_superblocks(entry(further, 10), Stamp(1, 8))
+    _, failed = await host.members.write_superblocks(entry(further, 10), CommitVersion(1, 8))
     assert "an old copy" in failed[0][1]
 
 
@@ -196,7 +195,7 @@ async def test_an_older_superblock_of_a_late_writer_makes_no_old_copy(
     host: Host, pair: tuple[str, str]
 ) -> None:
     """The rings show that the member has received newer commits than its superblock says."""
-    state = await host.create(kit.creation(*pair, clean=True))
+    state = await host.create(kit.create_request(*pair, clean=True))
     old = block(pair[1], SUPER_OFFSET_BYTES, BLOCK)
     await host.members.write_superblocks(entry(state, 4))
     with Path(pair[1]).open("r+b") as file:
@@ -204,25 +203,25 @@ async def test_an_older_superblock_of_a_late_writer_makes_no_old_copy(
         file.write(old)
     next_writer = Host(Path(pair[0]).parent, 1)
     next_writer.gate.open(2, 1000)
-    next_writer.knows(entry(state, 4))
+    next_writer.set_entry(entry(state, 4))
     written, failed = await next_writer.members.write_superblocks(
-        entry(state, 2, term=2), Stamp(1, 4)
+        entry(state, 2, term=2), CommitVersion(1, 4)
     )
     assert (len(written), failed) == (2, ())
 
 
-async def test_a_shut_gate_says_nothing_of_any_member(host: Host, pair: tuple[str, str]) -> None:
-    state = await host.create(kit.creation(*pair))
+async def test_a_closed_write_gate_fails_no_member(host: Host, pair: tuple[str, str]) -> None:
+    state = await host.create(kit.create_request(*pair))
     before = [block(path, 0, kit.SIZE_BYTES) for path in pair]
     host.now_ms = 1000
     assert await host.members.write_superblocks(entry(state, 4)) == ((), ())
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
 
 
-async def test_the_gate_is_asked_right_before_the_superblock(
+async def test_the_write_gate_is_checked_right_before_the_superblock(
     host: Host, pair: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     real = area._write_ring
 
     def lease_ends(*args: Any) -> Any:
@@ -232,13 +231,13 @@ async def test_the_gate_is_asked_right_before_the_superblock(
 
     monkeypatch.setattr(area, "_write_ring", lease_ends)
     assert await host.members.write_superblocks(entry(state, 4)) == ((), ())
-    assert superblock(pair[0]).events == Stamp(1, 2).events
+    assert superblock(pair[0]).events == CommitVersion(1, 2).events
     assert 4 in [on_disk(path).rings[0].newest("array").seq for path in pair]
 
 
-async def test_the_gate_is_asked_right_before_the_ring_record(host, pair, monkeypatch):
+async def test_the_write_gate_is_checked_right_before_the_ring_record(host, pair, monkeypatch):
     """The member may have become a snapshot while this writer was frozen."""
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     before, real = [block(path, 0, kit.SIZE_BYTES) for path in pair], area._write_ring
 
     def lease_ends(*args):
@@ -251,16 +250,16 @@ async def test_the_gate_is_asked_right_before_the_ring_record(host, pair, monkey
 
 
 async def test_a_faulty_member_is_left_alone(host: Host, pair: tuple[str, str]) -> None:
-    state = await host.create(kit.creation(*pair, clean=True))
-    state = after(state, FailMember(ARRAY, kit.device(1), "EIO"))
+    state = await host.create(kit.create_request(*pair, clean=True))
+    state = state_after(state, FailMember(ARRAY, kit.device(1), "EIO"))
     written, failed = await host.members.write_superblocks(entry(state, 4))
     assert (written, failed) == ((kit.device(0),), ())
-    assert superblock(pair[1]).events == Stamp(1, 2).events
+    assert superblock(pair[1]).events == CommitVersion(1, 2).events
     assert superblock(pair[0]).dev_roles[1] == 0xFFFE
 
 
 async def test_one_missing_member_fails_alone(host: Host, pair: tuple[str, str]) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     os.unlink(pair[1])
     written, failed = await host.members.write_superblocks(entry(state, 4))
     assert written == (kit.device(0),)
@@ -271,7 +270,7 @@ async def test_one_missing_member_fails_alone(host: Host, pair: tuple[str, str])
 async def test_an_exchanged_device_is_never_written(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     other = image(tmp_path, "other")
     os.rename(other, pair[1])
     written, failed = await host.members.write_superblocks(entry(state, 4))
@@ -283,7 +282,7 @@ async def test_an_exchanged_device_is_never_written(
 async def test_a_device_given_away_is_not_taken_back(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     assert not any(block(pair[0], NONCE_OFFSET_BYTES))
     theirs = replace(superblock(pair[0]), set_uuid=UUID(int=7), device_uuid=UUID(int=8))
     patch(pair[0], SUPER_OFFSET_BYTES, encode(theirs))
@@ -300,37 +299,37 @@ async def test_a_device_given_away_is_not_taken_back(
 async def test_a_new_writer_goes_on_with_its_own_ring(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     next_writer = Host(tmp_path, 1)
     next_writer.gate.open(2, 1000)
-    next_writer.knows(entry(state))
+    next_writer.set_entry(entry(state))
     written, failed = await next_writer.members.write_superblocks(entry(state, 2, term=2))
     assert (len(written), failed) == (2, ())
     seen = on_disk(pair[0])
     assert seen.all_problems == ()
     assert [ring.voter_index for ring in seen.rings] == [0, 1]
-    assert superblock(pair[0]).events == Stamp(2, 2).events
+    assert superblock(pair[0]).events == CommitVersion(2, 2).events
 
 
 async def test_an_older_commit_never_replaces_a_newer_superblock(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     later = Host(tmp_path, 1)
     later.gate.open(5, 1000)
-    later.knows(entry(state))
+    later.set_entry(entry(state))
     await later.members.write_superblocks(entry(state, 2, term=5))
     late = Host(tmp_path)
-    late.knows(entry(state))
+    late.set_entry(entry(state))
     with pytest.raises(MembersError, match=r"this cluster has lost commits"):
         await late.members.write_superblocks(entry(state, 4))
-    assert superblock(pair[0]).events == Stamp(5, 2).events
+    assert superblock(pair[0]).events == CommitVersion(5, 2).events
 
 
 async def test_a_torn_superblock_is_written_again(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     patch(pair[0], SUPER_OFFSET_BYTES + 300, b"\xff" * 64)
     written, failed = await host.members.write_superblocks(entry(state, 4))
     assert (len(written), failed) == (2, ())
@@ -340,12 +339,12 @@ async def test_a_torn_superblock_is_written_again(
 async def test_torn_superblocks_of_all_members_are_written_again_after_a_restart(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     for path in pair:
         patch(path, SUPER_OFFSET_BYTES + 200, b"\xff" * 8)
     again = Host(tmp_path)
-    again.knows(entry(state))
-    written, failed = await again.members.write_superblocks(entry(state, 4), Stamp(1, 2))
+    again.set_entry(entry(state))
+    written, failed = await again.members.write_superblocks(entry(state, 4), CommitVersion(1, 2))
     assert (len(written), failed) == (2, ())
     assert [on_disk(path).all_problems for path in pair] == [(), ()]
 
@@ -353,14 +352,14 @@ async def test_torn_superblocks_of_all_members_are_written_again_after_a_restart
 async def test_damaged_headers_do_not_cost_the_bits_behind_them(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     at = slot_offset_sectors(state, 1) * SECTOR
     patch(pair[0], at, b"\x5a" * 16)
     header_at = header(pair[0]).area.header_offset_bytes
     for copy in range(2):  # Tear each header copy after its first sector.
         patch(pair[0], header_at(copy) + SECTOR, b"?" * SECTOR)
     again = Host(tmp_path)
-    again.knows(entry(state))
+    again.set_entry(entry(state))
     await again.members.registry.scan()
     _, failed = await again.members.write_superblocks(entry(state, 4))
     assert failed == ()
@@ -371,8 +370,8 @@ async def test_damaged_headers_do_not_cost_the_bits_behind_them(
 @pytest.mark.parametrize("part", ["superblock", "headers"])
 async def test_no_write_hides_a_foreign_one(host, pair, part):
     """The writer must notice the foreign write even within one term, while md has the disk open."""
-    host.runs = True
-    state = await host.create(kit.creation(*pair))
+    host.runs_array = True
+    state = await host.create(kit.create_request(*pair))
     at = SUPER_OFFSET_BYTES if part == "superblock" else header(pair[0]).area.offset_bytes
     patch(pair[0], at, bytes(BLOCK if part == "superblock" else 2 * BLOCK))
     before = Path(pair[0]).read_bytes()
@@ -382,9 +381,9 @@ async def test_no_write_hides_a_foreign_one(host, pair, part):
 
 
 async def test_a_disk_that_a_former_writer_has_claimed_waits_for_it(tmp_path, host, pair):
-    change = kit.creation(*pair)
+    change = kit.create_request(*pair)
     await host.members.write_nonces(1, ARRAY, change.members, False)
-    first = entry(after(None, change), 2, term=2)
+    first = entry(state_after(None, change), 2, term=2)
     successor = Host(tmp_path, 1)
     successor.gate.open(2, 1000)
     written, failed = await successor.members.write_superblocks(first, late_writes=True)
@@ -393,35 +392,35 @@ async def test_a_disk_that_a_former_writer_has_claimed_waits_for_it(tmp_path, ho
 
 
 async def test_the_node_table_follows_who_runs_it(host: Host, pair: tuple[str, str]) -> None:
-    state = await host.create(kit.creation(*pair))
-    state = after(state, LeaveRunner(ARRAY, kit.LIVES[1]))
+    state = await host.create(kit.create_request(*pair))
+    state = state_after(state, RemoveRunningNode(ARRAY, kit.INCARNATIONS[1]))
     await host.members.write_superblocks(entry(state, 4))
     assert [n.bitmap_slot for n in header(pair[0]).nodes] == [0, None, 2]
     assert header(pair[0]).generation == 2
-    state = after(state, JoinRunner(ARRAY, kit.LIVES[1]))
+    state = state_after(state, AddRunningNode(ARRAY, kit.INCARNATIONS[1]))
     await host.members.write_superblocks(entry(state, 6))
     assert [n.voter_index for n in header(pair[0]).nodes] == [0, 1, 2]
     assert [n.bitmap_slot for n in header(pair[0]).nodes] == [0, 1, 2]
 
 
-async def test_what_is_no_members_fault_fails_no_member(host: Host, pair: tuple[str, str]) -> None:
-    state = await host.create(kit.creation(*pair))
+async def test_an_invalid_cluster_state_fails_no_member(host: Host, pair: tuple[str, str]) -> None:
+    state = await host.create(kit.create_request(*pair))
     known = host.entries["cluster"]
     for cluster in (ClusterState("", "lab", ()), ClusterState(str(kit.CLUSTER), "lab", ())):
         host.entries["cluster"] = replace(known, state=cluster)
         with pytest.raises(MembersError):
             await host.members.write_superblocks(entry(state, 4))
-    assert superblock(pair[0]).events == Stamp(1, 2).events
+    assert superblock(pair[0]).events == CommitVersion(1, 2).events
 
 
 def test_a_record_keeps_the_latest_outcomes_that_fit() -> None:
-    state = after(None, kit.creation("/a", "/b"))
+    state = state_after(None, kit.create_request("/a", "/b"))
     long = tuple(f"p{n}" + "x" * 1000 for n in range(64))
     one = entry(state)
-    payload = payload_of(replace(one, recent=long))
+    payload = payload_of(replace(one, recent_proposals=long))
     assert len(payload) <= rings.PAYLOAD_BYTES_MAX
     kept = ENTRY_CODEC.decode_as(Entry, payload)
-    assert kept.recent and kept.recent[-1] == long[-1] and kept.state == state
+    assert kept.recent_proposals and kept.recent_proposals[-1] == long[-1] and kept.state == state
 
 
 # --- Claiming new disks with nonces --------------------------------------------------------------
@@ -430,7 +429,7 @@ def test_a_record_keeps_the_latest_outcomes_that_fit() -> None:
 async def test_nonces_are_put_back_byte_for_byte(host: Host, pair: tuple[str, str]) -> None:
     patch(pair[0], NONCE_OFFSET_BYTES, b"old content" * 300)
     before = [block(path, 0, kit.SIZE_BYTES) for path in pair]
-    change = kit.creation(*pair)
+    change = kit.create_request(*pair)
     problem, nonces = await host.members.write_nonces(9, ARRAY, change.members, False)
     assert problem == "" and len({value for _, value in nonces}) == 2
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] != before
@@ -442,49 +441,49 @@ async def test_a_disk_that_another_host_uses_is_not_taken(
     host: Host, pair: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The disk may be mounted on only one host, and `--force` does not override that."""
-    change = kit.creation(*pair)
+    change = kit.create_request(*pair)
     _, nonces = await host.members.write_nonces(9, ARRAY, change.members, True)
-    claims = [Claim(device, "", value) for device, value in nonces]
+    claims = [DeviceClaim(device, "", value) for device, value in nonces]
 
-    def busy(path: str) -> Hold:
+    def busy(path: str) -> ExclusiveLock:
         raise MembersError(f"{path}: Device or resource busy")
 
-    monkeypatch.setattr("mdcluster.members.members.hold", busy)
+    monkeypatch.setattr("mdcluster.members.members.lock_exclusive", busy)
     assert (await host.members.prepare(claims)).missing == ()  # This host wrote the nonces.
     missing = (await Host(tmp_path, 1).members.prepare(claims)).missing
     assert [device for device, _ in missing] == [kit.device(0), kit.device(1)]
     assert "busy" in missing[0][1]
 
 
-async def test_what_a_writer_marked_before_it_stood_down_can_be_taken_later(
+async def test_a_former_writers_claim_does_not_block_a_new_one(
     host: Host, pair: tuple[str, str], tmp_path: Path
 ) -> None:
     """The next writer has claimed the disks anew, so this node's old claim must not block that."""
-    change = kit.creation(*pair)
+    change = kit.create_request(*pair)
     assert (await host.members.write_nonces(9, ARRAY, change.members, False))[0] == ""
     host.now_ms = 1000  # The writer's lease ends.
-    assert await host.members.write_superblocks(entry(after(None, change))) == ((), ())
+    assert await host.members.write_superblocks(entry(state_after(None, change))) == ((), ())
     _, nonces = await Host(tmp_path, 1).members.write_nonces(9, ARRAY, change.members, False)
-    claims = [Claim(device, "", value) for device, value in nonces]
+    claims = [DeviceClaim(device, "", value) for device, value in nonces]
     assert (await host.members.prepare(claims)).missing == ()
 
 
 async def test_nothing_is_put_back_over_a_committed_member(
     host: Host, pair: tuple[str, str]
 ) -> None:
-    await host.create(kit.creation(*pair))
+    await host.create(kit.create_request(*pair))
     before = block(pair[0], 0, kit.SIZE_BYTES)
     await host.members.drop_nonces(1)
     assert block(pair[0], 0, kit.SIZE_BYTES) == before
 
 
-async def test_a_re_add_is_of_the_very_member(
+async def test_a_re_add_requires_the_same_disk(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
     """A bitmap-based recovery assumes the member's old data, which any other disk lacks. The
     member's path may differ on the node where the command ran."""
-    state = await host.create(kit.creation(*pair))
-    host.knows(entry(after(state, FailMember(ARRAY, kit.device(1), "told to")), seq=4))
+    state = await host.create(kit.create_request(*pair))
+    host.set_entry(entry(state_after(state, FailMember(ARRAY, kit.device(1), "told to")), seq=4))
     member = kit.new_member(pair[1], 1, 1)
     assert (await host.members.write_nonces(3, ARRAY, [member], False))[0] == ""
     await host.members.drop_nonces(3)
@@ -492,7 +491,7 @@ async def test_a_re_add_is_of_the_very_member(
     other = kit.new_member(blank, 1, 1)
     for again in (other, kit.new_member(pair[0], 1, 1)):
         problem, nonces = await host.members.write_nonces(4, ARRAY, [again], True)
-        claim = Claim(again.device, again.path, dict(nonces)[again.device])
+        claim = DeviceClaim(again.device, again.path, dict(nonces)[again.device])
         assert (await host.members.prepare([claim])).missing == ()
         ((_, why),) = (await host.members.prepare([claim], named=True)).missing
         assert f"{again.path} is a different disk on the writer, known as {pair[1]}" in why
@@ -504,7 +503,7 @@ async def test_a_re_add_is_of_the_very_member(
 
 async def refusal(host: Host, *paths: str, force: bool = False) -> str:
     problem, nonces = await host.members.write_nonces(
-        3, ArrayId(str(UUID(int=9))), kit.creation(*paths).members, force
+        3, ArrayId(str(UUID(int=9))), kit.create_request(*paths).members, force
     )
     assert problem and nonces == ()
     return problem
@@ -530,7 +529,7 @@ OTHER = ArrayId(str(UUID(int=9)))
 
 async def test_two_changes_do_not_take_one_device(host: Host, pair: tuple[str, str]) -> None:
     """The second claim fails during the first, after it, and once the first is committed."""
-    change = kit.creation(*pair)
+    change = kit.create_request(*pair)
     calls = (host.members.write_nonces(op, OTHER, change.members, False) for op in (1, 2))
     answers = await asyncio.gather(*calls)
     assert sorted(bool(nonces) for _, nonces in answers) == [False, True]
@@ -539,15 +538,15 @@ async def test_two_changes_do_not_take_one_device(host: Host, pair: tuple[str, s
     await host.members.drop_nonces(2)
 
     assert (await host.members.write_nonces(1, ARRAY, change.members, False))[0] == ""
-    host.knows(entry(after(None, change, runners=kit.LIVES)))
+    host.set_entry(entry(state_after(None, change, runners=kit.INCARNATIONS)))
     assert "is a member of array data" in await refusal(host, *pair, force=True)
 
 
-async def cut_short(host: Host, *paths: str) -> Entry:
+async def interrupted_creation(host: Host, *paths: str) -> Entry:
     """Return the entry of a creation whose hosts all died before they wrote any superblock."""
-    change = kit.creation(*paths)
+    change = kit.create_request(*paths)
     assert (await host.members.write_nonces(1, ARRAY, change.members, True))[0] == ""
-    return entry(after(None, change, runners=kit.LIVES))
+    return entry(state_after(None, change, runners=kit.INCARNATIONS))
 
 
 async def test_a_creation_cut_short_by_a_power_cut_is_completed(
@@ -555,9 +554,9 @@ async def test_a_creation_cut_short_by_a_power_cut_is_completed(
 ) -> None:
     theirs = replace(some_superblock(), set_uuid=UUID(int=7), device_uuid=UUID(int=8))
     patch(pair[1], SUPER_OFFSET_BYTES, encode(theirs))  # `--force` overrides this old superblock.
-    made = await cut_short(host, *pair)
+    made = await interrupted_creation(host, *pair)
     again = Host(tmp_path, 1)
-    again.knows(made)
+    again.set_entry(made)
     written, failed = await again.members.write_superblocks(made)
     assert (len(written), failed) == (2, ())
     assert [on_disk(path).all_problems for path in pair] == [(), ()]
@@ -565,55 +564,55 @@ async def test_a_creation_cut_short_by_a_power_cut_is_completed(
 
 
 @pytest.mark.parametrize("at", [0, 510, 1080, SUPER_OFFSET_BYTES, NONCE_OFFSET_BYTES - 1])
-async def test_but_never_on_a_device_that_was_used_for_something_else_since(
+async def test_an_interrupted_creation_skips_a_reused_device(
     tmp_path: Path, host: Host, pair: tuple[str, str], at: int
 ) -> None:
-    made = await cut_short(host, *pair)
+    made = await interrupted_creation(host, *pair)
     patch(pair[1], at, b"x")
     before = Path(pair[1]).read_bytes()
     again = Host(tmp_path, 1)
-    again.knows(made)
+    again.set_entry(made)
     for asked in (host, again):  # Only `host` remembers the device's path.
         written, failed = await asked.members.write_superblocks(made)
         assert written == (kit.device(0),) and len(failed) == 1
-    found = await again.members.prepare([Claim(kit.device(1), "", b"")])
+    found = await again.members.prepare([DeviceClaim(kit.device(1), "", b"")])
     assert "since been used for something else" in found.missing[0][1]
     assert Path(pair[1]).read_bytes() == before
 
 
-async def test_nor_on_copies_of_a_marked_device(
+async def test_an_interrupted_creation_skips_a_cloned_device(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    made = await cut_short(host, *pair)
+    made = await interrupted_creation(host, *pair)
     shutil.copyfile(pair[1], tmp_path / "copy")
     again = Host(tmp_path, 1)
-    again.knows(made)
+    again.set_entry(made)
     written, _ = await again.members.write_superblocks(made)
     assert written == (kit.device(0),)
 
 
-async def test_nor_on_an_image_of_that_moment_once_the_member_was_written(
+async def test_an_image_from_before_the_first_superblock_is_an_old_copy(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    made = await cut_short(host, *pair)
+    made = await interrupted_creation(host, *pair)
     marked = Path(pair[1]).read_bytes()
-    host.knows(made)
+    host.set_entry(made)
     await host.members.write_superblocks(made)
     Path(pair[1]).write_bytes(marked)
     again = Host(tmp_path, 1)
-    again.knows(made)
-    written, failed = await again.members.write_superblocks(made, made.stamp)
+    again.set_entry(made)
+    written, failed = await again.members.write_superblocks(made, made.version)
     assert written == (kit.device(0),) and "an old copy" in failed[0][1]
 
 
-async def test_what_has_been_taken_since_it_was_looked_at_is_not_marked(
+async def test_a_disk_taken_since_its_scan_is_not_claimed(
     host: Host, pair: tuple[str, str]
 ) -> None:
-    seen, member = look(pair[0]), kit.new_member(pair[0], 0, 0)
-    await host.create(kit.creation(*pair))
+    seen, member = scan_device(pair[0]), kit.new_member(pair[0], 0, 0)
+    await host.create(kit.create_request(*pair))
     before = Path(pair[0]).read_bytes()
     with pytest.raises(MembersError, match="was just claimed by another operation"):
-        mark(seen, OTHER, member, host.gate.check)
+        claim_disk(seen, OTHER, member, host.gate.check)
     assert Path(pair[0]).read_bytes() == before
 
 
@@ -623,19 +622,19 @@ def test_two_paths_to_one_disk_leave_it_as_it_was(
     """Both paths were scanned before either nonce was written."""
     disk, theirs = image(tmp_path, "disk"), b"somebody's data".ljust(BLOCK, b"!")
     patch(disk, NONCE_OFFSET_BYTES, theirs)
-    seen, check = look(disk), host.gate.check
-    first = mark(seen, ARRAY, kit.new_member(disk, 0, 0), check)
-    monkeypatch.setattr("mdcluster.members.nonces.look", lambda _: seen)
+    seen, check = scan_device(disk), host.gate.check
+    first = claim_disk(seen, ARRAY, kit.new_member(disk, 0, 0), check)
+    monkeypatch.setattr("mdcluster.members.claims.scan_device", lambda _: seen)
     with pytest.raises(MembersError, match="was just claimed by another operation"):
-        mark(seen, ARRAY, kit.new_member(disk, 1, 1), check)
-    unmark(first, check)
+        claim_disk(seen, ARRAY, kit.new_member(disk, 1, 1), check)
+    undo_claim(first, check)
     assert block(disk, NONCE_OFFSET_BYTES) == theirs
 
 
-def test_a_hold_that_nobody_has_any_more_ends(tmp_path: Path) -> None:
+def test_an_unreferenced_exclusive_lock_is_released(tmp_path: Path) -> None:
     """Otherwise a claim that finishes after its deadline would lock the device forever."""
     fd = os.open(image(tmp_path, "disk"), os.O_RDONLY)
-    Hold(fd)
+    ExclusiveLock(fd)
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.fstat(fd)
 
@@ -645,31 +644,29 @@ async def test_devices_in_use_by_others_need_force(
 ) -> None:
     patch(pair[0], 1080, b"\x53\xef")
     assert "appears to contain an ext2fs file system" in await refusal(host, *pair)
-    members = kit.creation(*pair).members
+    members = kit.create_request(*pair).members
     problem, nonces = await host.members.write_nonces(4, ARRAY, members, True)
     assert problem == "" and len(nonces) == 2
 
 
-async def test_what_went_on_without_the_members_needs_force(
-    host: Host, pair: tuple[str, str]
-) -> None:
+async def test_a_disk_with_newer_data_needs_force(host: Host, pair: tuple[str, str]) -> None:
     """The array was adopted from its failed member, so the good member may hold newer data."""
-    state = await host.create(kit.creation(*pair, clean=True))
-    failed = after(state, FailMember(ARRAY, kit.device(1), "EIO"))
+    state = await host.create(kit.create_request(*pair, clean=True))
+    failed = state_after(state, FailMember(ARRAY, kit.device(1), "EIO"))
     await host.members.write_superblocks(entry(failed, 4))
     for number, why in ((0, "it may have newer data"), (1, "")):
         left = replace(state, members=(state.members[1 - number],))
         new = replace(kit.new_member(pair[number], number, -1), device=kit.device(7))
-        told = objection(ARRAY, (new,), (look(pair[number]),), (left,), False)
+        told = claim_problem(ARRAY, (new,), (scan_device(pair[number]),), (left,), False)
         assert why in told and bool(told) is bool(why)
-        assert objection(ARRAY, (new,), (look(pair[number]),), (left,), True) == ""
+        assert claim_problem(ARRAY, (new,), (scan_device(pair[number]),), (left,), True) == ""
 
 
 async def test_a_new_member_with_larger_blocks_needs_force(
     tmp_path: Path, host: Host, pair: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Larger blocks would hide a file system or partition table made for smaller blocks."""
-    await host.create(kit.creation(*pair, clean=True))
+    await host.create(kit.create_request(*pair, clean=True))
     new = kit.new_member(image(tmp_path, "c"), 2, -1)
     sizes = property(lambda reader: 4096 if reader.path == new.path else 512)
     monkeypatch.setattr("mdcluster.metadata.device.DeviceReader.block_bytes", sizes)
@@ -681,7 +678,7 @@ async def test_a_new_member_with_larger_blocks_needs_force(
 async def test_a_raid_member_needs_force_and_one_of_ours_is_refused_even_so(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    await host.create(kit.creation(*pair))
+    await host.create(kit.create_request(*pair))
     stranger = Host(tmp_path)
     spare = image(tmp_path, "c")
     assert "appears to be part of a raid array (data, of a cluster)" in await refusal(
@@ -690,8 +687,8 @@ async def test_a_raid_member_needs_force_and_one_of_ours_is_refused_even_so(
     assert "is a member of array data" in await refusal(host, pair[0], spare, force=True)
 
 
-async def test_a_shut_gate_marks_nothing(host: Host, pair: tuple[str, str]) -> None:
-    host.gate.shut()
+async def test_a_closed_write_gate_writes_no_nonce(host: Host, pair: tuple[str, str]) -> None:
+    host.gate.close()
     assert "not the writer" in await refusal(host, *pair)
     assert not any(any(block(path, 0, kit.SIZE_BYTES)) for path in pair)
 
@@ -699,12 +696,12 @@ async def test_a_shut_gate_marks_nothing(host: Host, pair: tuple[str, str]) -> N
 async def test_a_new_member_of_a_running_array(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair, clean=True))
+    state = await host.create(kit.create_request(*pair, clean=True))
     third = image(tmp_path, "c")
     new = kit.new_member(third, 2, -1)
     problem, _ = await host.members.write_nonces(2, ARRAY, (new,), False)
     assert problem == ""
-    state = after(state, AddMember(ARRAY, new))
+    state = state_after(state, AddMember(ARRAY, new))
     written, failed = await host.members.write_superblocks(entry(state, 4))
     assert (len(written), failed) == (3, ())
     assert on_disk(third).all_problems == () and superblock(third).role == 0xFFFF
@@ -713,12 +710,12 @@ async def test_a_new_member_of_a_running_array(
 # --- Verifying members in a prepare round --------------------------------------------------------
 
 
-async def claims_of(host: Host, *paths: str) -> list[Claim]:
-    members = kit.creation(*paths).members
+async def claims_of(host: Host, *paths: str) -> list[DeviceClaim]:
+    members = kit.create_request(*paths).members
     problem, nonces = await host.members.write_nonces(1, ARRAY, members, False)
     assert problem == ""
     named = {member.device: member.path for member in members}
-    return [Claim(device, named[device], value) for device, value in nonces]
+    return [DeviceClaim(device, named[device], value) for device, value in nonces]
 
 
 async def test_other_nodes_find_devices_under_other_names(
@@ -728,7 +725,7 @@ async def test_other_nodes_find_devices_under_other_names(
     os.rename(pair[0], tmp_path / "moved")
     proved = await Host(tmp_path, 1).members.prepare(claims)
     assert proved.problem == "" and proved.missing == ()
-    assert proved.found == ((kit.device(0), ZERO), (kit.device(1), ZERO))
+    assert proved.found == ((kit.device(0), ZERO_VERSION), (kit.device(1), ZERO_VERSION))
 
 
 async def test_a_clone_and_a_wrong_path_are_found(
@@ -745,14 +742,14 @@ async def test_a_clone_and_a_wrong_path_are_found(
     assert "clone" in proved.problem and pair[0] in proved.problem
 
 
-async def test_known_devices_show_their_stamp(
+async def test_known_devices_show_their_version(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     other = Host(tmp_path, 1)
-    claims = [Claim(m.device, "", b"") for m in state.members]
+    claims = [DeviceClaim(m.device, "", b"") for m in state.members]
     proved = await other.members.prepare(claims)
-    assert proved.found == tuple((m.device, Stamp(1, 2)) for m in state.members)
+    assert proved.found == tuple((m.device, CommitVersion(1, 2)) for m in state.members)
     assert await other.members.paths_of(state) == dict(
         zip((m.device for m in state.members), pair, strict=True)
     )
@@ -765,43 +762,43 @@ async def test_a_member_that_comes_back_shows_its_newest_commit(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
     """The newest commit counts even if a former writer's late write restored an old superblock."""
-    state = await host.create(kit.creation(*pair, clean=True))
+    state = await host.create(kit.create_request(*pair, clean=True))
     old = block(pair[1], SUPER_OFFSET_BYTES)
     await host.members.write_superblocks(entry(state, 4))
     failed = apply_change(
-        state, FailMember(ARRAY, kit.device(1), "EIO"), others=(), projected=Stamp(1, 4)
+        state, FailMember(ARRAY, kit.device(1), "EIO"), others=(), on_members=CommitVersion(1, 4)
     )
     assert isinstance(failed, ArrayState)
-    host.knows(entry(failed, 6))
+    host.set_entry(entry(failed, 6))
     patch(pair[1], SUPER_OFFSET_BYTES, old)
     back = kit.new_member(pair[1], 1, -1)
     _, nonces = await host.members.write_nonces(2, ARRAY, (back,), False)
-    claims = [Claim(device, pair[1], value) for device, value in nonces]
+    claims = [DeviceClaim(device, pair[1], value) for device, value in nonces]
     proved = await host.members.prepare(claims)
-    assert proved.found == ((kit.device(1), Stamp(1, 4)),)
+    assert proved.found == ((kit.device(1), CommitVersion(1, 4)),)
 
 
-async def test_a_late_question_after_the_commit_loses_no_member(
+async def test_a_late_prepare_after_the_commit_loses_no_member(
     host: Host, pair: tuple[str, str]
 ) -> None:
     """The commit has erased the nonce, but the superblock still identifies the member."""
     claims = await claims_of(host, *pair)
-    state = after(None, kit.creation(*pair), runners=kit.LIVES)
-    host.knows(entry(state))
+    state = state_after(None, kit.create_request(*pair), runners=kit.INCARNATIONS)
+    host.set_entry(entry(state))
     assert await host.members.write_superblocks(entry(state)) != ((), ())
     assert len((await host.members.prepare(claims)).missing) == 2
     assert [host.members.registry.path_of(kit.device(n)) for n in range(2)] == list(pair)
 
 
-async def test_stamps_of_another_cluster_do_not_count(
+async def test_versions_of_another_cluster_do_not_count(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     other = Host(tmp_path, 1)
     known = other.entries["cluster"]
     cluster = ClusterState(str(UUID(int=0xBAD)), "else", ())
     other.entries["cluster"] = replace(known, state=cluster)
-    proved = await other.members.prepare([Claim(state.members[0].device, "", b"")])
+    proved = await other.members.prepare([DeviceClaim(state.members[0].device, "", b"")])
     assert proved.found == () and "belongs to cluster lab" in proved.missing[0][1]
 
 
@@ -809,7 +806,7 @@ async def test_stamps_of_another_cluster_do_not_count(
 
 
 async def test_slots_are_zeroed_one_at_a_time(host: Host, pair: tuple[str, str]) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     offsets = [slot_offset_sectors(state, n) * SECTOR for n in range(3)]
     for path in pair:
         for at in offsets:
@@ -817,7 +814,7 @@ async def test_slots_are_zeroed_one_at_a_time(host: Host, pair: tuple[str, str])
     assert await host.members.zero_slot(state, 1) == ""
     for path in pair:
         assert [any(block(path, at)) for at in offsets] == [True, False, True]
-    host.gate.shut()
+    host.gate.close()
     assert "not the writer" in await host.members.zero_slot(state, 2)
     assert any(block(pair[0], offsets[2]))
     assert await host.members.clear_own_slot(state, 2) == ""
@@ -825,13 +822,13 @@ async def test_slots_are_zeroed_one_at_a_time(host: Host, pair: tuple[str, str])
 
 
 async def test_a_slot_that_does_not_exist(host: Host, pair: tuple[str, str]) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     with pytest.raises(MembersError, match="slot 64 does not exist"):
         slot_offset_sectors(state, 64)
 
 
 async def test_a_probe_changes_no_byte(tmp_path: Path, host: Host, pair: tuple[str, str]) -> None:
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     other = Host(tmp_path, 1)
     before = block(pair[0], 0, kit.SIZE_BYTES)
     assert await host.members.probe(state, kit.device(0)) == ""
@@ -846,7 +843,7 @@ async def test_a_hanging_device_delays_only_itself(
     tmp_path: Path, pair: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = Host(tmp_path, timing=replace(kit.TIMING, write_deadline_ms=3000))
-    state = await host.create(kit.creation(*pair))
+    state = await host.create(kit.create_request(*pair))
     go, real = threading.Event(), area.write_member
 
     def hang(path: str, *args: Any, **named: Any) -> Any:
@@ -869,9 +866,9 @@ async def test_a_hanging_device_delays_only_itself(
 
 
 async def test_the_header_follows_the_size(host: Host, pair: tuple[str, str]) -> None:
-    state = replace(await host.create(kit.creation(*pair, clean=True)), running=(), slots=())
+    state = replace(await host.create(kit.create_request(*pair, clean=True)), running=(), slots=())
     small = replace(state, size_sectors=2048)
-    grown = after(small, SetSize(ARRAY, 4096))
+    grown = state_after(small, SetSize(ARRAY, 4096))
     await host.members.write_superblocks(entry(small, 4))
     assert [header(path).covered_sectors for path in pair] == [2048, 2048]
     await host.members.write_superblocks(entry(grown, 6))
@@ -885,10 +882,10 @@ async def test_the_header_follows_the_size(host: Host, pair: tuple[str, str]) ->
 
 def test_slots_stay_where_they_are_when_the_size_changes() -> None:
     """The bitmap needs two pages per slot. The slots must not move when a shrink needs only one."""
-    asked = kit.creation("/dev/x", "/dev/y", clean=True)
+    asked = kit.create_request("/dev/x", "/dev/y", clean=True)
     members = tuple(replace(new, data_size_sectors=1 << 20) for new in asked.members)
     large = replace(asked, members=members, size_sectors=300_000, bitmap_chunk_sectors=8)
-    state = after(None, large)
+    state = state_after(None, large)
     area = area_layout(state)
     assert area.slot_bytes == 2 * 4096
-    assert area_layout(after(state, SetSize(ARRAY, 4096))) == area
+    assert area_layout(state_after(state, SetSize(ARRAY, 4096))) == area

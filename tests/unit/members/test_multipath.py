@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from mdcluster.members.disks import is_path_of, multipath_wwids
+from mdcluster.members.discovery.disks import is_multipath_path, multipath_wwids
 
 FILES = {
     "dm-0/dm/uuid": "mpath-36001",
@@ -27,4 +27,4 @@ def test_paths_are_known_by_their_wwid(tmp_path, device, is_path):
         (tmp_path / "block" / name).write_text(f"{text}\n")
     (tmp_path / "dev/block").mkdir(parents=True)
     (tmp_path / "dev/block/8:0").symlink_to(tmp_path / "block" / device)
-    assert is_path_of(multipath_wwids(tmp_path), os.makedev(8, 0), tmp_path) == is_path
+    assert is_multipath_path(multipath_wwids(tmp_path), os.makedev(8, 0), tmp_path) == is_path

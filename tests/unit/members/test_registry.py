@@ -10,20 +10,32 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mdcluster.config.settings import PARTITIONS, Settings
-from mdcluster.core.model import DeviceId
-from mdcluster.members import MembersError, Registry
-from mdcluster.members import registry as registry_module
-from mdcluster.members.disks import is_covered, listed, name_everywhere
-from mdcluster.members.look import Identity, Look, candidates, identity_of, look
-from mdcluster.members.nonceblock import NONCE_BYTES, Nonce, decode_nonce, encode_nonce
-from mdcluster.members.places import save_places
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.members import DeviceRegistry, MembersError
+from mdcluster.members.discovery import registry as registry_module
+from mdcluster.members.discovery.device_scan import (
+    DeviceScan,
+    DiskIdentity,
+    candidate_paths,
+    identity_of,
+    scan_device,
+)
+from mdcluster.members.discovery.disks import (
+    is_hidden_by_device_mapper,
+    list_partitions,
+    stable_name,
+)
+from mdcluster.members.discovery.path_cache import save_path_cache
+from mdcluster.members.nonce_format import NONCE_BYTES, Nonce, decode_nonce, encode_nonce
 from mdcluster.workers import Workers
 from tests.unit.members import kit
 from tests.unit.members.kit import Host, image
 
 
-def registry(*patterns: str, in_use: Mapping[DeviceId, Identity] | None = None) -> Registry:
-    return Registry(patterns, Workers(), 1000, lambda: in_use or {})
+def registry(
+    *patterns: str, in_use: Mapping[DeviceId, DiskIdentity] | None = None
+) -> DeviceRegistry:
+    return DeviceRegistry(patterns, Workers(), 1000, lambda: in_use or {})
 
 
 def test_each_device_once_whatever_its_names(tmp_path: Path) -> None:
@@ -32,18 +44,23 @@ def test_each_device_once_whatever_its_names(tmp_path: Path) -> None:
     os.symlink(a, link)
     os.mkfifo(tmp_path / "fifo")
     (tmp_path / "folder").mkdir()
-    assert candidates([str(tmp_path)]) == (a, b)
-    assert candidates([f"{tmp_path}/[bl]*", f"{tmp_path}/none"]) == (b, link)
-    assert candidates([str(tmp_path)], hints=[link]) == (link, b)
-    assert candidates(["/nowhere", "/nowhere/*"]) == ()
+    assert candidate_paths([str(tmp_path)]) == (a, b)
+    assert candidate_paths([f"{tmp_path}/[bl]*", f"{tmp_path}/none"]) == (b, link)
+    assert candidate_paths([str(tmp_path)], hints=[link]) == (link, b)
+    assert candidate_paths(["/nowhere", "/nowhere/*"]) == ()
 
 
-def test_what_stands_on_a_device_is_told(tmp_path: Path) -> None:
+def test_a_scan_reports_foreign_signatures(tmp_path: Path) -> None:
     plain = image(tmp_path, "plain")
-    assert look(plain).problem == look(plain).in_md == look(plain).foreign == ""
+    assert (
+        scan_device(plain).problem
+        == scan_device(plain).md_problem
+        == scan_device(plain).foreign_data
+        == ""
+    )
     with open(plain, "r+b") as file:
         file.write(b"XFSB")
-    assert look(plain).foreign == "an xfs file system"
+    assert scan_device(plain).foreign_data == "an xfs file system"
     for at, mark, what in (
         (65536, b"\x01\x16\x19\x70", "a gfs2 file system"),
         (4096, b"OCFSV2", "an ocfs2 file system"),
@@ -55,17 +72,17 @@ def test_what_stands_on_a_device_is_told(tmp_path: Path) -> None:
         with open(shared, "r+b") as file:
             file.seek(at)
             file.write(mark)
-        assert look(shared).foreign == what
+        assert scan_device(shared).foreign_data == what
     with open(plain, "r+b") as file:
         file.write(bytes(510) + b"\x55\xaa")
-    assert look(plain).foreign == "a partition table (dos)"
+    assert scan_device(plain).foreign_data == "a partition table (dos)"
     with open(plain, "r+b") as file:
         file.write((0xA92B4EFC).to_bytes(4, "little"))
-    assert "1.1" in look(plain).in_md
+    assert "1.1" in scan_device(plain).md_problem
     tiny = image(tmp_path, "tiny", 100)
-    assert look(tiny).problem == "" and look(tiny).size_bytes == 100
-    assert "No such file" in look(str(tmp_path / "none")).problem
-    assert "null" in look("a\0b").problem
+    assert scan_device(tiny).problem == "" and scan_device(tiny).size_bytes == 100
+    assert "No such file" in scan_device(str(tmp_path / "none")).problem
+    assert "null" in scan_device("a\0b").problem
 
 
 def test_a_new_device_is_remembered_however_many_there_were(
@@ -84,7 +101,7 @@ def test_a_new_device_is_remembered_however_many_there_were(
     assert len(found.paths) <= 8 and len(found._hints) <= 8
 
 
-def a_host(root: Path) -> tuple[Path, Path, Path]:
+def make_fake_host(root: Path) -> tuple[Path, Path, Path]:
     """Create a fake /proc, /dev and /sys with a two-path disk, a partition and an md array."""
     proc, dev, sys = (root / name for name in ("proc", "dev", "sys"))
     disks = {"8:0": "sda", "8:1": "sda1", "8:16": "sdb", "253:0": "dm-0", "9:127": "md127"}
@@ -102,45 +119,47 @@ def a_host(root: Path) -> tuple[Path, Path, Path]:
 
 
 def test_without_a_setting_all_disks_are_searched(tmp_path: Path) -> None:
-    proc, dev, sys = a_host(tmp_path)
-    names = [name.removeprefix(f"{dev}/") for name in listed(proc, dev, sys)]
+    proc, dev, sys = make_fake_host(tmp_path)
+    names = [name.removeprefix(f"{dev}/") for name in list_partitions(proc, dev, sys)]
     assert names == ["sda", "sda1", "sdb", "mapper/mpatha"]
-    assert list(listed(tmp_path / "none", dev, sys)) == []
+    assert list(list_partitions(tmp_path / "none", dev, sys)) == []
     covered = {os.makedev(8, 0): True, os.makedev(8, 1): False, os.makedev(253, 0): False}
-    assert {number: is_covered(number, sys) for number in covered} == covered
+    assert {number: is_hidden_by_device_mapper(number, sys) for number in covered} == covered
     (tmp_path / "b8:1").write_text("S:disk/by-id/x\nE:DM_MULTIPATH_DEVICE_PATH=1\n")
-    assert is_covered(os.makedev(8, 1), sys, tmp_path), "multipathd is about to take it"
+    assert is_hidden_by_device_mapper(os.makedev(8, 1), sys, tmp_path), (
+        "multipathd is about to take it"
+    )
     assert Settings().driver.members == (PARTITIONS,)
 
 
 def test_a_disk_has_a_name_that_every_host_knows(tmp_path: Path) -> None:
     disk, by_id = Path(image(tmp_path, "sda")), tmp_path / "disk/by-id"
-    assert name_everywhere(str(disk), tmp_path) == str(disk)
+    assert stable_name(str(disk), tmp_path) == str(disk)
     by_id.mkdir(parents=True)
     # This name identifies the drive's slot, not the disk.
     (by_id / "scsi-0QEMU_QEMU_HARDDISK_drive-scsi0").symlink_to("../../sda")
-    assert name_everywhere(str(disk), tmp_path) == str(disk)
+    assert stable_name(str(disk), tmp_path) == str(disk)
     (by_id / "wwn-0x5000c500a").symlink_to("../../sda")
     (by_id / "wwn-0x5000c500b").symlink_to("../../sdb")
-    assert name_everywhere(str(disk), tmp_path) == f"{by_id}/wwn-0x5000c500a"
+    assert stable_name(str(disk), tmp_path) == f"{by_id}/wwn-0x5000c500a"
 
 
-async def test_where_members_were_is_known_after_a_restart(tmp_path: Path) -> None:
+async def test_the_path_cache_survives_a_restart(tmp_path: Path) -> None:
     disks, kept = tmp_path / "disks", tmp_path / "members.json"
     disks.mkdir()
-    await Host(tmp_path).create(kit.creation(image(disks, "a"), image(disks, "b")))
-    before = Registry([str(disks)], Workers(), 1000, places=kept)
+    await Host(tmp_path).create(kit.create_request(image(disks, "a"), image(disks, "b")))
+    before = DeviceRegistry([str(disks)], Workers(), 1000, path_cache=kept)
     await before.scan()
-    await before.keep_places()
-    after = Registry([], Workers(), 1000, places=kept)
+    await before.save_paths()
+    after = DeviceRegistry([], Workers(), 1000, path_cache=kept)
     assert await after.find(kit.device(0)) == f"{disks}/a"
     for damage in ("{", "[1]", '{"a": 1}', "\0", "[" * 100_000):
         kept.write_text(damage)
         with pytest.raises(MembersError, match="not found"):
-            await Registry([], Workers(), 1000, places=kept).find(kit.device(0))
+            await DeviceRegistry([], Workers(), 1000, path_cache=kept).find(kit.device(0))
 
 
-def test_where_members_were_survives_a_power_cut(
+def test_the_path_cache_survives_a_power_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the rename were durable before the contents, a power cut could leave an empty file."""
@@ -148,13 +167,13 @@ def test_where_members_were_survives_a_power_cut(
     monkeypatch.setattr(
         os, "fsync", lambda fd: durable.append(Path(f"/proc/self/fd/{fd}").read_text())
     )
-    save_places(tmp_path / "members.json", {kit.device(0): "/dev/a"})
+    save_path_cache(tmp_path / "members.json", {kit.device(0): "/dev/a"})
     assert durable == [(tmp_path / "members.json").read_text()]
 
 
 async def test_found_by_uuid_wherever_it_is(tmp_path: Path) -> None:
     a, b = image(tmp_path, "a"), image(tmp_path, "b")
-    await Host(tmp_path).create(kit.creation(a, b))
+    await Host(tmp_path).create(kit.create_request(a, b))
     places = registry(str(tmp_path))
     assert places.path_of(kit.device(0)) is None
     assert await places.find(kit.device(0)) == a
@@ -164,18 +183,18 @@ async def test_found_by_uuid_wherever_it_is(tmp_path: Path) -> None:
     assert await places.find(kit.device(0)) == moved
 
 
-async def test_what_is_not_there_is_not_looked_for_all_the_time(
+async def test_rescans_for_a_missing_device_are_rate_limited(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     image(tmp_path, "a")
     places = registry(str(tmp_path))
     looked: list[str] = []
 
-    def count(path: str, **_: bool) -> Look:
+    def count(path: str, **_: bool) -> DeviceScan:
         looked.append(path)
-        return look(path)
+        return scan_device(path)
 
-    monkeypatch.setattr("mdcluster.members.registry.look", count)
+    monkeypatch.setattr("mdcluster.members.discovery.registry.scan_device", count)
     for _ in range(3):
         with pytest.raises(MembersError, match="not found on this node"):
             await places.find(kit.device(5))
@@ -184,7 +203,7 @@ async def test_what_is_not_there_is_not_looked_for_all_the_time(
 
 async def test_two_devices_of_one_uuid_are_both_refused(tmp_path: Path) -> None:
     a, b = image(tmp_path, "a"), image(tmp_path, "b")
-    await Host(tmp_path).create(kit.creation(a, b))
+    await Host(tmp_path).create(kit.create_request(a, b))
     (tmp_path / "clone").write_bytes(Path(a).read_bytes())
     places = registry(str(tmp_path))
     await places.scan()
@@ -195,7 +214,7 @@ async def test_two_devices_of_one_uuid_are_both_refused(tmp_path: Path) -> None:
 async def test_a_copy_made_of_a_known_member_does_not_displace_it(tmp_path: Path) -> None:
     """A backup or snapshot of a member may appear, but the array must keep the original disk."""
     a, b = image(tmp_path, "a"), image(tmp_path, "b")
-    await Host(tmp_path).create(kit.creation(a, b))
+    await Host(tmp_path).create(kit.create_request(a, b))
     places = registry(str(tmp_path))
     await places.scan()
     (tmp_path / "_copy").write_bytes(Path(a).read_bytes())
@@ -215,7 +234,7 @@ async def test_a_copy_is_not_taken_for_a_member_in_use(tmp_path: Path) -> None:
     """A daemon restarts while its arrays run, and finds a snapshot of a member. It must ignore the
     snapshot even after the member's own metadata has become unreadable."""
     a, b = image(tmp_path, "a"), image(tmp_path, "b")
-    await Host(tmp_path).create(kit.creation(a, b))
+    await Host(tmp_path).create(kit.create_request(a, b))
     (tmp_path / "0-clone").write_bytes(Path(a).read_bytes())
     places = registry(str(tmp_path), in_use={kit.device(0): identity_of(a)})
     assert await places.find(kit.device(0)) == a
@@ -232,36 +251,36 @@ async def test_a_copy_is_not_taken_for_a_member_in_use(tmp_path: Path) -> None:
 async def test_a_clone_that_turns_up_later_is_not_taken_for_the_member(tmp_path: Path) -> None:
     """When a snapshot appears on the host, commits must still go to the original member."""
     a, b, host = image(tmp_path, "a"), image(tmp_path, "b"), Host(tmp_path)
-    state = await host.create(kit.creation(a, b, clean=True))
+    state = await host.create(kit.create_request(a, b, clean=True))
     clone = tmp_path / "0-clone"
     clone.write_bytes(Path(a).read_bytes())
     await host.members.registry.scan()
     written, failed = await host.members.write_superblocks(kit.entry(state, 4))
     assert (len(written), failed) == (2, ())
-    assert [kit.on_disk(str(path)).newest_at for path in (a, clone)] == [(1, 4), (1, 2)]
+    assert [kit.on_disk(str(path)).newest_version for path in (a, clone)] == [(1, 4), (1, 2)]
 
 
-async def test_nor_after_a_write_to_the_member_has_failed(tmp_path: Path) -> None:
+async def test_a_clone_is_not_used_after_a_write_to_the_member_failed(tmp_path: Path) -> None:
     """A commit written to the clone would make it look current, and the real member outdated."""
     a, b = image(tmp_path, "a"), image(tmp_path, "b")
     host = Host(tmp_path, in_use={kit.device(0): identity_of(a)})
-    state = await host.create(kit.creation(a, b, clean=True))
+    state = await host.create(kit.create_request(a, b, clean=True))
     clone, away = tmp_path / "0-clone", tmp_path.parent / f"{tmp_path.name}-away"
     clone.write_bytes(Path(a).read_bytes())
     os.rename(a, away)
     for seq in (4, 6):
         written, failed = await host.members.write_superblocks(kit.entry(state, seq))
         assert (written, failed[0][0]) == ((kit.device(1),), kit.device(0))
-    assert kit.on_disk(str(clone)).newest_at == (1, 2)
+    assert kit.on_disk(str(clone)).newest_version == (1, 2)
     os.rename(away, a)
     await host.members.registry.scan()
     written, failed = await host.members.write_superblocks(kit.entry(state, 8))
     assert (len(written), failed) == (2, ())
-    assert [kit.on_disk(str(path)).newest_at for path in (a, clone)] == [(1, 8), (1, 2)]
+    assert [kit.on_disk(str(path)).newest_version for path in (a, clone)] == [(1, 8), (1, 2)]
 
 
 @given(st.uuids(), st.uuids(), st.binary(min_size=NONCE_BYTES, max_size=NONCE_BYTES))
-def test_nonce_blocks_come_back(array: object, device: object, value: bytes) -> None:
+def test_nonce_blocks_round_trip(array: object, device: object, value: bytes) -> None:
     nonce = Nonce(array, device, value)  # type: ignore[arg-type]
     raw = encode_nonce(nonce)
     assert len(raw) == 4096 and decode_nonce(raw) == nonce

@@ -4,9 +4,9 @@ import struct
 
 import pytest
 
-from mdcluster.members import signatures
-from mdcluster.members.look import look
-from tests import foreign
+from mdcluster.members.discovery import signatures
+from mdcluster.members.discovery.device_scan import scan_device
+from tests import foreign_images
 
 SIGNATURES = {
     "VMFS": (1 << 20, bytes.fromhex("0dd001c0")),
@@ -24,19 +24,21 @@ SIGNATURES = {
 
 
 @pytest.mark.parametrize("name", SIGNATURES)
-def test_it_is_named(tmp_path, name):
-    assert name in look(foreign.image(tmp_path / "disk", SIGNATURES[name])).foreign
+def test_each_signature_is_named(tmp_path, name):
+    assert (
+        name in scan_device(foreign_images.image(tmp_path / "disk", SIGNATURES[name])).foreign_data
+    )
 
 
 def test_two_signatures_do_not_hide_each_other(tmp_path):
-    path = foreign.image(tmp_path / "disk", SIGNATURES["DRBD"], SIGNATURES["jfs"])
-    assert look(path).foreign == "DRBD metadata and a file system of type jfs"
+    path = foreign_images.image(tmp_path / "disk", SIGNATURES["DRBD"], SIGNATURES["jfs"])
+    assert scan_device(path).foreign_data == "DRBD metadata and a file system of type jfs"
 
 
 def test_a_failed_probe_is_not_an_empty_disk(tmp_path, monkeypatch):
-    path = foreign.image(tmp_path / "disk")
-    assert look(path).foreign == ""
+    path = foreign_images.image(tmp_path / "disk")
+    assert scan_device(path).foreign_data == ""
     with pytest.raises(OSError, match="Invalid argument"):
         signatures.probe(str(tmp_path))
     monkeypatch.setattr(signatures, "LIBRARY", "libblkid.so.missing")
-    assert "the signature check failed: libblkid.so.missing" in look(path).foreign
+    assert "the signature check failed: libblkid.so.missing" in scan_device(path).foreign_data

@@ -9,7 +9,7 @@ import dataclasses
 import sys
 
 from mdcluster.mesh.mesh import Mesh
-from mdcluster.mesh.roster import Line
+from mdcluster.mesh.roster import PeerSpec
 from tests.unit.mesh.kit import LIMITS, hello
 
 
@@ -19,12 +19,12 @@ async def run(number: int, boot_count: int, peer: int, peer_port: int) -> None:
 
     mesh = Mesh(
         hello(number, boot_count=boot_count, versions=(1, 3)),
-        Line(f"n{number}", (("127.0.0.1", 0),)),
-        (Line(f"n{peer}", (("127.0.0.1", peer_port),)),),
+        PeerSpec(f"n{number}", (("127.0.0.1", 0),)),
+        (PeerSpec(f"n{peer}", (("127.0.0.1", peer_port),)),),
         on_message=echo,
         on_up=lambda _: None,
         on_down=lambda *_: None,
-        limits=dataclasses.replace(LIMITS, path_ms=600),
+        limits=dataclasses.replace(LIMITS, link_timeout_ms=600),
     )
     await mesh.start()
     print(mesh.addresses[0][1], flush=True)

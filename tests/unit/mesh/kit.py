@@ -13,11 +13,11 @@ from typing import Any
 from mdcluster.config.keystore import KeyPair
 from mdcluster.mesh.hello import Hello
 from mdcluster.mesh.mesh import Mesh
-from mdcluster.mesh.options import Limits
-from mdcluster.mesh.roster import Line, LinkState
+from mdcluster.mesh.options import MeshLimits
+from mdcluster.mesh.roster import LinkState, PeerSpec
 
-LIMITS = Limits(
-    payload_max_bytes=4096, hello_ms=400, handshake_ms=400, redial_max_ms=200, path_ms=2000
+LIMITS = MeshLimits(
+    payload_max_bytes=4096, hello_ms=400, handshake_ms=400, redial_max_ms=200, link_timeout_ms=2000
 )
 WAIT_S = 30.0
 _loggers = itertools.count()
@@ -52,7 +52,7 @@ async def eventually(condition: Callable[[], Any], what: str = "") -> None:
         raise AssertionError(f"never came true: {what or condition}") from None
 
 
-class Lines(logging.Handler):
+class LogCollector(logging.Handler):
     """A log handler that collects the messages in `lines`."""
 
     def __init__(self) -> None:
@@ -70,7 +70,7 @@ class Node:
         self,
         me: Hello,
         hosts: tuple[str, ...],
-        limits: Limits,
+        limits: MeshLimits,
         ports: tuple[int, ...],
         key: KeyPair | None = None,
     ):
@@ -79,14 +79,14 @@ class Node:
         self.downs: list[tuple[str, str]] = []
         self.ups: list[Hello] = []
         self.inbox: list[tuple[str, bytes]] = []
-        self.heard = Lines()
+        self.log_collector = LogCollector()
         log = logging.getLogger(f"test.mesh.{next(_loggers)}")
         log.setLevel(logging.DEBUG)
         log.propagate = False
-        log.addHandler(self.heard)
+        log.addHandler(self.log_collector)
         self.mesh = Mesh(
             me,
-            Line(me.name, tuple(zip(hosts, ports, strict=True)), (key.public,) if key else ()),
+            PeerSpec(me.name, tuple(zip(hosts, ports, strict=True)), (key.public,) if key else ()),
             (),
             on_message=lambda node, payload: self.inbox.append((node, payload)),
             on_up=self._on_up,
@@ -106,24 +106,24 @@ class Node:
         self.downs.append((node, reason))
 
     @property
-    def line(self) -> Line:
-        return Line(self.me.name, self.mesh.addresses, self.mesh.roster.own_keys)
+    def line(self) -> PeerSpec:
+        return PeerSpec(self.me.name, self.mesh.addresses, self.mesh.roster.own_keys)
 
     @property
     def ports(self) -> tuple[int, ...]:
         return tuple(port for _, port in self.mesh.addresses)
 
-    def sees(self, *others: "Node") -> bool:
+    def has_peers(self, *others: "Node") -> bool:
         return sorted(self.up) == sorted(other.me.node for other in others)
 
     def states(self) -> list[LinkState]:
         return [link.state for link in self.mesh.links()]
 
-    def count(self, reason: str) -> int:
+    def refusal_count(self, reason: str) -> int:
         return self.mesh.refusals.get(reason, 0)
 
     def warnings(self, text: str) -> list[str]:
-        return [line for line in self.heard.lines if text in line]
+        return [line for line in self.log_collector.lines if text in line]
 
 
 class Lab:
@@ -138,7 +138,7 @@ class Lab:
         *,
         hosts: tuple[str, ...] = ("127.0.0.1",),
         ports: tuple[int, ...] = (),
-        limits: Limits = LIMITS,
+        limits: MeshLimits = LIMITS,
         key: KeyPair | None = None,
     ) -> Node:
         node = Node(
@@ -148,21 +148,21 @@ class Lab:
         await node.mesh.start()
         return node
 
-    async def meet(self, *nodes: Node) -> None:
+    async def connect(self, *nodes: Node) -> None:
         """Configure the nodes as each other's peers, and wait until all are connected."""
-        introduce(*nodes)
+        configure_peers(*nodes)
         await self.all_up(*nodes)
 
     async def all_up(self, *nodes: Node) -> None:
         await eventually(
-            lambda: all(n.sees(*(o for o in nodes if o is not n)) for n in nodes), "all up"
+            lambda: all(n.has_peers(*(o for o in nodes if o is not n)) for n in nodes), "all up"
         )
 
     async def stop(self) -> None:
         await asyncio.gather(*(node.mesh.stop() for node in self.nodes))
 
 
-def introduce(*nodes: Node) -> None:
+def configure_peers(*nodes: Node) -> None:
     for node in nodes:
         node.mesh.reload([other.line for other in nodes if other is not node])
 
@@ -177,7 +177,7 @@ async def laboratory() -> AsyncIterator[Lab]:
             await lab.stop()
 
 
-def established(*nodes: Node) -> int:
+def count_connections(*nodes: Node) -> int:
     """Count the established TCP connections to the nodes' listening addresses.
 
     Addresses are compared too, since another process may use the port on another loopback address.

@@ -7,14 +7,21 @@ import pytest
 
 from mdcluster.config.keystore import KeyPair
 from mdcluster.mesh.errors import MeshError
-from mdcluster.mesh.refusals import LINES_PER_MINUTE_MAX, Reason, Refusal, Refusals
-from tests.unit.mesh.kit import established, eventually, hello, introduce, laboratory, uuid_of
+from mdcluster.mesh.refusals import LINES_PER_MINUTE_MAX, MeshRefusal, RefusalLog, RefusalReason
+from tests.unit.mesh.kit import (
+    configure_peers,
+    count_connections,
+    eventually,
+    hello,
+    laboratory,
+    uuid_of,
+)
 
 TWO_LINKS = ("127.0.0.1", "127.0.0.2")
 either_side = pytest.mark.parametrize("numbers", [(1, 2), (2, 1)], ids=["dials", "is dialled"])
 
 
-async def keyed(lab, me, **options):
+async def node_with_key(lab, me, **options):
     return await lab.node(me, key=KeyPair.generate(), **options)
 
 
@@ -39,27 +46,29 @@ async def exchange(a, b):
 async def test_keys_are_switched_on_and_rotated_without_a_peer_going_down(numbers, hosts):
     async with laboratory() as lab:
         a, b = [await lab.node(number, hosts=hosts) for number in numbers]
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         await eventually(lambda: {*a.states(), *b.states()} == {"up"})
         old, new, other = (KeyPair.generate() for _ in range(3))
         a.mesh.set_key(old, (old.public,))
         a.mesh.reload([replace(b.line, keys=(other.public,))])
         await exchange(a, b)
         b.mesh.set_key(other, (other.public,))
-        introduce(a, b)
+        configure_peers(a, b)
         await eventually(lambda: link_keys(a) == {other.public} and link_keys(b) == {old.public})
         await exchange(a, b)
 
         a.mesh.set_key(new, (old.public, new.public))
         a.mesh.reload([b.line])
         await exchange(a, b)
-        introduce(a, b)
+        configure_peers(a, b)
         await eventually(lambda: link_keys(b) == {new.public})
-        await eventually(lambda: not any(map(a.mesh.roster.outdated, a.mesh.roster.sessions())))
+        await eventually(
+            lambda: not any(map(a.mesh.roster.has_outdated_keys, a.mesh.roster.sessions()))
+        )
         a.mesh.set_key(new, (new.public,))
-        introduce(a, b)
+        configure_peers(a, b)
         await exchange(a, b)
-        await eventually(lambda: established(a, b) == len(hosts))
+        await eventually(lambda: count_connections(a, b) == len(hosts))
         await eventually(lambda: all(x.closed() for n in (a, b) for x in n.mesh._retired))
         assert not a.downs and not b.downs
 
@@ -67,13 +76,13 @@ async def test_keys_are_switched_on_and_rotated_without_a_peer_going_down(number
 async def test_a_retired_plain_listener_admits_nobody_new():
     async with laboratory() as lab:
         a, late, b = [await lab.node(number) for number in (1, 2, 3)]
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         key = KeyPair.generate()
         b.mesh.set_key(key, (key.public,))
         b.mesh.reload([replace(n.line, keys=(KeyPair.generate().public,)) for n in (a, late)])
         late.mesh.reload([b.line])
         await eventually(lambda: late.warnings("node 'n3' requires keys"))
-        assert b.sees(a) and not late.ups
+        assert b.has_peers(a) and not late.ups
         with pytest.raises(MeshError, match="another mdclusterd"):
             await lab.node(4, ports=b.ports)
 
@@ -81,8 +90,8 @@ async def test_a_retired_plain_listener_admits_nobody_new():
 @either_side
 async def test_a_peer_that_returns_in_plain_text_is_refused(numbers):
     async with laboratory() as lab:
-        a, b = [await keyed(lab, number) for number in numbers]
-        await lab.meet(a, b)
+        a, b = [await node_with_key(lab, number) for number in numbers]
+        await lab.connect(a, b)
         await b.mesh.stop()
         plain = await lab.node(replace(b.me, boot_count=2), ports=b.ports)
         plain.mesh.reload([replace(a.line, keys=())])
@@ -93,21 +102,21 @@ async def test_a_peer_that_returns_in_plain_text_is_refused(numbers):
 @either_side
 async def test_revocation_ends_the_session_at_once(numbers):
     async with laboratory() as lab:
-        a, b = [await keyed(lab, number) for number in numbers]
-        await lab.meet(a, b)
+        a, b = [await node_with_key(lab, number) for number in numbers]
+        await lab.connect(a, b)
         a.mesh.reload([replace(b.line, keys=(), revoked=True)])
         assert not a.up
         await eventually(lambda: "revoked" in refusal(a) and "revoked" in refusal(b))
         assert set(a.mesh.refusals) >= {"unknown-key"} and len(a.ups) == 1
 
 
-async def test_a_key_speaks_only_for_its_own_name_and_uuid():
+async def test_a_key_is_valid_only_for_its_own_name_and_uuid():
     async with laboratory() as lab:
-        a, b, c = [await keyed(lab, number) for number in (9, 1, 2)]
-        await lab.meet(a, b, c)
+        a, b, c = [await node_with_key(lab, number) for number in (9, 1, 2)]
+        await lab.connect(a, b, c)
         await b.mesh.stop()
         await c.mesh.stop()
-        await eventually(a.sees)
+        await eventually(a.has_peers)
         for me, text in (
             (hello(1, boot_count=2), "'n1' uses the key of 'n2'"),
             (hello(2, node=uuid_of(1), boot_count=2), "'n2' uses the UUID of 'n1'"),
@@ -120,7 +129,7 @@ async def test_a_key_speaks_only_for_its_own_name_and_uuid():
 
 async def test_a_peer_that_still_uses_its_older_key_is_reached():
     async with laboratory() as lab:
-        a, b = [await keyed(lab, number) for number in (1, 2)]
+        a, b = [await node_with_key(lab, number) for number in (1, 2)]
         a.mesh.reload([replace(b.line, keys=(*b.line.keys, KeyPair.generate().public))])
         b.mesh.reload([a.line])
         await lab.all_up(a, b)
@@ -131,18 +140,18 @@ async def test_round_trips_are_measured_with_peers_that_know_ping():
     async with laboratory() as lab:
         a, b = [await lab.node(hello(number, versions=(2, 3))) for number in (1, 2)]
         old = await lab.node(hello(3, versions=(2, 2)))
-        await lab.meet(a, b, old)
+        await lab.connect(a, b, old)
         await eventually(lambda: a.mesh.links()[0].rtt_us and b.mesh.links()[0].rtt_us)
         await exchange(a, old)
         assert a.mesh.links()[1].rtt_us is None
         await b.mesh.stop()
-        await eventually(lambda: a.sees(old))
+        await eventually(lambda: a.has_peers(old))
         assert a.mesh.links()[0].rtt_us is None
 
 
 def test_many_sources_are_all_counted_and_logged_at_a_bounded_rate(caplog):
-    refusals = Refusals(logging.getLogger("test.refusals"))
+    refusals = RefusalLog(logging.getLogger("test.refusals"))
     for number in range(1000):
-        refusals.note(Refusal(Reason.UNKNOWN_KEY, "text"), f"host{number}")
+        refusals.record(MeshRefusal(RefusalReason.UNKNOWN_KEY, "text"), f"host{number}")
     assert refusals.counts == {"unknown-key": 1000}
     assert len(caplog.records) == LINES_PER_MINUTE_MAX

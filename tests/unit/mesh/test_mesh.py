@@ -9,18 +9,18 @@ import pytest
 import zmq
 
 from mdcluster.mesh.errors import MeshError
-from mdcluster.mesh.resolve import own_address, resolve
-from mdcluster.mesh.roster import Line, LinkState
+from mdcluster.mesh.resolve import listen_address, resolve
+from mdcluster.mesh.roster import LinkState, PeerSpec
 from mdcluster.mesh.tcp import hang_up
 from tests.unit.mesh.kit import (
     LIMITS,
     WAIT_S,
     Lab,
     Node,
-    established,
+    configure_peers,
+    count_connections,
     eventually,
     hello,
-    introduce,
     laboratory,
 )
 
@@ -39,11 +39,11 @@ def cut(node: Node, link: int) -> None:
 async def test_three_nodes_one_connection_per_pair_the_smaller_dials() -> None:
     async with laboratory() as lab:
         a, b, c = [await lab.node(number) for number in (1, 2, 3)]
-        await lab.meet(a, b, c)
-        await eventually(lambda: established(a, b, c) == 3, "three connections")
-        assert established(a) == 0
-        assert established(b) == 1
-        assert established(c) == 2
+        await lab.connect(a, b, c)
+        await eventually(lambda: count_connections(a, b, c) == 3, "three connections")
+        assert count_connections(a) == 0
+        assert count_connections(b) == 1
+        assert count_connections(c) == 2
         assert a.states() == b.states() == c.states() == [LinkState.UP] * 2
         assert [link.dialled for link in a.mesh.links()] == [True, True]
         assert [link.dialled for link in b.mesh.links()] == [False, True]
@@ -54,7 +54,7 @@ async def test_three_nodes_one_connection_per_pair_the_smaller_dials() -> None:
 async def test_payloads_arrive_in_order_and_are_counted() -> None:
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         sent = [bytes([i]) * (i + 1) for i in range(100)]
         assert all(a.mesh.send(b.me.node, payload) for payload in sent)
         assert b.mesh.send(a.me.node, b"")
@@ -74,7 +74,7 @@ async def test_send_never_blocks_and_is_bounded() -> None:
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
         assert a.mesh.send(b.me.node, b"x") is False
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         payload = b"x" * 4096
         taken = 0
         while a.mesh.send(b.me.node, payload):  # b cannot read, because the event loop is blocked
@@ -83,13 +83,13 @@ async def test_send_never_blocks_and_is_bounded() -> None:
         await eventually(lambda: len(b.inbox) == taken)
         assert a.mesh.send(b.me.node, b"again")
         assert a.mesh.send(b.me.node, b"x" * 4097) is False
-        assert a.count("oversize") == 1
+        assert a.refusal_count("oversize") == 1
 
 
 async def test_a_restarted_node_comes_back_both_ways() -> None:
     async with laboratory() as lab:
         a, b, c = [await lab.node(number) for number in (1, 2, 3)]
-        await lab.meet(a, b, c)
+        await lab.connect(a, b, c)
         await restart(lab, c, a, b)
         a2 = await restart(lab, a, b, lab.nodes[-1])
         assert [link.dialled for link in a2.mesh.links()] == [True, True]
@@ -101,9 +101,9 @@ async def restart(lab: Lab, old: Node, *others: Node) -> Node:
     await lab.all_up(*others)
     assert all(n.downs[-1] == (old.me.node, "the connection has closed") for n in others)
     new = await lab.node(dataclasses.replace(old.me, boot_count=2), ports=old.ports)
-    introduce(new, *others)
+    configure_peers(new, *others)
     await lab.all_up(new, *others)
-    await eventually(lambda: established(new, *others) == 3)
+    await eventually(lambda: count_connections(new, *others) == 3)
     assert others[0].ups[-1].boot_count == 2
     return new
 
@@ -111,14 +111,14 @@ async def restart(lab: Lab, old: Node, *others: Node) -> Node:
 async def test_a_broken_connection_is_noticed_and_made_again() -> None:
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         cut(a, 0)
         await eventually(lambda: a.downs and b.downs)
         await lab.all_up(a, b)
         assert a.mesh.send(b.me.node, b"1")
         assert b.mesh.send(a.me.node, b"2")
         await eventually(lambda: a.inbox and b.inbox)
-        await eventually(lambda: established(a, b) == 1)
+        await eventually(lambda: count_connections(a, b) == 1)
 
 
 async def test_a_port_in_use_on_another_address_is_not_counted_as_a_link() -> None:
@@ -126,15 +126,15 @@ async def test_a_port_in_use_on_another_address_is_not_counted_as_a_link() -> No
         async with laboratory() as lab:
             node = await lab.node(1, hosts=("127.0.0.9",), ports=(other.getsockname()[1],))
             with socket.create_connection(other.getsockname()):
-                assert established(node) == 0
+                assert count_connections(node) == 0
 
 
 async def test_two_links_and_one_cut() -> None:
     hosts = ("127.0.0.1", "127.0.0.2")
     async with laboratory() as lab:
         a, b = await lab.node(1, hosts=hosts), await lab.node(2, hosts=hosts)
-        await lab.meet(a, b)
-        await eventually(lambda: established(a, b) == 2, "a connection per link")
+        await lab.connect(a, b)
+        await eventually(lambda: count_connections(a, b) == 2, "a connection per link")
         await eventually(lambda: a.states() == b.states() == [LinkState.UP] * 2)
         first, second = a.mesh.links()
         assert first.local.startswith("127.0.0.1:")
@@ -157,24 +157,24 @@ async def test_two_links_and_one_cut() -> None:
         await lab.all_up(a, b)
 
 
-async def test_a_link_that_brings_nothing_back_gives_way_to_the_next() -> None:
+async def test_a_silent_link_fails_over_to_the_next() -> None:
     """TCP needs seconds to notice a cut cable, and the node would be fenced in that time."""
     hosts = ("127.0.0.1", "127.0.0.2")
     async with laboratory() as lab:
         a, b = await lab.node(1, hosts=hosts), await lab.node(2, hosts=hosts)
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         await eventually(lambda: a.states() == b.states() == [LinkState.UP] * 2)
-        await exchanged(a, b)
+        await exchange_payloads(a, b)
         for node in (a, b):
             (peer,) = node.mesh.roster.peers.values()
             vars(peer.links[0].session)["send"] = lambda _frame: True  # drop frames silently
-        await exchanged(a, b)
+        await exchange_payloads(a, b)
         assert not a.downs
         assert not b.downs
         assert [link.messages_in for link in b.mesh.links()] == [1, 1]
 
 
-async def exchanged(a: Node, b: Node) -> None:
+async def exchange_payloads(a: Node, b: Node) -> None:
     """Send from `a` until `b` receives a payload, then wait for the reply to reach `a`."""
     a.inbox.clear()
     b.inbox.clear()
@@ -190,7 +190,7 @@ async def test_fewer_addresses_make_fewer_links() -> None:
     async with laboratory() as lab:
         a = await lab.node(1, hosts=("127.0.0.1", "127.0.0.2"))
         b = await lab.node(2)
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         assert len(a.mesh.links()) == len(b.mesh.links()) == 1
 
 
@@ -200,20 +200,24 @@ async def test_ipv6_and_names() -> None:
         b = await lab.node(2, hosts=("::1", "localhost"))
         for me, other in ((a, b), (b, a)):
             port = other.ports[1]
-            me.mesh.reload([Line(other.me.name, (other.line.addresses[0], ("localhost", port)))])
+            me.mesh.reload(
+                [PeerSpec(other.me.name, (other.line.addresses[0], ("localhost", port)))]
+            )
         await lab.all_up(a, b)
         await eventually(lambda: a.states() == b.states() == [LinkState.UP] * 2)
         assert a.mesh.links()[0].remote == f"[::1]:{b.ports[0]}"
-        await eventually(lambda: established(a, b) == 2)  # all surplus connections have closed
+        await eventually(
+            lambda: count_connections(a, b) == 2
+        )  # all surplus connections have closed
 
 
-async def test_an_unknown_name_is_said_once_and_disturbs_nobody() -> None:
+async def test_an_unresolvable_name_is_logged_once_and_disturbs_no_peer() -> None:
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
-        lines = [Line("n9", (("no.such.host.invalid", 4711),))]
+        lines = [PeerSpec("n9", (("no.such.host.invalid", 4711),))]
         a.mesh.reload([b.line, *lines])
         b.mesh.reload([a.line])
-        await eventually(lambda: a.sees(b) and a.count("resolve") >= 2)
+        await eventually(lambda: a.has_peers(b) and a.refusal_count("resolve") >= 2)
         assert len(a.warnings("no.such.host.invalid")) == 1
         assert "cannot be resolved" in str(a.mesh.links()[1].refusal)
         assert a.states()[1] is LinkState.REFUSED
@@ -222,21 +226,21 @@ async def test_an_unknown_name_is_said_once_and_disturbs_nobody() -> None:
 async def test_reload_adds_and_removes() -> None:
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         c = await lab.node(3)
-        introduce(a, b, c)
+        configure_peers(a, b, c)
         await lab.all_up(a, b, c)
         assert len(a.ups) == 2
         assert not a.downs, "an unchanged peer is not disturbed"
         c.mesh.reload([a.line])
         a.mesh.reload([c.line])
         b.mesh.reload([])
-        await eventually(lambda: a.sees(c) and c.sees(a) and b.sees())
-        await eventually(lambda: established(a, b, c) == 1)
+        await eventually(lambda: a.has_peers(c) and c.has_peers(a) and b.has_peers())
+        await eventually(lambda: count_connections(a, b, c) == 1)
         assert a.mesh.send(b.me.node, b"x") is False
         with pytest.raises(MeshError, match="must all differ"):
             a.mesh.reload([c.line, c.line])
-        assert a.sees(c)
+        assert a.has_peers(c)
 
 
 async def test_reload_before_start_and_after_stop() -> None:
@@ -257,7 +261,7 @@ async def test_a_peer_that_is_not_there_is_dialled_with_backoff() -> None:
     async with laboratory() as lab:
         a = await lab.node(1)
         port = 1  # no process listens here, so the kernel refuses at once
-        a.mesh.reload([Line("n2", (("127.0.0.1", port),))])
+        a.mesh.reload([PeerSpec("n2", (("127.0.0.1", port),))])
         attempts = 0
         dial = a.mesh.context.socket
 
@@ -279,10 +283,10 @@ async def test_a_peer_that_is_not_there_is_dialled_with_backoff() -> None:
 async def test_a_peer_that_moves_is_found_at_its_new_address() -> None:
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         await b.mesh.stop()
         moved = await lab.node(hello(2, boot_count=2))
-        introduce(a, moved)
+        configure_peers(a, moved)
         await lab.all_up(a, moved)
         assert len(a.mesh.links()) == 1
 
@@ -303,11 +307,11 @@ async def test_a_host_without_its_second_network_card_uses_the_first() -> None:
     async with laboratory() as lab:
         a, b = await lab.node(1, hosts=hosts), await lab.node(2, hosts=("127.0.0.2", "127.0.0.1"))
         assert a.warnings("address 192.0.2.1 of node 'n1' is not configured on this host")
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         assert [link.state is LinkState.UP for link in b.mesh.links()] == [False, True]
 
 
-async def test_who_connects_in_the_moment_of_the_start_is_seen(
+async def test_a_connection_during_the_bind_is_noticed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """If the mesh missed the connection, the peer would wait five seconds for a reply to HELLO."""
@@ -334,10 +338,10 @@ async def test_stop_leaves_nothing_behind() -> None:
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
         gone = await lab.node(3)
-        introduce(a, b, gone)
+        configure_peers(a, b, gone)
         await lab.all_up(a, b, gone)
         await gone.mesh.stop()
-        await eventually(lambda: a.sees(b))
+        await eventually(lambda: a.has_peers(b))
         assert a.mesh.send(b.me.node, b"goodbye")
         await a.mesh.stop()
         await a.mesh.stop()
@@ -351,7 +355,7 @@ async def test_stop_leaves_nothing_behind() -> None:
 async def test_an_exception_of_a_callback_loses_that_payload_only() -> None:
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         loop = asyncio.get_running_loop()
         failures: list[object] = []
         loop.set_exception_handler(lambda _, context: failures.append(context["exception"]))
@@ -368,7 +372,7 @@ async def test_an_exception_of_a_callback_loses_that_payload_only() -> None:
         await eventually(lambda: len(b.inbox) == 2)
         assert [payload for _, payload in b.inbox] == [b"1", b"2"]
         assert [type(f) for f in failures] == [KeyError]
-        assert b.sees(a)
+        assert b.has_peers(a)
 
 
 async def test_resolve() -> None:
@@ -380,7 +384,7 @@ async def test_resolve() -> None:
         await resolve("a" * 64)
 
 
-async def test_the_loopback_is_no_address_for_others(
+async def test_a_loopback_address_is_refused_with_remote_peers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Debian's installer maps the host's own name to 127.0.1.1 in `/etc/hosts`."""
@@ -392,16 +396,16 @@ async def test_the_loopback_is_no_address_for_others(
         return [(0, 0, 0, "", (known[host], 0))]
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-    assert await own_address("127.0.0.1", ["127.0.0.1", "second"]) == "127.0.0.1"
-    assert await own_address("beta", ["alpha"]) == "192.0.2.2"
-    assert await own_address("alpha", ["second", "127.0.0.1"]) == "127.0.1.1"
+    assert await listen_address("127.0.0.1", ["127.0.0.1", "second"]) == "127.0.0.1"
+    assert await listen_address("beta", ["alpha"]) == "192.0.2.2"
+    assert await listen_address("alpha", ["second", "127.0.0.1"]) == "127.0.1.1"
     for other in ("beta", "192.0.2.2", "nobody"):
         with pytest.raises(OSError, match=r"'alpha' resolves to 127\.0\.1\.1 .*/etc/hosts"):
-            await own_address("alpha", ["second", other])
+            await listen_address("alpha", ["second", other])
         with pytest.raises(
             OSError, match=r"other nodes cannot reach the loopback address 127\.0\.1\.1"
         ):
-            await own_address("127.0.1.1", ["second", other])
+            await listen_address("127.0.1.1", ["second", other])
 
 
 def test_hanging_up_touches_nothing_else() -> None:

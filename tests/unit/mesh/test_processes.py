@@ -11,8 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.mesh.roster import Line
-from tests.unit.mesh.kit import LIMITS, WAIT_S, Node, established, eventually, hello, laboratory
+from mdcluster.mesh.roster import PeerSpec
+from tests.unit.mesh.kit import (
+    LIMITS,
+    WAIT_S,
+    Node,
+    count_connections,
+    eventually,
+    hello,
+    laboratory,
+)
 
 ROOT = Path(__file__).parents[3]
 
@@ -35,7 +43,7 @@ async def child(
         assert process.stdout is not None
         async with asyncio.timeout(WAIT_S):
             port = int(await process.stdout.readline())
-        peer.mesh.reload([Line(f"n{number}", (("127.0.0.1", port),))])
+        peer.mesh.reload([PeerSpec(f"n{number}", (("127.0.0.1", port),))])
         await eventually(lambda: peer.up)
         yield process
     finally:
@@ -69,7 +77,7 @@ async def test_killed_and_back(number: int) -> None:
 @pytest.mark.parametrize("number", [1, 9], ids=["dials", "is dialled"])
 async def test_frozen_and_back(number: int) -> None:
     async with laboratory() as lab:
-        a = await lab.node(hello(5, versions=(1, 3)), limits=replace(LIMITS, path_ms=600))
+        a = await lab.node(hello(5, versions=(1, 3)), limits=replace(LIMITS, link_timeout_ms=600))
         async with child(number, 1, a) as process:
             await echoed(a, b"before")
             process.send_signal(signal.SIGSTOP)
@@ -77,7 +85,7 @@ async def test_frozen_and_back(number: int) -> None:
             process.send_signal(signal.SIGCONT)
             await eventually(lambda: a.up)
             await echoed(a, b"after")
-            await eventually(lambda: established(a) <= 1)
+            await eventually(lambda: count_connections(a) <= 1)
 
 
 BEHIND_A_FULL_QUEUE = """

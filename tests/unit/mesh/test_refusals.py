@@ -16,15 +16,15 @@ import zmq
 
 from mdcluster.mesh import hello as frames
 from mdcluster.mesh.hello import Greeting
-from mdcluster.mesh.roster import Line
+from mdcluster.mesh.roster import PeerSpec
 from tests.unit.mesh.kit import (
     LIMITS,
     Lab,
     Node,
-    established,
+    configure_peers,
+    count_connections,
     eventually,
     hello,
-    introduce,
     laboratory,
     uuid_of,
 )
@@ -35,13 +35,13 @@ async def good_pair() -> AsyncIterator[tuple[Lab, Node, Node]]:
     """Yield two connected nodes, and assert afterwards that the test did not disturb them."""
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         yield lab, a, b
         assert not a.downs
         assert not b.downs
         assert a.mesh.send(b.me.node, b"still here")
         await eventually(lambda: b.inbox[-1:] == [(a.me.node, b"still here")])
-        await eventually(lambda: established(a, b) == 1, "every other connection is gone")
+        await eventually(lambda: count_connections(a, b) == 1, "every other connection is gone")
 
 
 @contextlib.contextmanager
@@ -117,7 +117,7 @@ async def test_a_silent_or_stubborn_stranger_is_hung_up_on() -> None:
         with dealer(b) as silent, dealer(b) as stubborn:
             stubborn.send(b"garbage")
             await answer(stubborn)
-            await eventually(lambda: established(a, b) == 1)
+            await eventually(lambda: count_connections(a, b) == 1)
             assert silent.poll(0) == 0
         assert b.mesh.refusals == {"garbage": 1, "no-hello": 1}
 
@@ -126,7 +126,7 @@ async def test_oversized_frames_end_that_connection_only() -> None:
     async with good_pair() as (_, _, b):
         with dealer(b) as sock:
             sock.send(b"x" * 100_000)
-            await eventually(lambda: b.count("no-hello") == 1)
+            await eventually(lambda: b.refusal_count("no-hello") == 1)
         assert "oversized" in b.warnings("refused")[0]
 
 
@@ -134,7 +134,7 @@ async def test_an_oversized_payload_of_a_peer() -> None:
     async with laboratory() as lab:
         a = await lab.node(1, limits=dataclasses.replace(LIMITS, payload_max_bytes=6000))
         b = await lab.node(2)
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         assert a.mesh.send(b.me.node, b"x" * 6000)
         assert a.mesh.send(b.me.node, b"x" * 6000)
         assert a.mesh.send(b.me.node, b"small")
@@ -148,11 +148,11 @@ async def test_too_many_connections() -> None:
     async with laboratory() as lab:
         a = await lab.node(1, limits=dataclasses.replace(LIMITS, connections_max=2))
         b = await lab.node(2, limits=dataclasses.replace(LIMITS, connections_max=2))
-        await lab.meet(a, b)
-        await eventually(lambda: established(a, b) == 1)
+        await lab.connect(a, b)
+        await eventually(lambda: count_connections(a, b) == 1)
         with dealer(b), dealer(b), dealer(b):
-            await eventually(lambda: b.count("too-many") == 2)
-        assert b.sees(a)
+            await eventually(lambda: b.refusal_count("too-many") == 2)
+        assert b.has_peers(a)
 
 
 @pytest.mark.parametrize("stranger", [0, 9], ids=["dials", "is dialled"])
@@ -174,14 +174,15 @@ async def test_mismatch_is_refused_on_both_sides(
         c.mesh.reload([b.line])
         b.mesh.reload([a.line, c.line])
         await eventually(
-            lambda: b.count(reason) >= 3 and sum(c.mesh.refusals.values()) >= 3, "refused by both"
+            lambda: b.refusal_count(reason) >= 3 and sum(c.mesh.refusals.values()) >= 3,
+            "refused by both",
         )
         # A node that is refused in one direction aborts its handshake in the other direction.
         assert set(b.mesh.refusals) <= {reason, "by-peer", "not-zeromq"}
         assert set(c.mesh.refusals) <= {reason, "by-peer", "not-zeromq"}
         assert len(b.warnings(f"refused ({reason})")) <= 2  # once by name and once by address
-        assert any(text in line for line in b.heard.lines)
-        assert any(text in line for line in c.heard.lines)
+        assert any(text in line for line in b.log_collector.lines)
+        assert any(text in line for line in c.log_collector.lines)
         assert b.mesh.links()[1].refusal
         assert c.mesh.links()[0].refusal
         assert not c.ups
@@ -191,44 +192,46 @@ async def test_mismatch_is_refused_on_both_sides(
 
 async def test_voters_do_not_matter_once_one_is_formed() -> None:
     async with laboratory() as lab:
-        a = await lab.node(hello(1, voters_digest="x", formed=uuid_of(90)))
+        a = await lab.node(hello(1, voters_digest="x", cluster_uuid=uuid_of(90)))
         b = await lab.node(hello(2, voters_digest="y"))
-        await lab.meet(a, b)
+        await lab.connect(a, b)
 
 
 async def test_two_clusters_formed_apart_do_not_become_one() -> None:
     """The cluster with the higher term would stop the other cluster's arrays."""
     async with laboratory() as lab:
-        a = await lab.node(hello(1, formed=uuid_of(90)))
-        b = await lab.node(hello(2, formed=uuid_of(91)))
-        introduce(a, b)
-        await eventually(lambda: a.count("formed") and b.count("by-peer"), "refused")
+        a = await lab.node(hello(1, cluster_uuid=uuid_of(90)))
+        b = await lab.node(hello(2, cluster_uuid=uuid_of(91)))
+        configure_peers(a, b)
+        await eventually(
+            lambda: a.refusal_count("formed") and b.refusal_count("by-peer"), "refused"
+        )
         refusal = b.mesh.links()[0].refusal
         assert refusal is not None
         assert "separately bootstrapped" in refusal.text
-        assert "empty state directory" in refusal.ends
+        assert "empty state directory" in refusal.cure
         assert not a.ups
-        a.mesh.update(hello(1, formed=uuid_of(91)))
+        a.mesh.update_hello(hello(1, cluster_uuid=uuid_of(91)))
         await lab.all_up(a, b)
 
 
 async def test_update_changes_what_hello_says() -> None:
     async with laboratory() as lab:
         a, b = await lab.node(hello(1, voters_digest="x")), await lab.node(2)
-        introduce(a, b)
-        await eventually(lambda: a.count("voters") + a.count("by-peer") >= 2)
-        a.mesh.update(hello(1, voters_digest="v"))
+        configure_peers(a, b)
+        await eventually(lambda: a.refusal_count("voters") + a.refusal_count("by-peer") >= 2)
+        a.mesh.update_hello(hello(1, voters_digest="v"))
         await lab.all_up(a, b)
         assert not a.mesh.links()[0].refusal
         with pytest.raises(Exception, match="cannot change its UUID"):
-            a.mesh.update(hello(5))
+            a.mesh.update_hello(hello(5))
 
 
 async def test_version_ranges_need_to_overlap_only() -> None:
     async with laboratory() as lab:
         a = await lab.node(hello(1, versions=(1, 4)))
         b = await lab.node(hello(2, versions=(3, 9)))
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         assert a.ups[0].versions == (3, 9)
 
 
@@ -236,19 +239,19 @@ async def test_a_name_nobody_listed() -> None:
     async with good_pair() as (lab, _, b):
         c = await lab.node(9)
         c.mesh.reload([b.line])
-        await eventually(lambda: b.count("name") >= 3 and c.count("by-peer") >= 3)
+        await eventually(lambda: b.refusal_count("name") >= 3 and c.refusal_count("by-peer") >= 3)
         assert len(b.warnings("node 'n9' is not in clusterips")) == 1
         assert len(c.warnings("the peer refused us: name: node 'n9'")) == 1
         c.mesh.reload([])
 
 
-async def test_another_name_than_the_line_says() -> None:
+async def test_a_name_that_differs_from_clusterips() -> None:
     async with good_pair() as (lab, a, b):
         c = await lab.node(9)
         c.mesh.reload([b.line])
-        b.mesh.reload([a.line, Line("n5", c.mesh.addresses)])
+        b.mesh.reload([a.line, PeerSpec("n5", c.mesh.addresses)])
         text = "node 'n9' answers at the address that clusterips lists for 'n5'"
-        await eventually(lambda: b.warnings(text) and c.count("by-peer") >= 2)
+        await eventually(lambda: b.warnings(text) and c.refusal_count("by-peer") >= 2)
         assert "refused us: name: node 'n9'" in str(c.mesh.links()[0].refusal)
         assert b.mesh.links()[1].refusal
         b.mesh.reload([a.line])
@@ -259,8 +262,10 @@ async def test_a_known_name_from_another_address() -> None:
     async with good_pair() as (lab, a, b):
         c = await lab.node(9, hosts=("127.0.0.3",))
         c.mesh.reload([b.line])
-        b.mesh.reload([a.line, Line("n9", (("127.0.0.4", c.ports[0]),))])
-        await eventually(lambda: b.count("address") >= 2 and c.count("by-peer") >= 2)
+        b.mesh.reload([a.line, PeerSpec("n9", (("127.0.0.4", c.ports[0]),))])
+        await eventually(
+            lambda: b.refusal_count("address") >= 2 and c.refusal_count("by-peer") >= 2
+        )
         assert (
             len(b.warnings("node 'n9' connects from 127.0.0.3, but clusterips has 127.0.0.4")) == 1
         )
@@ -269,8 +274,8 @@ async def test_a_known_name_from_another_address() -> None:
 
 async def test_our_own_address_as_a_peer() -> None:
     async with good_pair() as (_, a, b):
-        a.mesh.reload([b.line, Line("n7", a.mesh.addresses)])
-        await eventually(lambda: a.count("own-uuid") >= 2)
+        a.mesh.reload([b.line, PeerSpec("n7", a.mesh.addresses)])
+        await eventually(lambda: a.refusal_count("own-uuid") >= 2)
         assert a.warnings("the address of 'n7' in clusterips is our own") or a.warnings(
             "the address of a peer in clusterips is our own"
         )
@@ -283,12 +288,14 @@ async def test_the_same_identity_twice(number: int) -> None:
     async with laboratory() as lab:
         b = await lab.node(5)
         first = await lab.node(number)
-        await lab.meet(b, first)
+        await lab.connect(b, first)
         second = await lab.node(number)
         second.mesh.reload([b.line])
-        await eventually(lambda: b.count("duplicate") >= 3 and second.count("by-peer") >= 3)
+        await eventually(
+            lambda: b.refusal_count("duplicate") >= 3 and second.refusal_count("by-peer") >= 3
+        )
         assert len(b.warnings("refused (duplicate)")) == 1
-        assert "two daemons with one identity" in second.heard.lines[-1]
+        assert "two daemons with one identity" in second.log_collector.lines[-1]
         assert not b.downs
         assert not second.ups
 
@@ -298,31 +305,35 @@ async def test_a_later_start_replaces_the_earlier(number: int) -> None:
     async with laboratory() as lab:
         b = await lab.node(5)
         first = await lab.node(number)
-        await lab.meet(b, first)
+        await lab.connect(b, first)
         second = await lab.node(hello(number, boot_count=2), ports=())
         second.mesh.reload([b.line])
         if number > 5:  # b is the dialler, so it needs the restarted node's new address
             await first.mesh.stop()
             b.mesh.reload([second.line])
-        await eventually(lambda: second.sees(b) and b.sees(second) and b.ups[-1].boot_count == 2)
+        await eventually(
+            lambda: second.has_peers(b) and b.has_peers(second) and b.ups[-1].boot_count == 2
+        )
         assert len(b.downs) == 1
         if number < 5:
             assert b.downs[0] == (first.me.node, "the node has restarted")
-            await eventually(lambda: first.count("by-peer") >= 2, "the earlier is turned away")
-            assert b.sees(second)
+            await eventually(
+                lambda: first.refusal_count("by-peer") >= 2, "the earlier is turned away"
+            )
+            assert b.has_peers(second)
 
 
 async def test_one_name_with_two_uuids() -> None:
     async with laboratory() as lab:
         b = await lab.node(5)
         first = await lab.node(1)
-        await lab.meet(b, first)
+        await lab.connect(b, first)
         second = await lab.node(hello(2, name="n1"))
         second.mesh.reload([b.line])
-        await eventually(lambda: b.count("duplicate") >= 2)
+        await eventually(lambda: b.refusal_count("duplicate") >= 2)
         assert b.warnings(f"name 'n1' is in use by node {uuid_of(1)}, not {uuid_of(2)}")
         await first.mesh.stop()
-        await eventually(lambda: b.sees(second))
+        await eventually(lambda: b.has_peers(second))
 
 
 async def test_a_payload_the_codec_did_not_accept() -> None:
@@ -336,29 +347,29 @@ async def test_a_payload_the_codec_did_not_accept() -> None:
 
 async def test_unknown_frames_of_a_peer_are_dropped() -> None:
     async with good_pair() as (_, a, b):
-        session = a.mesh.roster.peers["n2"].live
+        session = a.mesh.roster.peers["n2"].first_session
         assert session is not None
         for frame in (b"\x09later", b"", b"\x02"):
             assert session.send(frame)
-        await eventually(lambda: b.count("garbage") == 3)
+        await eventually(lambda: b.refusal_count("garbage") == 3)
         assert len(b.warnings("refused (garbage)")) == 1
 
 
-async def test_the_log_is_bounded_and_forgets_what_was_mended() -> None:
+async def test_the_log_is_bounded_and_forgets_fixed_refusals() -> None:
     async with laboratory() as lab:
         a, b = await lab.node(hello(1, timing_digest="x")), await lab.node(2)
-        introduce(a, b)
-        await eventually(lambda: b.count("timings") >= 1)
-        a.mesh.update(hello(1))
+        configure_peers(a, b)
+        await eventually(lambda: b.refusal_count("timings") >= 1)
+        a.mesh.update_hello(hello(1))
         await lab.all_up(a, b)
-        refusal = frames.compare(hello(1), hello(2, timing_digest="x"))
+        refusal = frames.find_mismatch(hello(1), hello(2, timing_digest="x"))
         assert refusal is not None
         before = len(b.warnings("refused (timings)"))
         b.mesh.refused(refusal, "n1")
         assert len(b.warnings("refused (timings)")) == before + 1
         for number in range(1000):
             b.mesh.refused(refusal, f"stranger {number}")
-        assert len(b.mesh._refusals._said) <= 256
+        assert len(b.mesh._refusals._logged) <= 256
 
 
 def test_hello_frame_round_trip_and_limits() -> None:
@@ -402,14 +413,14 @@ async def test_frames_of_any_kind_are_refused_or_dropped() -> None:
                 assert said[:1] == frames.REFUSE
         assert not b.inbox
         assert sum(b.mesh.refusals.values()) >= 60
-        assert len(b.heard.lines) < 30
+        assert len(b.log_collector.lines) < 30
         assert not a.mesh.refusals
 
 
 async def test_nothing_is_delivered_before_ready() -> None:
     async with laboratory() as lab:
         b = await lab.node(5)
-        b.mesh.reload([Line("n1", (("127.0.0.1", 1),))])
+        b.mesh.reload([PeerSpec("n1", (("127.0.0.1", 1),))])
         with dealer(b) as sock:
             sock.send(frames.hello_frame(Greeting(hello(1), 7)))
             assert (await answer(sock))[:1] == frames.HELLO
@@ -423,13 +434,13 @@ async def test_a_connection_lost_on_one_side_only_is_replaced() -> None:
     """The dialler has reconnected, while the listener still considers the old connection alive."""
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
-        await lab.meet(a, b)
+        await lab.connect(a, b)
         with dealer(b) as sock:
             sock.send(frames.hello_frame(a.mesh.roster.me))
             assert (await answer(sock))[:1] == frames.HELLO
             sock.send(b"\x02")
             await eventually(lambda: b.downs)
             assert b.downs == [(a.me.node, "the node has reconnected")]
-        await eventually(lambda: len(a.ups) >= 2 and a.sees(b) and b.sees(a))
-        assert not b.count("duplicate")
-        await eventually(lambda: established(a, b) == 1)
+        await eventually(lambda: len(a.ups) >= 2 and a.has_peers(b) and b.has_peers(a))
+        assert not b.refusal_count("duplicate")
+        await eventually(lambda: count_connections(a, b) == 1)

@@ -6,8 +6,8 @@ import pytest
 
 from mdcluster.mesh import roster
 from mdcluster.mesh.hello import Greeting
-from mdcluster.mesh.refusals import Reason, Refusal
-from mdcluster.mesh.roster import Line, Link, Peer, Roster
+from mdcluster.mesh.refusals import MeshRefusal, RefusalReason
+from mdcluster.mesh.roster import Link, Peer, PeerSpec, Roster
 from tests.unit.mesh.kit import hello, uuid_of
 
 
@@ -17,42 +17,42 @@ def test_a_copy_of_a_voter_is_not_let_in_under_another_name() -> None:
     known = Roster(Greeting(hello(1), 1), lambda node: owners.get(node, ""))
     copy = Greeting(hello(2, name="n3"), 7)
     for name in ("n2", "n3"):
-        known.peers[name] = Peer(Line(name, (("127.0.0.1", 1),)), 1)
+        known.peers[name] = Peer(PeerSpec(name, (("127.0.0.1", 1),)), 1)
     refused = known.admit(copy, 0, host="127.0.0.1")
-    assert isinstance(refused, Refusal) and refused.reason is Reason.DUPLICATE
+    assert isinstance(refused, MeshRefusal) and refused.reason is RefusalReason.DUPLICATE
     assert "'n3' has the identity of 'n2'" in refused.text
     assert isinstance(known.admit(Greeting(hello(2), 7), 0, host="127.0.0.1"), Link)
     del known.peers["n2"]
     assert isinstance(known.admit(copy, 0, host="127.0.0.1"), Link)
 
 
-def test_a_peer_whose_line_has_changed_is_dialled_anew() -> None:
+def test_a_peer_whose_clusterips_entry_has_changed_is_dialled_anew() -> None:
     """A connection dialled before a reload of clusterips belongs to a peer record that is gone."""
     known = Roster(Greeting(hello(1), 1), lambda _node: "")
-    before, now = (Peer(Line("n2", (("127.0.0.1", port),)), 1) for port in (1, 2))
+    before, now = (Peer(PeerSpec("n2", (("127.0.0.1", port),)), 1) for port in (1, 2))
     known.peers["n2"] = now
     answer = Greeting(hello(2), 7)
-    assert isinstance(known.admit(answer, 0, dialled=before.links[0]), Refusal)
+    assert isinstance(known.admit(answer, 0, dialled=before.links[0]), MeshRefusal)
     assert known.admit(answer, 0, dialled=now.links[0]) is now.links[0]
 
 
-def test_a_refusal_is_told_as_long_as_it_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_refusal_is_shown_only_while_it_recurs(monkeypatch: pytest.MonkeyPatch) -> None:
     """The status must stop showing the refusal of a host that has since been switched off."""
     now_s = [1000.0]
     monkeypatch.setattr(time, "monotonic", lambda: now_s[0])
-    (link,) = Peer(Line("b", (("10.0.0.2", 1),)), 1).links
+    (link,) = Peer(PeerSpec("b", (("10.0.0.2", 1),)), 1).links
     assert link.status().refusal is None
-    refusal = Refusal(Reason.NAME, "node 'b' is not in clusterips")
+    refusal = MeshRefusal(RefusalReason.NAME, "node 'b' is not in clusterips")
     for _ in range(3):
-        link.note_refused(refusal)
-        now_s[0] += roster.REFUSAL_S - 1
+        link.record_refusal(refusal)
+        now_s[0] += roster.REFUSAL_SHOWN_S - 1
         assert link.status().refusal is refusal
     now_s[0] += 1
     assert link.status().refusal is None
 
 
 def test_a_link_local_peer_comes_without_its_zone() -> None:
-    peer = Peer(Line("b", (("fe80::2%eth0", 1), ("10.0.0.2", 1))), 2)
-    assert peer.is_at("fe80::2")
-    assert peer.is_at("10.0.0.2")
-    assert not peer.is_at("fe80::3")
+    peer = Peer(PeerSpec("b", (("fe80::2%eth0", 1), ("10.0.0.2", 1))), 2)
+    assert peer.has_address("fe80::2")
+    assert peer.has_address("10.0.0.2")
+    assert not peer.has_address("fe80::3")

@@ -9,11 +9,11 @@ from uuid import UUID
 
 import msgpack  # type: ignore[import-untyped]
 
-from mdcluster.core.model import Stamp
+from mdcluster.core.model.ids import CommitVersion
 from mdcluster.metadata import bitmap, cluster_area, layout, rings
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.device import DeviceWriter
-from tests.plain import patch
+from tests.plain_images import patch
 
 MIB = 1 << 20
 SIZE_BYTES = 16 * MIB
@@ -45,21 +45,21 @@ def superblock(
         data_size_sectors=size_bytes // 512 - plan.data_offset_sectors,
         dev_number=number,
         device_uuid=device_uuid(number),
-        events=Stamp(1, 2).events,
+        events=CommitVersion(1, 2).events,
         resync_offset_sectors=0,
         dev_roles=(*range(raid_disks), *[sb.ROLE_SPARE] * (128 - raid_disks)),
         feature_map=sb.GUARD_BIT,
     )
 
 
-def header(of: sb.Superblock | None = None, generation: int = 1) -> cluster_area.Header:
+def header(of: sb.Superblock | None = None, generation: int = 1) -> cluster_area.AreaHeader:
     of = of or superblock()
     plan = layout.plan_layout(SIZE_BYTES, of.level, of.raid_disks)
     nodes = tuple(
         cluster_area.NodeEntry(node, f"node{number}", number, number, UUID(int=7 + number), 1)
         for number, node in enumerate(NODES)
     )
-    return cluster_area.Header(
+    return cluster_area.AreaHeader(
         CLUSTER,
         "lab",
         of.set_uuid,
@@ -67,7 +67,7 @@ def header(of: sb.Superblock | None = None, generation: int = 1) -> cluster_area
         generation,
         plan.area,
         plan.bitmap_chunk_sectors,
-        layout.covered_sectors(of),
+        layout.bitmap_covered_sectors(of),
         nodes,
     )
 
@@ -80,9 +80,9 @@ def record(
     cluster: UUID = CLUSTER,
     array: UUID = ARRAY,
     payload: bytes | None = None,
-) -> rings.Record:
+) -> rings.RingRecord:
     state = {"members": [{"uuid": b"\x01", "role": 0}], "number": index}
-    return rings.Record(
+    return rings.RingRecord(
         cluster,
         array,
         NODES[voter_index],
@@ -105,7 +105,7 @@ class Images:
 
     paths: list[str]
     superblocks: list[sb.Superblock]
-    headers: list[cluster_area.Header]
+    headers: list[cluster_area.AreaHeader]
 
     def write(self, number: int, offset_bytes: int, data: bytes) -> None:
         with DeviceWriter(self.paths[number], open_gate) as device:
@@ -134,7 +134,7 @@ def write_images(folder: Path, level: int = 1, raid_disks: int = 2) -> Images:
             file.truncate(SIZE_BYTES)
         images.paths.append(str(path))
         with DeviceWriter(str(path), open_gate) as device:
-            for offset, data in cluster_area.blank_area(area):
+            for offset, data in cluster_area.new_area_writes(area):
                 device.write(offset, data)
             for voter in (0, 1):
                 for index in range(6):

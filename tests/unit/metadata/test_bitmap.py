@@ -39,7 +39,7 @@ def test_bits_are_those_of_a_set(
 
 
 @given(st.binary(min_size=8, max_size=8), st.integers(0, 256), st.integers(0, 256))
-def test_dirty_sectors_of_a_stretch(bits: bytes, lo: int, hi: int) -> None:
+def test_dirty_sectors_of_a_range(bits: bytes, lo: int, hi: int) -> None:
     word = int.from_bytes(bits, "little")
     runs = list(bitmap.sector_extents(bits, hi, 4, lo_sectors=lo))
     found = [sector for run in runs for sector in range(*run)]
@@ -69,10 +69,10 @@ def test_union_is_as_long_as_the_longest() -> None:
 
 
 def test_chunks_and_sectors() -> None:
-    assert bitmap.chunks_of(0, 1, 128) == range(1)
-    assert bitmap.chunks_of(127, 129, 128) == range(2)
-    assert bitmap.chunks_of(128, 256, 128) == range(1, 2)
-    assert bitmap.chunks_of(5, 5, 128) == range(0)
+    assert bitmap.chunks_covering(0, 1, 128) == range(1)
+    assert bitmap.chunks_covering(127, 129, 128) == range(2)
+    assert bitmap.chunks_covering(128, 256, 128) == range(1, 2)
+    assert bitmap.chunks_covering(5, 5, 128) == range(0)
     bits = bytearray(1)
     bitmap.set_range(bits, 1, 8)
     assert list(bitmap.sector_extents(bits, 300, 128)) == [(128, 300)]

@@ -14,17 +14,17 @@ from hypothesis import strategies as st
 from mdcluster.metadata import cluster_area, layout
 from mdcluster.metadata.errors import (
     BadChecksumError,
+    DeviceLocation,
     MetadataError,
     NoAreaError,
     TooLargeError,
     TooSmallError,
     TornError,
     UnsupportedError,
-    Where,
 )
 from tests.unit.metadata import images
 
-WHERE = Where("/dev/x", layout.AREA_OFFSET_BYTES)
+WHERE = DeviceLocation("/dev/x", layout.AREA_OFFSET_BYTES)
 INDEX = st.none() | st.integers(0, 31)
 NODES = st.builds(
     cluster_area.NodeEntry,
@@ -68,7 +68,7 @@ def test_torn_between_two_generations(cut: int) -> None:
         cluster_area.decode_header(new[:cut] + old[cut:], WHERE)
 
 
-def _sealed(raw: bytearray) -> bytes:
+def _with_checksum(raw: bytearray) -> bytes:
     """Return `raw` with a correct checksum, whatever its fields contain."""
     return bytes(raw[:-16]) + cluster_area.digest(bytes(raw[:-16]))
 
@@ -78,25 +78,25 @@ def test_unknown_versions_and_shapes_are_refused() -> None:
     later = raw.copy()
     later[8] = 2
     with pytest.raises(UnsupportedError, match="version 2"):
-        cluster_area.decode_header(_sealed(later), WHERE)
+        cluster_area.decode_header(_with_checksum(later), WHERE)
     for offset, value in ((10, 33), (136, 0), (136, 999), (138, 65), (140, 512), (148, 100)):
         strange = raw.copy()
         struct.pack_into("<H", strange, offset, value)
         with pytest.raises(UnsupportedError, match="unknown layout"):
-            cluster_area.decode_header(_sealed(strange), WHERE)
+            cluster_area.decode_header(_with_checksum(strange), WHERE)
     for chunk, covered in ((0, 8), (1, 1 << 20), (128, (1 << 64) - 1)):
         strange = raw.copy()
         struct.pack_into("<IQ", strange, 160, chunk, covered)
         with pytest.raises(UnsupportedError, match="bitmap slots of 4096 bytes"):
-            cluster_area.decode_header(_sealed(strange), WHERE)
+            cluster_area.decode_header(_with_checksum(strange), WHERE)
 
 
 @given(st.binary(min_size=200, max_size=400), st.integers(8, 300))
-def test_a_sealed_header_of_anything_raises_nothing_else(noise: bytes, offset: int) -> None:
+def test_noise_with_a_valid_checksum_raises_only_metadata_errors(noise: bytes, offset: int) -> None:
     raw = bytearray(cluster_area.encode_header(images.header()))
     raw[offset : offset + len(noise)] = noise
     with suppress(MetadataError):
-        cluster_area.decode_header(_sealed(raw), WHERE)
+        cluster_area.decode_header(_with_checksum(raw), WHERE)
 
 
 def test_errors_say_what_and_where() -> None:
@@ -106,7 +106,7 @@ def test_errors_say_what_and_where() -> None:
         cluster_area.decode_header(b"MDCLAREA", WHERE)
 
 
-def test_what_does_not_fit_is_refused() -> None:
+def test_oversized_fields_are_refused() -> None:
     value = images.header()
     node = value.nodes[0]
     for bad in (
@@ -142,13 +142,13 @@ def test_newest_good_copy_counts() -> None:
     assert [type(problem) for problem in problems] == [NoAreaError]
 
 
-def test_generations_take_turns() -> None:
-    assert [images.header(generation=g).copy for g in (1, 2, 3)] == [1, 0, 1]
+def test_generations_alternate_between_the_copies() -> None:
+    assert [images.header(generation=g).copy_index for g in (1, 2, 3)] == [1, 0, 1]
 
 
 def test_blank_area_writes_the_header_last() -> None:
     value = replace(images.header(), device_uuid=UUID(int=5))
-    writes = list(cluster_area.blank_area(value))
+    writes = list(cluster_area.new_area_writes(value))
     *zeros, (offset, data) = writes
     assert offset == value.area.header_offset_bytes(1)
     assert cluster_area.decode_header(data, WHERE) == value

@@ -9,7 +9,7 @@ import pytest
 
 from mdcluster.metadata import device
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
-from mdcluster.metadata.errors import DeviceError, TooSmallError, UnsteadyError
+from mdcluster.metadata.errors import DeviceError, TooSmallError, UnstableReadError
 from tests.unit.metadata.images import open_gate
 
 
@@ -30,7 +30,7 @@ def test_reads_any_range_and_nothing_beyond(path: str) -> None:
         assert reader.read(250, 10) == bytes([*range(250, 256), *range(4)])
         assert reader.read(16384, 4) == b"tail"
         assert reader.read(5, 0) == b""
-        assert reader.read_steady(lambda: reader.read(4096, 4096)) == bytes(range(256)) * 16
+        assert reader.read_stable(lambda: reader.read(4096, 4096)) == bytes(range(256)) * 16
         with pytest.raises(TooSmallError, match="device ends at byte 16388; 16389 bytes"):
             reader.read(16384, 5)
         with pytest.raises(ValueError, match="cannot read"):
@@ -56,7 +56,7 @@ def test_falls_back_where_o_direct_is_refused(path: str, monkeypatch: pytest.Mon
     assert Path(path).read_bytes()[:4097] == b"w" * 4096 + b"\0"
 
 
-def test_what_cannot_be_opened_is_explained(path: str, tmp_path: Path) -> None:
+def test_open_errors_are_explained(path: str, tmp_path: Path) -> None:
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
     for bad, text in (
@@ -70,21 +70,23 @@ def test_what_cannot_be_opened_is_explained(path: str, tmp_path: Path) -> None:
             DeviceReader(bad)
 
 
-def test_unsteady_bytes_are_read_again_but_not_for_ever(
+def test_changing_bytes_are_reread_a_bounded_number_of_times(
     path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with DeviceReader(path) as reader:
         answers = iter([b"aa", b"ab", b"ab"])
         monkeypatch.setattr(reader, "_read_aligned", lambda *_: next(answers))
-        assert reader.read_steady(lambda: reader.read(0, 2)) == b"ab"
+        assert reader.read_stable(lambda: reader.read(0, 2)) == b"ab"
         count = iter(range(10, 100))
         monkeypatch.setattr(reader, "_read_aligned", lambda *_: b"%d" % next(count))
-        with pytest.raises(UnsteadyError, match="changed during each of 5 reads"):
-            reader.read_steady(lambda: reader.read(0, 2))
+        with pytest.raises(UnstableReadError, match="changed during each of 5 reads"):
+            reader.read_stable(lambda: reader.read(0, 2))
         assert next(count) == 10 + device.READ_ATTEMPTS
 
 
-def test_several_reads_are_of_one_moment(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_several_reads_form_a_consistent_snapshot(
+    path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A write between two reads is detected, although each block alone would look stable."""
     writes = iter([False, True, False, False])
     with DeviceReader(path) as reader:
@@ -95,8 +97,8 @@ def test_several_reads_are_of_one_moment(path: str, monkeypatch: pytest.MonkeyPa
                 Path(path).write_bytes(bytes([first[0] + 1]) * 16384)
             return first + reader.read(4096, 1)
 
-        assert reader.steadily(both) == (b"\1\1", None)
-        given, unsteady = reader.steadily(both)
+        assert reader.try_read_stable(both) == (b"\1\1", None)
+        given, unsteady = reader.try_read_stable(both)
         assert given == b"\5\6"
         assert "changed during each of 5 reads" in str(unsteady)
 

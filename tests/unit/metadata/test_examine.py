@@ -11,12 +11,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from mdcluster.core.model import Stamp
+from mdcluster.core.model.ids import CommitVersion
+from mdcluster.formatting import printable
 from mdcluster.metadata import examine
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.superblock import Superblock
-from mdcluster.texts import printable
-from tests.real_mdadm import compares, run
+from tests.real_mdadm import needs_mdadm, run
 from tests.unit.metadata import images
 
 GIB = 1 << 30
@@ -31,7 +31,7 @@ STATES: dict[str, Callable[[Superblock], Superblock]] = {
     "faulty itself": lambda one: replace(one, dev_roles=FAULTY_TWO, dev_number=1),
     "spare": lambda one: replace(one, dev_number=64),
     "journal": lambda one: replace(one, dev_roles=(sb.ROLE_JOURNAL, *one.dev_roles[1:])),
-    "guard off": lambda one: one.with_guard(False),
+    "guard off": lambda one: one.with_guard_bit(False),
     "replacement": lambda one: replace(
         one.with_recovery(0),
         feature_map=one.feature_map | sb.FEATURE_REPLACEMENT | sb.FEATURE_RECOVERY,
@@ -48,7 +48,7 @@ STATES: dict[str, Callable[[Superblock], Superblock]] = {
     ),
     "local name": lambda one: replace(one, set_name=f"{HOST}:data"[:32]),
     "no name": lambda one: replace(one, set_name=""),
-    "late term": lambda one: replace(one, events=Stamp(900, 12).events),
+    "late term": lambda one: replace(one, events=CommitVersion(900, 12).events),
     "reshaping": lambda one: replace(
         one,
         feature_map=one.feature_map | sb.FEATURE_RESHAPE | sb.FEATURE_NEW_OFFSET,
@@ -68,7 +68,7 @@ def run_mdadm(path: Path, *options: str) -> str:
     return done.stdout
 
 
-def agree(path: Path, one: Superblock, size_bytes: int) -> None:
+def assert_matches_mdadm(path: Path, one: Superblock, size_bytes: int) -> None:
     with path.open("wb") as file:
         file.truncate(size_bytes)
         file.seek(sb.SUPER_OFFSET_BYTES)
@@ -79,26 +79,26 @@ def agree(path: Path, one: Superblock, size_bytes: int) -> None:
     assert examine.export_text(one) == run_mdadm(path, "--export").replace("(null)", "'(null)'")
 
 
-def made(level: int, size_bytes: int) -> Superblock:
+def sample_superblock(level: int, size_bytes: int) -> Superblock:
     return images.superblock(level, 2 if level == 1 else 4, size_bytes=size_bytes)
 
 
-@compares
+@needs_mdadm
 @pytest.mark.parametrize("level", [1, 10])
 @pytest.mark.parametrize("state", STATES)
 def test_agrees_with_mdadm_in_every_state(tmp_path: Path, level: int, state: str) -> None:
-    one = STATES[state](made(level, 16 * images.MIB))
-    agree(tmp_path / "image", one, 16 * images.MIB)
+    one = STATES[state](sample_superblock(level, 16 * images.MIB))
+    assert_matches_mdadm(tmp_path / "image", one, 16 * images.MIB)
 
 
-@compares
+@needs_mdadm
 @pytest.mark.parametrize("level", [1, 10])
 @pytest.mark.parametrize("size_bytes", [10 * images.MIB, GIB, 3 * GIB, 3000 * GIB])
 def test_agrees_with_mdadm_on_every_size(tmp_path: Path, level: int, size_bytes: int) -> None:
-    agree(tmp_path / "image", made(level, size_bytes), size_bytes)
+    assert_matches_mdadm(tmp_path / "image", sample_superblock(level, size_bytes), size_bytes)
 
 
-@compares
+@needs_mdadm
 @pytest.mark.parametrize(
     ("level", "layouts"), [(0, 2), (4, 0), (5, 2), (5, 99), (6, 10), (-1, 0), (77, 0)]
 )
@@ -106,15 +106,15 @@ def test_other_levels_are_read_as_mdadm_reads_them(
     tmp_path: Path, level: int, layouts: int
 ) -> None:
     one = replace(
-        made(10, GIB),
+        sample_superblock(10, GIB),
         level=level,
         layout=layouts,
         feature_map=sb.FEATURE_RAID0_LAYOUT if level == 0 else 0,
     )
-    agree(tmp_path / "image", one, GIB)
+    assert_matches_mdadm(tmp_path / "image", one, GIB)
 
 
-@compares
+@needs_mdadm
 @settings(
     max_examples=25,
     deadline=None,
@@ -124,7 +124,7 @@ def test_other_levels_are_read_as_mdadm_reads_them(
     level=st.sampled_from([1, 10]),
     extra_sectors=st.integers(0, 1 << 22),
     resync=st.integers(0, (1 << 64) - 1),
-    stamp=st.integers(0, (1 << 33) - 1),
+    version=st.integers(0, (1 << 33) - 1),
     events=st.integers(0, (1 << 64) - 1),
     roles=st.lists(st.sampled_from([0, 1, 2, 3, 0xFFFD, 0xFFFE, 0xFFFF]), max_size=9),
 )
@@ -133,19 +133,19 @@ def test_agrees_with_mdadm_on_random_arrays(
     level: int,
     extra_sectors: int,
     resync: int,
-    stamp: int,
+    version: int,
     events: int,
     roles: list[int],
 ) -> None:
     size_bytes = 16 * images.MIB + 512 * extra_sectors
     one = replace(
-        made(level, size_bytes),
+        sample_superblock(level, size_bytes),
         resync_offset_sectors=resync,
-        utime=stamp,
+        utime=version,
         events=events,
         dev_roles=tuple(roles),
     )
-    agree(tmp_path / "image", one, size_bytes)
+    assert_matches_mdadm(tmp_path / "image", one, size_bytes)
 
 
 def test_a_name_cannot_act_on_the_terminal() -> None:

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from mdcluster.metadata import bitmap, layout
 from mdcluster.metadata import superblock as sb
-from mdcluster.metadata.errors import TooSmallError, UnsupportedError, Where
+from mdcluster.metadata.errors import DeviceLocation, TooSmallError, UnsupportedError
 from tests.unit.metadata import images
 
 GIB = 1 << 30
-WHERE = Where("/dev/x")
+WHERE = DeviceLocation("/dev/x")
 
 
 @given(st.integers(6 * images.MIB, 1 << 48), st.sampled_from([1, 10]), st.integers(2, 64))
@@ -80,12 +80,12 @@ def test_adoption_takes_the_largest_area_that_fits() -> None:
     assert (area.ring_count, area.slot_count) == (4, 8)
     assert area.end_bytes <= 1 << 20 and chunk == bitmap.choose_chunk_sectors(covered)
     large, _ = layout.plan_area(129 << 20, covered, WHERE)
-    assert (large.ring_count, large.slot_count) == layout.PROFILES[0]
-    assert layout.area_with(8, area.slot_bytes) == area
+    assert (large.ring_count, large.slot_count) == layout.AREA_PROFILES[0]
+    assert layout.area_for_slots(8, area.slot_bytes) == area
     with pytest.raises(TooSmallError, match=r"begins 512 KiB .* needs 808 KiB"):
         layout.plan_area(512 << 10, covered, WHERE)
     with pytest.raises(UnsupportedError, match="7 bitmap slots"):
-        layout.area_with(7, area.slot_bytes)
+        layout.area_for_slots(7, area.slot_bytes)
 
 
 @pytest.mark.parametrize("tib", [16, 64])
@@ -103,4 +103,4 @@ def test_bitmaps_cover_whole_chunks() -> None:
     shape = replace(images.superblock(), level=10, raid_disks=3, size_sectors=71 << 10)
     for layout_, chunks in ((0x102, 106), (0x103, 71)):
         made = replace(shape, layout=layout_, chunksize_sectors=1 << 10)
-        assert layout.covered_sectors(made) == chunks << 10
+        assert layout.bitmap_covered_sectors(made) == chunks << 10

@@ -17,23 +17,23 @@ from uuid import UUID
 import msgpack  # type: ignore[import-untyped]
 import pytest
 
-from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES, Nonce, encode_nonce
+from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES, Nonce, encode_nonce
 from mdcluster.metadata import layout, rings, scan
 from mdcluster.metadata import superblock as sb
-from mdcluster.metadata.errors import DamagedError, Where
+from mdcluster.metadata.errors import DamagedError, DeviceLocation
 from mdcluster.tools import mdcinspect
 from mdcluster.tools.inspection import payload as inspect_payload
-from tests.plain import plain_array
+from tests.plain_images import plain_array
 from tests.unit.metadata.images import Images, record, write_images
-from tests.unit.tools.committed import Committed, committed
+from tests.unit.tools.committed import CommittedArray, create_committed_array
 
 VIEWS = tuple(mdcinspect.VIEWS)
-WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_APPEND
+WRITE_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_APPEND
 
 
 @pytest.fixture
-def sound(tmp_path: Path) -> Committed:
-    return committed(tmp_path)
+def healthy_array(tmp_path: Path) -> CommittedArray:
+    return create_committed_array(tmp_path)
 
 
 @pytest.fixture
@@ -43,7 +43,10 @@ def pair(tmp_path: Path) -> Images:
 
 @pytest.mark.parametrize("view", VIEWS)
 def test_a_sound_array_is_shown_read_only(
-    view: str, sound: Committed, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    view: str,
+    healthy_array: CommittedArray,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     flags_seen: list[int] = []
     real = os.open
@@ -53,34 +56,45 @@ def test_a_sound_array_is_shown_read_only(
         return real(path, flags, *rest)
 
     monkeypatch.setattr(os, "open", watching)
-    before = [Path(path).read_bytes() for path in sound.paths]
-    assert mdcinspect.main([view, *sound.paths]) == 0
+    before = [Path(path).read_bytes() for path in healthy_array.paths]
+    assert mdcinspect.main([view, *healthy_array.paths]) == 0
     assert len(flags_seen) >= 2
-    assert not any(flags & WRITING for flags in flags_seen)
-    assert [Path(path).read_bytes() for path in sound.paths] == before
+    assert not any(flags & WRITE_FLAGS for flags in flags_seen)
+    assert [Path(path).read_bytes() for path in healthy_array.paths] == before
     shown = capsys.readouterr()
     assert shown.err == ""
     assert shown.out
-    assert mdcinspect.main(["--json", view, *sound.paths]) == 0
+    assert mdcinspect.main(["--json", view, *healthy_array.paths]) == 0
     document = json.loads(capsys.readouterr().out)
     assert document["problems"] == []
     assert document[view]
 
 
 STRACE = shutil.which("strace")
-HARMLESS = {"openat", "fstat", "lseek", "ioctl", "fadvise64", "preadv", "preadv2", "close"}
+READ_ONLY_SYSCALLS = {
+    "openat",
+    "fstat",
+    "lseek",
+    "ioctl",
+    "fadvise64",
+    "preadv",
+    "preadv2",
+    "close",
+}
 """The system calls allowed on a member. The only allowed ioctl is BLKGETSIZE64."""
 
 
 @pytest.mark.skipif(STRACE is None, reason="strace is not installed here")
 @pytest.mark.parametrize("view", VIEWS)
 def test_no_system_call_could_write_to_a_member(
-    view: str, sound: Committed, tmp_path: Path
+    view: str, healthy_array: CommittedArray, tmp_path: Path
 ) -> None:
     """strace also sees the calls that Python or a library makes without using `os.open`."""
-    before = [(Path(path).stat().st_mtime_ns, Path(path).read_bytes()) for path in sound.paths]
+    before = [
+        (Path(path).stat().st_mtime_ns, Path(path).read_bytes()) for path in healthy_array.paths
+    ]
     log = tmp_path / "strace.log"
-    command = [sys.executable, "-m", "mdcluster.tools.mdcinspect", view, *sound.paths]
+    command = [sys.executable, "-m", "mdcluster.tools.mdcinspect", view, *healthy_array.paths]
     done = subprocess.run(
         [str(STRACE), "-f", "-y", "-s", "0", "-o", str(log), *command],
         capture_output=True,
@@ -90,18 +104,24 @@ def test_no_system_call_could_write_to_a_member(
         env=os.environ | {"PYTHONDONTWRITEBYTECODE": "1"},
     )
     assert done.returncode == 0, done.stderr
-    lines = [line for line in log.read_text().splitlines() if any(p in line for p in sound.paths)]
+    lines = [
+        line for line in log.read_text().splitlines() if any(p in line for p in healthy_array.paths)
+    ]
     on_members = [line.split(maxsplit=1)[1] for line in lines if "execve(" not in line]
-    assert len([line for line in on_members if line.startswith("openat(")]) >= len(sound.paths)
+    assert len([line for line in on_members if line.startswith("openat(")]) >= len(
+        healthy_array.paths
+    )
     for line in on_members:
         name = line.partition("(")[0]
-        assert name in HARMLESS | {"stat", "newfstatat", "readlink"}, line
+        assert name in READ_ONLY_SYSCALLS | {"stat", "newfstatat", "readlink"}, line
         if name == "openat":
             flags = set(line.split(", ")[2].split(")")[0].split("|"))
             assert flags <= {"O_RDONLY", "O_NONBLOCK", "O_CLOEXEC", "O_DIRECT"}, line
         if name == "ioctl":
             assert "BLKGETSIZE64" in line, line
-    after = [(Path(path).stat().st_mtime_ns, Path(path).read_bytes()) for path in sound.paths]
+    after = [
+        (Path(path).stat().st_mtime_ns, Path(path).read_bytes()) for path in healthy_array.paths
+    ]
     assert after == before
 
 
@@ -139,7 +159,7 @@ def test_checkpoint_view(pair: Images, capsys: pytest.CaptureFixture[str]) -> No
 
 
 @pytest.mark.parametrize("level", [4, 5, 6])
-def test_the_position_of_a_resync_with_parity_is_one_of_its_members(
+def test_a_parity_resync_position_is_relative_to_the_member_size(
     level: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     array = plain_array(tmp_path, level=level, disks=4, resync=11264)
@@ -217,30 +237,33 @@ def test_a_nonce_is_shown_before_there_is_an_array(
     assert "nonce block has a wrong checksum" in capsys.readouterr().err
 
 
-def at_work(monkeypatch: pytest.MonkeyPatch, goes_on: Callable[[], object]) -> None:
-    """Simulate an active array by calling `goes_on` after each member is read."""
+def simulate_active_array(monkeypatch: pytest.MonkeyPatch, advance: Callable[[], object]) -> None:
+    """Simulate an active array by calling `advance` after each member is read."""
     real = scan.read_member
 
-    def reading(path: str, with_rings: bool = True) -> scan.Member:
+    def reading(path: str, with_rings: bool = True) -> scan.ScannedDevice:
         found = real(path, with_rings)
-        goes_on()
+        advance()
         return found
 
     monkeypatch.setattr(scan, "read_member", reading)
 
 
 @pytest.mark.parametrize("view", ["compare", "verify"])
-def test_members_of_an_array_at_work_are_not_out_of_date(
-    view: str, sound: Committed, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+def test_members_of_an_active_array_are_not_out_of_date(
+    view: str,
+    healthy_array: CommittedArray,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """During a resync of many disks, no two members may ever be read at the same commit."""
-    at_work(monkeypatch, sound.commit)
-    assert mdcinspect.main([view, *sound.paths]) == 0
+    simulate_active_array(monkeypatch, healthy_array.commit)
+    assert mdcinspect.main([view, *healthy_array.paths]) == 0
     out, err = capsys.readouterr()
     assert (err, "behind" in out, " wrong" in out) == ("", False, False)
 
 
-def test_nor_are_those_of_a_plain_one(
+def test_members_of_an_active_plain_array_are_not_out_of_date(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plain, events = plain_array(tmp_path), count(100, 4)
@@ -248,22 +271,24 @@ def test_nor_are_those_of_a_plain_one(
     def goes_on() -> None:
         now = next(events)
         for number in range(2):
-            plain.change(number, lambda one: replace(one, events=now))
+            plain.rewrite_superblock(number, lambda one: replace(one, events=now))
 
-    at_work(monkeypatch, goes_on)
+    simulate_active_array(monkeypatch, goes_on)
     assert mdcinspect.main(["compare", *plain.paths]) == 0
     assert "behind" not in capsys.readouterr().out.replace("one behind", "")
 
 
-def test_one_that_is_out_of_date_is_told_beside_other_damage(
-    sound: Committed, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+def test_a_failed_member_is_reported_along_with_other_damage(
+    healthy_array: CommittedArray,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The message about the failed member names a different commit in each scan."""
-    sound.fail(1)
-    monkeypatch.setattr(mdcinspect, "LOOK_PAUSE_S", 0.0)
-    at_work(monkeypatch, sound.commit)
-    sound.patch(1, layout.AREA_OFFSET_BYTES + 2 * layout.HEADER_BYTES + 300, b"?")
-    assert mdcinspect.main(["verify", *sound.paths]) == 1
+    healthy_array.fail(1)
+    monkeypatch.setattr(mdcinspect, "SCAN_PAUSE_S", 0.0)
+    simulate_active_array(monkeypatch, healthy_array.commit)
+    healthy_array.patch(1, layout.AREA_OFFSET_BYTES + 2 * layout.HEADER_BYTES + 300, b"?")
+    assert mdcinspect.main(["verify", *healthy_array.paths]) == 1
     err = capsys.readouterr().err
     assert err.count("\n") == 2
     assert "lists it as failed" in err
@@ -306,13 +331,13 @@ def test_nothing_ends_in_a_traceback(
 def test_a_plain_array_has_no_area(
     view: str, pair: Images, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    pair.change(0, lambda one: one.with_guard(False))
+    pair.change(0, lambda one: one.with_guard_bit(False))
     pair.patch(0, layout.AREA_OFFSET_BYTES, bytes(8192))
     assert mdcinspect.main([view, pair.paths[0]]) == 0
     assert "a member of a plain md array, without a cluster area" in capsys.readouterr().out
 
 
-def test_what_cannot_be_opened_is_exit_2(
+def test_a_device_that_cannot_be_opened_exits_2(
     pair: Images, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     absent = str(tmp_path / "absent\x1b[2J")
@@ -338,7 +363,7 @@ def test_help_has_an_example(capsys: pytest.CaptureFixture[str]) -> None:
         assert f"example:\n  mdcinspect {name} " in capsys.readouterr().out.replace("--json ", "")
 
 
-def test_a_terminal_gets_a_table_of_rich(
+def test_a_terminal_gets_a_rich_table(
     pair: Images, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
@@ -394,13 +419,13 @@ def nested(depth: int) -> object:
 )
 def test_strange_payloads_are_damage_and_nothing_else(payload: bytes) -> None:
     with pytest.raises(DamagedError, match="as msgpack"):
-        inspect_payload.decode_payload(payload, Where("/dev/x", 7))
+        inspect_payload.decode_payload(payload, DeviceLocation("/dev/x", 7))
 
 
 def test_payload_outline() -> None:
     value = inspect_payload.decode_payload(
         msgpack.packb({"a": [1, {"b\n": None}], "c": [], "d": True, "e": float("nan"), b"k": -1}),
-        Where("/dev/x"),
+        DeviceLocation("/dev/x"),
     )
     assert inspect_payload.outline(value) == [
         *("a:", "  - 1", "  -", "    b\\n: -", "c: []", "d: yes", "e: nan", "6b: -1"),

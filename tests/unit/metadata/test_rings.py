@@ -13,6 +13,7 @@ from mdcluster.metadata import cluster_area, layout, rings
 from mdcluster.metadata.errors import (
     BadChecksumError,
     DamagedError,
+    DeviceLocation,
     ForeignError,
     MetadataError,
     MisplacedError,
@@ -22,16 +23,15 @@ from mdcluster.metadata.errors import (
     TooSmallError,
     TornError,
     UnsupportedError,
-    Where,
 )
 from tests.unit.metadata import images
 
 HEADER = images.header()
-WHERE = Where("/dev/x", HEADER.area.ring_offset_bytes(0))
+WHERE = DeviceLocation("/dev/x", HEADER.area.ring_offset_bytes(0))
 U64 = st.integers(0, (1 << 64) - 1)
 
 
-def ring_of(*records: rings.Record, voter_index: int = 0) -> bytearray:
+def ring_of(*records: rings.RingRecord, voter_index: int = 0) -> bytearray:
     raw = bytearray(layout.RING_BYTES)
     start = HEADER.area.ring_offset_bytes(voter_index)
     for record in records:
@@ -46,7 +46,7 @@ def decode(raw: bytes | bytearray, voter_index: int = 0) -> rings.Ring:
 
 @given(
     st.builds(
-        rings.Record,
+        rings.RingRecord,
         st.uuids(),
         st.uuids(),
         st.uuids(),
@@ -58,7 +58,7 @@ def decode(raw: bytes | bytearray, voter_index: int = 0) -> rings.Ring:
         st.binary(max_size=300),
     )
 )
-def test_round_trip(record: rings.Record) -> None:
+def test_round_trip(record: rings.RingRecord) -> None:
     raw = rings.encode_record(record)
     assert len(raw) == layout.RECORD_BYTES
     assert rings.decode_record(raw, WHERE) == record
@@ -93,7 +93,7 @@ def test_any_flipped_bit_is_noticed(bit: int) -> None:
 
 @given(st.binary(max_size=3000), st.integers(0, 31))
 @settings(max_examples=30)
-def test_a_ring_of_anything_raises_nothing(raw: bytes, voter_index: int) -> None:
+def test_decoding_a_ring_of_noise_does_not_raise(raw: bytes, voter_index: int) -> None:
     ring = decode(raw.ljust(layout.RING_BYTES, b"\0"), voter_index)
     assert ring.records == ()
     assert len(ring.problems) <= 8
@@ -107,9 +107,9 @@ def test_order_and_lanes_are_kept_apart() -> None:
     assert ring.records == (*cluster, *commits)
     newest = ring.newest("array")
     assert newest is not None
-    assert (newest.index, newest.at, newest.key) == (6, (1, 14), str(images.ARRAY))
+    assert (newest.index, newest.version, newest.entry_key) == (6, (1, 14), str(images.ARRAY))
     assert ring.next_index("array") == 7
-    assert cluster[1].key == "cluster"
+    assert cluster[1].entry_key == "cluster"
     assert ring.next_index("cluster") == 2
     assert decode(bytes(layout.RING_BYTES)).next_index("array") == 0
 
@@ -121,7 +121,7 @@ def test_many_commits_of_the_array_leave_the_clusters_last_one() -> None:
     assert ring.newest("cluster") == images.record(0, "cluster")
 
 
-def test_empty_place_is_not_a_problem_but_rubbish_is() -> None:
+def test_an_empty_record_is_not_damage_but_noise_is() -> None:
     with pytest.raises(NotFoundError):
         rings.decode_record(bytes(layout.RECORD_BYTES), WHERE)
     with pytest.raises(DamagedError, match="neither a commit record nor empty"):
@@ -141,7 +141,7 @@ def test_torn_record_leaves_those_before_it(cut: int) -> None:
     (problem,) = ring.problems
     assert isinstance(problem, TornError)
     assert "begins as number 6, ends as 2" in str(problem)
-    assert problem.where == WHERE.plus(at)
+    assert problem.where == WHERE.offset_by(at)
     assert ring.next_index("array") == 6
 
 
@@ -167,7 +167,7 @@ def test_record_at_another_voters_ring_or_place() -> None:
     assert isinstance(decode(raw).problems[0], MisplacedError)
 
 
-def test_going_back_in_time_is_said() -> None:
+def test_a_decreasing_term_is_reported() -> None:
     ring = decode(ring_of(images.record(4, term=3), images.record(5, term=2)))
     (problem,) = ring.problems
     assert isinstance(problem, StaleError)

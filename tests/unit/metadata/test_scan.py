@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from mdcluster.core.model import Stamp
+from mdcluster.core.model.ids import CommitVersion
 from mdcluster.metadata import cluster_area, layout, rings, scan
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.errors import (
@@ -67,8 +67,8 @@ def test_a_sound_array(pair: Images) -> None:
     assert scan.read_member(pair.paths[0], with_rings=False).rings == ()
 
 
-def test_one_event_behind_is_as_good_two_are_stale(pair: Images) -> None:
-    newer = Stamp(1, 4).events
+def test_one_event_behind_is_usable_but_two_are_stale(pair: Images) -> None:
+    newer = CommitVersion(1, 4).events
     pair.change(0, lambda one: replace(one, events=newer))
     pair.change(1, lambda one: replace(one, events=newer - 1))
     assert len(the_array(pair).usable) == 2
@@ -158,7 +158,7 @@ def test_a_device_cut_short(pair: Images) -> None:
     assert isinstance(problem, TooSmallError)
     assert "the device was truncated," in str(problem)
     (member,) = the_array(pair).damaged
-    assert (member.superblock, member.cut_short) == (None, pair.superblocks[0])
+    assert (member.superblock, member.truncated_superblock) == (None, pair.superblocks[0])
 
 
 def test_data_that_start_inside_the_area(pair: Images) -> None:
@@ -168,10 +168,10 @@ def test_data_that_start_inside_the_area(pair: Images) -> None:
 
 def test_plain_arrays_need_no_area(pair: Images) -> None:
     for number in (0, 1):
-        pair.change(number, lambda one: one.with_guard(False))
+        pair.change(number, lambda one: one.with_guard_bit(False))
         pair.patch(number, layout.AREA_OFFSET_BYTES, bytes(8192))
     assert scan.scan(pair.paths).problems == ()
-    pair.change(0, lambda one: replace(one.with_guard(False), data_offset_sectors=256))
+    pair.change(0, lambda one: replace(one.with_guard_bit(False), data_offset_sectors=256))
     assert scan.scan(pair.paths).problems == ()
     older = replace(header(pair.superblocks[0]), array_uuid=UUID(int=9))
     pair.write(0, older.area.header_offset_bytes(0), cluster_area.encode_header(older))
@@ -209,7 +209,7 @@ def test_empty_small_and_absent_devices(tmp_path: Path) -> None:
 
 def test_two_clusters_in_one_array(pair: Images) -> None:
     other = replace(pair.headers[1], cluster_uuid=UUID(int=0xC2), cluster_name="b", generation=2)
-    offset = other.area.header_offset_bytes(other.copy)
+    offset = other.area.header_offset_bytes(other.copy_index)
     pair.write(1, offset, cluster_area.encode_header(other))
     array = the_array(pair)
     assert "which cluster owns the array" in str(array.problems[0])
@@ -259,7 +259,7 @@ def test_any_superblock_with_a_right_checksum(pair: Images, one: Superblock) -> 
     pair.write(0, sb.SUPER_OFFSET_BYTES, sb.encode(one))
     found = scan.scan(pair.paths)
     for view in mdcinspect.VIEWS.values():
-        assert json.dumps(view.make(found).data)
+        assert json.dumps(view.make_report(found).data)
 
 
 def test_too_many_devices() -> None:

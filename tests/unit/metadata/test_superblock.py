@@ -13,17 +13,17 @@ from hypothesis import strategies as st
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.errors import (
     BadChecksumError,
+    DeviceLocation,
     MetadataError,
     MisplacedError,
     NoSuperblockError,
     TooLargeError,
     TooSmallError,
     UnsupportedError,
-    Where,
 )
 from tests.unit.metadata import images
 
-WHERE = Where("/dev/x", sb.SUPER_OFFSET_BYTES)
+WHERE = DeviceLocation("/dev/x", sb.SUPER_OFFSET_BYTES)
 U16, U32, U64 = (st.integers(0, (1 << bits) - 1) for bits in (16, 32, 64))
 I32 = st.integers(-(1 << 31), (1 << 31) - 1)
 NAMES = st.text(st.characters(codec="utf-8", exclude_characters="\0"), max_size=8)
@@ -101,7 +101,7 @@ def test_checksum_covers_odd_and_full_role_tables(roles: int) -> None:
     raw = bytearray(sb.encode(value))
     assert sb.decode(bytes(raw), WHERE) == value
     if roles:
-        raw[sb.HEAD_BYTES + 2 * roles - 1] ^= 1
+        raw[sb.FIXED_FIELDS_BYTES + 2 * roles - 1] ^= 1
         with pytest.raises(BadChecksumError, match="checksum"):
             sb.decode(bytes(raw), WHERE)
 
@@ -154,7 +154,7 @@ def test_errors_name_the_device_the_byte_and_the_reason() -> None:
         {"dev_roles": (-1,)},
     ],
 )
-def test_what_does_not_fit_is_refused(change: dict[str, object]) -> None:
+def test_oversized_fields_are_refused(change: dict[str, object]) -> None:
     value = replace(images.superblock(), **change)  # type: ignore[arg-type]
     with pytest.raises(TooLargeError):
         sb.encode(value)
@@ -162,9 +162,9 @@ def test_what_does_not_fit_is_refused(change: dict[str, object]) -> None:
 
 def test_guard_recovery_role_and_events() -> None:
     value = images.superblock()
-    assert value.guarded
-    assert not value.with_guard(False).guarded
-    assert value.with_guard(False).with_guard(True) == value
+    assert value.has_guard_bit
+    assert not value.with_guard_bit(False).has_guard_bit
+    assert value.with_guard_bit(False).with_guard_bit(True) == value
     half = value.with_recovery(8192)
     assert half.feature_map & sb.FEATURE_RECOVERY
     assert half.recovery_offset_sectors == 8192

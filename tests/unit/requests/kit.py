@@ -2,37 +2,32 @@
 
 from uuid import UUID
 
-from mdcluster.core.model import (
-    CLUSTER_KEY,
-    ArrayState,
-    ClusterState,
-    Entry,
-    Life,
-    NodeId,
-    Stamp,
-    Voter,
-)
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState, Entry, Voter
+from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion, Incarnation, NodeId
+from mdcluster.core.model.waits import Wait
 from mdcluster.core.view import NodeView
-from mdcluster.core.waits import Wait
-from mdcluster.members.look import Look
+from mdcluster.members.discovery.device_scan import DeviceScan
 from tests.unit.members import kit as disks
 
-NODES, LIVES, ARRAY = disks.NODES, disks.LIVES, disks.ARRAY
+NODES, INCARNATIONS, ARRAY = disks.NODES, disks.INCARNATIONS, disks.ARRAY
 CLUSTER = ClusterState(
     str(disks.CLUSTER), "lab", tuple(Voter(f"n{i}", node) for i, node in enumerate(NODES))
 )
 
 
-def seen(path: str, size_bytes: int = disks.SIZE_BYTES, inode: int = 0) -> Look:
-    return Look(path, (1, inode or hash(path)), size_bytes)
+def device_scan(path: str, size_bytes: int = disks.SIZE_BYTES, inode: int = 0) -> DeviceScan:
+    return DeviceScan(path, (1, inode or hash(path)), size_bytes)
 
 
-def looks(*paths: str) -> dict[str, Look]:
-    return {path: seen(path) for path in paths}
+def device_scans(*paths: str) -> dict[str, DeviceScan]:
+    return {path: device_scan(path) for path in paths}
 
 
 def mirror(*, clean: bool = True) -> ArrayState:
-    return disks.after(None, disks.creation("/dev/a", "/dev/b", clean=clean), runners=LIVES)
+    return disks.state_after(
+        None, disks.create_request("/dev/a", "/dev/b", clean=clean), runners=INCARNATIONS
+    )
 
 
 def view(
@@ -42,10 +37,10 @@ def view(
     complete_sectors: int = 0,
     up: tuple[NodeId, ...] = NODES[1:],
 ) -> NodeView:
-    stamp = Stamp(3, 4)
-    entries = [Entry(state.uuid, stamp, state) for state in states]
+    version = CommitVersion(3, 4)
+    entries = [Entry(state.uuid, version, state) for state in states]
     return NodeView(
-        me=LIVES[0],
+        me=INCARNATIONS[0],
         name="n0",
         role=role,
         term=3,
@@ -53,15 +48,15 @@ def view(
         ready=True,
         lease_until_ms=1400,
         io_lease_until_ms=1500,
-        holding_all=False,
+        all_suspended=False,
         cluster=CLUSTER,
-        entries=(Entry(CLUSTER_KEY, Stamp(1, 2), CLUSTER), *entries),
-        applied=((CLUSTER_KEY, Stamp(1, 2)), *((state.uuid, stamp) for state in states)),
-        released=(),
+        entries=(Entry(CLUSTER_KEY, CommitVersion(1, 2), CLUSTER), *entries),
+        applied=((CLUSTER_KEY, CommitVersion(1, 2)), *((state.uuid, version) for state in states)),
+        unblocked=(),
         states=states,
         suspects=frozenset(),
         fenced=(),
-        passes=tuple(
+        syncs=tuple(
             (state.uuid, complete_sectors, state.size_sectors) for state in states if state.sync
         ),
         waiting=waiting,
@@ -70,5 +65,5 @@ def view(
     )
 
 
-def spectator() -> Life:
-    return Life(NodeId(str(UUID(int=0x999))), str(UUID(int=0x998)))
+def spectator() -> Incarnation:
+    return Incarnation(NodeId(str(UUID(int=0x999))), str(UUID(int=0x998)))

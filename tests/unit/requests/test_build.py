@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from mdcluster.control.verbs import (
     ActionArgs,
-    ActionWord,
     AssembleArgs,
     CreateArgs,
     GrowArgs,
@@ -19,43 +18,42 @@ from mdcluster.control.verbs import (
     NodeArgs,
     ReplaceArgs,
     StopArgs,
+    SyncActionName,
 )
-from mdcluster.core.model import (
+from mdcluster.core.model.array import ArrayState, SyncKind
+from mdcluster.core.model.changes import (
     AddMember,
-    ArrayId,
-    ArrayState,
     BeginSync,
     BindVoter,
+    CancelScrub,
     CreateArray,
-    DeviceId,
     FailMember,
-    HandOver,
-    NodeId,
     ReAddMember,
     RemoveMember,
     ReplaceMember,
     SetRaidDisks,
     SetSize,
-    Stamp,
     StartArray,
     StopArray,
-    StopLooking,
-    SyncKind,
+    TransferWriter,
 )
+from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, NodeId
+from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules.arrays import Refused, apply_change
-from mdcluster.errors import IF_OVERWRITTEN
-from mdcluster.members.look import Look
+from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.slots import area_layout
-from mdcluster.metadata.cluster_area import Header
+from mdcluster.metadata.cluster_area import AreaHeader
 from mdcluster.metadata.superblock import SECTOR, Superblock
-from mdcluster.requests import RequestError, Wish, build, creation
-from mdcluster.requests.build import Places
+from mdcluster.requests import build, creation
+from mdcluster.requests.build import MemberPaths
+from mdcluster.requests.change_request import ChangeRequest
+from mdcluster.requests.errors import RequestError
 from tests.unit.members import kit as disks
 from tests.unit.metadata import images
 from tests.unit.requests import kit
 
 A, B, C = "/dev/a", "/dev/b", "/dev/c"
-NOWHERE = Places({}, {})
+NO_PATHS = MemberPaths({}, {})
 
 
 def args(**changes: Any) -> CreateArgs:
@@ -69,15 +67,17 @@ def args(**changes: Any) -> CreateArgs:
     return CreateArgs(**(facts | changes))
 
 
-def create(one: CreateArgs, looks: dict[str, Look] | None = None) -> CreateArray:
+def create(one: CreateArgs, looks: dict[str, DeviceScan] | None = None) -> CreateArray:
     numbers = count(1)
-    looks = kit.looks(*(d for d in one.devices if d != "missing")) if looks is None else looks
-    wish = creation.create(one, looks, (), 7, lambda: UUID(int=next(numbers)))
-    assert isinstance(wish.change, CreateArray)
-    return wish.change
+    looks = (
+        kit.device_scans(*(d for d in one.devices if d != "missing")) if looks is None else looks
+    )
+    request = creation.create(one, looks, (), 7, lambda: UUID(int=next(numbers)))
+    assert isinstance(request.change, CreateArray)
+    return request.change
 
 
-def refused(one: CreateArgs, looks: dict[str, Look] | None = None) -> str:
+def refused(one: CreateArgs, looks: dict[str, DeviceScan] | None = None) -> str:
     with pytest.raises(RequestError) as caught:
         create(one, looks)
     return str(caught.value)
@@ -99,7 +99,7 @@ def test_a_mirror_is_planned_and_the_core_takes_it() -> None:
 
 def test_the_smallest_device_decides() -> None:
     """Unequal sizes need a confirmation, because a much larger disk is often the wrong disk."""
-    looks = {A: kit.seen(A, 32 << 20), B: kit.seen(B, 20 << 20)}
+    looks = {A: kit.device_scan(A, 32 << 20), B: kit.device_scan(B, 20 << 20)}
     with pytest.raises(RequestError, match=rf"largest drive \({A}\) exceeds .* more than 1%"):
         create(args(), looks)
     assert create(args(size_sectors=8192), looks).size_sectors == 8192
@@ -149,40 +149,46 @@ def test_own_sizes_and_names() -> None:
         ({"bitmap_chunk_sectors": 9}, "bitmap chunk of 9 sectors"),
     ],
 )
-def test_what_is_refused(changes: dict[str, Any], words: str) -> None:
+def test_invalid_create_arguments_are_refused(changes: dict[str, Any], words: str) -> None:
     one = args(**changes)
-    assert words in refused(one, kit.looks(A, B, C))
+    assert words in refused(one, kit.device_scans(A, B, C))
 
 
 def test_devices_that_cannot_be_taken() -> None:
-    small = {A: kit.seen(A), B: kit.seen(B, 1 << 20)}
+    small = {A: kit.device_scan(A), B: kit.device_scan(B, 1 << 20)}
     assert "/dev/b: 1048576 bytes are too few for a member; at least" in refused(args(), small)
-    gone = {A: kit.seen(A), B: Look(B, problem="/dev/b: cannot be opened: No such file")}
+    gone = {
+        A: kit.device_scan(A),
+        B: DeviceScan(B, problem="/dev/b: cannot be opened: No such file"),
+    }
     assert "No such file" in refused(args(), gone)
-    twice = {A: kit.seen(A, inode=5), B: kit.seen(B, inode=5)}
+    twice = {A: kit.device_scan(A, inode=5), B: kit.device_scan(B, inode=5)}
     assert "same device as /dev/a" in refused(args(), twice)
-    other = {A: kit.seen(A), B: Look(B, (1, 9), 16 << 20, foreign="an xfs file system")}
+    other = {
+        A: kit.device_scan(A),
+        B: DeviceScan(B, (1, 9), 16 << 20, foreign_data="an xfs file system"),
+    }
     assert "appears to contain an xfs file system" in refused(args(), other)
     assert create(args(run=True), other).members[1].path == B
 
 
-def test_who_says_yes_has_seen_all_that_would_be_lost() -> None:
+def test_a_confirmation_lists_all_warnings() -> None:
     """One confirmation or `--force` overrides all warnings, so the refusal must list them all."""
-    swap = Look(A, (1, 8), 32 << 20, foreign="swap space")
-    looks = {A: swap, B: Look(B, (1, 9), 16 << 20, foreign="an xfs file system")}
+    swap = DeviceScan(A, (1, 8), 32 << 20, foreign_data="swap space")
+    looks = {A: swap, B: DeviceScan(B, (1, 9), 16 << 20, foreign_data="an xfs file system")}
     told = refused(args(), looks).removeprefix("cannot create data: ").split("; ")
     assert told[0].startswith(f"largest drive ({A}) exceeds size")
     assert told[1:] == [
         f"{A} appears to contain swap space",
         f"{B} appears to contain an xfs file system",
-        IF_OVERWRITTEN,
+        OVERWRITE_HINT,
     ]
-    looks[B] = Look(B, problem="/dev/b: cannot be opened: Input/output error")
+    looks[B] = DeviceScan(B, problem="/dev/b: cannot be opened: Input/output error")
     assert refused(args(), looks) == "/dev/b: cannot be opened: Input/output error"
 
 
 def test_a_bitmap_chunk_that_is_too_small_for_the_size() -> None:
-    huge = {path: kit.seen(path, 1 << 42) for path in (A, B)}
+    huge = {path: kit.device_scan(path, 1 << 42) for path in (A, B)}
     assert "bitmap chunk of 4K is too small for this size: at least" in refused(
         args(bitmap_chunk_sectors=8), huge
     )
@@ -193,7 +199,7 @@ def test_a_bitmap_chunk_that_is_too_small_for_the_size() -> None:
 
 def test_a_name_that_is_taken() -> None:
     with pytest.raises(RequestError, match="the name is taken"):
-        creation.create(args(), kit.looks(A, B), (kit.mirror(),), 7)
+        creation.create(args(), kit.device_scans(A, B), (kit.mirror(),), 7)
 
 
 # --- requests about existing arrays, members and nodes -----------------------------------------
@@ -203,13 +209,15 @@ def test_a_name_that_is_taken() -> None:
     "text", ["data", "/dev/md/data", "/dev/md_data", "md_data", kit.ARRAY, kit.ARRAY.upper()]
 )
 def test_arrays_by_every_name(text: str) -> None:
-    assert build.stop(StopArgs("p", text), (kit.mirror(),)) == Wish(StopArray(kit.ARRAY))
+    assert build.stop(StopArgs("p", text), (kit.mirror(),)) == ChangeRequest(StopArray(kit.ARRAY))
 
 
 @pytest.mark.parametrize("text", ["0", "/dev/md/0", "/dev/md0", "md0", "/dev/md_0", "md_0"])
 def test_an_array_called_by_a_number(text: str) -> None:
     array = replace(kit.mirror(), name="0")
-    assert build.stop(StopArgs("p", text), (kit.mirror(), array)) == Wish(StopArray(kit.ARRAY))
+    assert build.stop(StopArgs("p", text), (kit.mirror(), array)) == ChangeRequest(
+        StopArray(kit.ARRAY)
+    )
 
 
 def test_unknown_arrays_name_the_known() -> None:
@@ -220,7 +228,7 @@ def test_unknown_arrays_name_the_known() -> None:
 def test_a_name_that_superblocks_of_two_arrays_have() -> None:
     first = replace(kit.mirror(), name="one", set_name="home")
     arrays = (first, replace(first, name="two", uuid=ArrayId(str(UUID(int=2)))))
-    assert build.stop(StopArgs("p", "home"), arrays[:1]) == Wish(StopArray(kit.ARRAY))
+    assert build.stop(StopArgs("p", "home"), arrays[:1]) == ChangeRequest(StopArray(kit.ARRAY))
     with pytest.raises(
         RequestError, match="several arrays have the name home in their superblocks; use one or two"
     ):
@@ -229,21 +237,21 @@ def test_a_name_that_superblocks_of_two_arrays_have() -> None:
 
 def test_assemble() -> None:
     arrays = (kit.mirror(),)
-    wish = build.assemble(AssembleArgs("p", "data", run=True), arrays, {})
-    assert wish == Wish(StartArray(kit.ARRAY, False, True))
+    request = build.assemble(AssembleArgs("p", "data", run=True), arrays, {})
+    assert request == ChangeRequest(StartArray(kit.ARRAY, False, True))
     with pytest.raises(RequestError, match="has the UUID"):
         build.assemble(AssembleArgs("p", "data", uuid=str(UUID(int=1))), arrays, {})
     with pytest.raises(RequestError, match="/dev/a is not a member of array data: it has no super"):
-        build.assemble(AssembleArgs("p", "data", (A,)), arrays, kit.looks(A))
+        build.assemble(AssembleArgs("p", "data", (A,)), arrays, kit.device_scans(A))
 
 
-def test_what_is_assembled_under_a_wrong_name_tells_whose_it_is() -> None:
+def test_assemble_with_a_wrong_name_names_the_devices_array() -> None:
     plain = replace(images.superblock(), set_uuid=UUID(int=9), set_name="home:0", feature_map=0)
-    ours = replace(plain, set_uuid=UUID(kit.ARRAY), set_name="data").with_guard(True)
-    alien = replace(plain, set_name="old").with_guard(True)
+    ours = replace(plain, set_uuid=UUID(kit.ARRAY), set_name="data").with_guard_bit(True)
+    alien = replace(plain, set_name="old").with_guard_bit(True)
 
-    def said(name: str, superblock: Superblock, header: Header | None = None) -> str:
-        looks = {A: replace(kit.seen(A), superblock=superblock, header=header)}
+    def said(name: str, superblock: Superblock, header: AreaHeader | None = None) -> str:
+        looks = {A: replace(kit.device_scan(A), superblock=superblock, header=header)}
         with pytest.raises(RequestError) as caught:
             build.assemble(AssembleArgs("p", name, (A,)), (kit.mirror(),), looks)
         return str(caught.value)
@@ -260,97 +268,103 @@ def test_what_is_assembled_under_a_wrong_name_tells_whose_it_is() -> None:
 
 def test_fail_and_remove_by_every_name() -> None:
     arrays = (kit.mirror(),)
-    places = Places({disks.device(1): B}, {})
+    places = MemberPaths({disks.device(1): B}, {})
     for text in (B, "1", disks.device(1), disks.device(1).replace("-", ":")):
-        (wish,) = build.fail(MemberArgs("p", "data", text), arrays, {}, places)
-        assert isinstance(wish.change, FailMember) and wish.change.device == disks.device(1)
-        (wish,) = build.remove(MemberArgs("p", "data", text), arrays, {}, places)
-        assert wish.change == RemoveMember(kit.ARRAY, disks.device(1))
+        (request,) = build.fail(MemberArgs("p", "data", text), arrays, {}, places)
+        assert isinstance(request.change, FailMember) and request.change.device == disks.device(1)
+        (request,) = build.remove(MemberArgs("p", "data", text), arrays, {}, places)
+        assert request.change == RemoveMember(kit.ARRAY, disks.device(1))
     with pytest.raises(RequestError, match="/dev/c is not a member of array data"):
-        build.fail(MemberArgs("p", "data", C), arrays, kit.looks(C), places)
+        build.fail(MemberArgs("p", "data", C), arrays, kit.device_scans(C), places)
 
 
-def test_keywords_stand_for_all_that_fit() -> None:
-    state = disks.after(kit.mirror(), FailMember(kit.ARRAY, disks.device(1), "EIO"))
-    here = Places({}, {disks.device(0): A})
+def test_keywords_select_all_matching_members() -> None:
+    state = disks.state_after(kit.mirror(), FailMember(kit.ARRAY, disks.device(1), "EIO"))
+    here = MemberPaths({}, {disks.device(0): A})
 
-    def removed(word: str, places: Places) -> list[str]:
-        wishes = build.remove(MemberArgs("p", "data", word), (state,), {}, places)
-        return [w.change.device for w in wishes if isinstance(w.change, RemoveMember)]
+    def removed(word: str, places: MemberPaths) -> list[str]:
+        requests = build.remove(MemberArgs("p", "data", word), (state,), {}, places)
+        return [w.change.device for w in requests if isinstance(w.change, RemoveMember)]
 
     assert removed("failed", here) == removed("faulty", here) == [disks.device(1)]
     assert removed("detached", here) == [disks.device(1)]
-    assert removed("detached", Places({}, {disks.device(1): B})) == []
+    assert removed("detached", MemberPaths({}, {disks.device(1): B})) == []
     assert build.fail(MemberArgs("p", "data", "detached"), (state,), {}, here) == ()
-    both = Places({}, {disks.device(0): A, disks.device(1): B})
-    wishes = build.re_add(MemberArgs("p", "data", "missing"), (state,), {}, both)
-    assert wishes == (Wish(ReAddMember(kit.ARRAY, disks.device(1), B)),)
-    gone = disks.after(state, RemoveMember(kit.ARRAY, disks.device(1)))
-    assert build.re_add(MemberArgs("p", "data", "missing"), (gone,), {}, both) == wishes
+    both = MemberPaths({}, {disks.device(0): A, disks.device(1): B})
+    requests = build.re_add(MemberArgs("p", "data", "missing"), (state,), {}, both)
+    assert requests == (ChangeRequest(ReAddMember(kit.ARRAY, disks.device(1), B)),)
+    gone = disks.state_after(state, RemoveMember(kit.ARRAY, disks.device(1)))
+    assert build.re_add(MemberArgs("p", "data", "missing"), (gone,), {}, both) == requests
     assert build.re_add(MemberArgs("p", "data", "faulty"), (gone,), {}, both) == ()
-    named = Places({disks.device(1): B}, {})
+    named = MemberPaths({disks.device(1): B}, {})
     for word in (disks.device(1), B):
-        assert build.re_add(MemberArgs("p", "data", word), (gone,), {}, named) == wishes
+        assert build.re_add(MemberArgs("p", "data", word), (gone,), {}, named) == requests
 
 
 def test_a_set_is_one_copy_of_a_raid10() -> None:
     mirror = kit.mirror()
-    here = Places({}, {})
+    here = MemberPaths({}, {})
     with pytest.raises(RequestError, match="set-A is not meaningful with array data"):
         build.fail(MemberArgs("p", "data", "set-A"), (mirror,), {}, here)
     two = replace(mirror, level=10, layout=0x102, chunk_sectors=1024)
     for number, word in enumerate(("set-A", "set-B")):
-        (wish,) = build.fail(MemberArgs("p", "data", word), (two,), {}, here)
-        assert isinstance(wish.change, FailMember)
-        assert wish.change.device == disks.device(number)
+        (request,) = build.fail(MemberArgs("p", "data", word), (two,), {}, here)
+        assert isinstance(request.change, FailMember)
+        assert request.change.device == disks.device(number)
 
 
 def test_add() -> None:
     arrays = (kit.mirror(),)
-    wish = build.add(MemberArgs("p", "data", C), arrays, kit.looks(C), lambda: UUID(int=5))
-    assert isinstance(wish.change, AddMember)
-    member = wish.change.member
+    request = build.add(
+        MemberArgs("p", "data", C), arrays, kit.device_scans(C), lambda: UUID(int=5)
+    )
+    assert isinstance(request.change, AddMember)
+    member = request.change.member
     assert (member.device, member.role) == (str(UUID(int=5)), -1)
     assert member.data_offset_sectors == arrays[0].members[0].data_offset_sectors
     with pytest.raises(RequestError, match=r"too small for array data: .*K are missing"):
-        build.add(MemberArgs("p", "data", C), arrays, {C: kit.seen(C, 8 << 20)})
+        build.add(MemberArgs("p", "data", C), arrays, {C: kit.device_scan(C, 8 << 20)})
 
 
-def test_add_of_a_member_tells_what_to_do_instead() -> None:
+def test_adding_a_member_recommends_re_add() -> None:
     failed = disks.device(0)
-    state = disks.after(kit.mirror(), FailMember(kit.ARRAY, failed, ""))
+    state = disks.state_after(kit.mirror(), FailMember(kit.ARRAY, failed, ""))
     shown = replace(images.superblock(), set_uuid=UUID(kit.ARRAY), device_uuid=UUID(failed))
-    looks = {A: replace(kit.seen(A), superblock=shown)}
+    looks = {A: replace(kit.device_scan(A), superblock=shown)}
     with pytest.raises(
         RequestError, match=r"already a member \(faulty\); run mdcadm data --re-add"
     ):
         build.add(MemberArgs("p", "data", A), (state,), looks)
 
 
-def test_a_former_member_is_re_added_where_its_bits_tell_all() -> None:
+def test_a_removed_member_is_re_added_if_the_bitmaps_cover_it() -> None:
     device = disks.device(0)
-    state = disks.after(kit.mirror(), FailMember(kit.ARRAY, device, ""))
-    state = disks.after(state, RemoveMember(kit.ARRAY, device))
+    state = disks.state_after(kit.mirror(), FailMember(kit.ARRAY, device, ""))
+    state = disks.state_after(state, RemoveMember(kit.ARRAY, device))
     shown = replace(images.superblock(), set_uuid=UUID(kit.ARRAY), device_uuid=UUID(device))
-    args, looks = MemberArgs("p", "data", A), {A: replace(kit.seen(A), superblock=shown)}
+    args, looks = MemberArgs("p", "data", A), {A: replace(kit.device_scan(A), superblock=shown)}
     again = ReAddMember(kit.ARRAY, DeviceId(device), A)
-    assert build.attach(args, (state,), looks) == Wish(again)
+    assert build.add_or_re_add(args, (state,), looks) == ChangeRequest(again)
 
-    def is_new(state: ArrayState, seen: Look = looks[A]) -> bool:
-        return isinstance(build.attach(args, (state,), {A: seen}).change, AddMember)
+    def is_new(state: ArrayState, seen: DeviceScan = looks[A]) -> bool:
+        return isinstance(build.add_or_re_add(args, (state,), {A: seen}).change, AddMember)
 
     forgotten = replace(state, removed=())
-    old = replace(state, removed=(replace(state.removed[0], left_at=Stamp(1 << 31, 2)),))
-    assert is_new(forgotten) and is_new(old) and is_new(state, kit.seen(A))
+    old = replace(
+        state, removed=(replace(state.removed[0], version_at_failure=CommitVersion(1 << 31, 2)),)
+    )
+    assert is_new(forgotten) and is_new(old) and is_new(state, kit.device_scan(A))
 
 
 def test_nodes() -> None:
     names, there = dict(kit.view().names), kit.NODES
-    assert build.transfer(NodeArgs("p", "n1"), names, there) == Wish(HandOver(kit.NODES[1]))
-    wish = build.transfer(NodeArgs("p", kit.NODES[2]), names, there)
-    assert wish.change == HandOver(kit.NODES[2])
-    wish = build.admit(NodeArgs("p", "n1"), kit.CLUSTER, names, there)
-    assert wish.change == BindVoter("n1", kit.NODES[1], replace=True)
+    assert build.transfer(NodeArgs("p", "n1"), names, there) == ChangeRequest(
+        TransferWriter(kit.NODES[1])
+    )
+    request = build.transfer(NodeArgs("p", kit.NODES[2]), names, there)
+    assert request.change == TransferWriter(kit.NODES[2])
+    request = build.admit(NodeArgs("p", "n1"), kit.CLUSTER, names, there)
+    assert request.change == BindVoter("n1", kit.NODES[1], replace=True)
     with pytest.raises(RequestError, match="the known nodes are: n0, n1, n2"):
         build.transfer(NodeArgs("p", "n9"), names, there)
     with pytest.raises(RequestError, match="not a voter"):
@@ -360,25 +374,25 @@ def test_nodes() -> None:
 
 
 @pytest.mark.parametrize("new", ["0", "f"])
-def test_of_two_nodes_of_one_name_the_one_that_is_there_is_meant(new: str) -> None:
+def test_a_shared_node_name_means_the_connected_node(new: str) -> None:
     """A host was replaced, so its name has two node UUIDs. Their sort order must not matter."""
     names = {**dict(kit.view().names), NodeId(new): "n1"}
     there = {kit.NODES[0], kit.NODES[2], NodeId(new)}
-    wish = build.admit(NodeArgs("p", "n1"), kit.CLUSTER, names, there)
-    assert wish.change == BindVoter("n1", NodeId(new), replace=True)
-    assert build.transfer(NodeArgs("p", "n1"), names, there).change == HandOver(NodeId(new))
+    request = build.admit(NodeArgs("p", "n1"), kit.CLUSTER, names, there)
+    assert request.change == BindVoter("n1", NodeId(new), replace=True)
+    assert build.transfer(NodeArgs("p", "n1"), names, there).change == TransferWriter(NodeId(new))
 
 
 def test_replace() -> None:
     spare = AddMember(kit.ARRAY, disks.new_member(C, 2, -1))
-    state = disks.after(kit.mirror(), spare)
-    here = Places({disks.device(0): A, disks.device(1): B, disks.device(2): C}, {})
+    state = disks.state_after(kit.mirror(), spare)
+    here = MemberPaths({disks.device(0): A, disks.device(1): B, disks.device(2): C}, {})
 
-    def asked(device: str, by: str | None = None) -> Wish:
+    def asked(device: str, by: str | None = None) -> ChangeRequest:
         return build.replacement(ReplaceArgs("p", "data", device, by), (state,), {}, here)
 
-    assert asked(A) == Wish(ReplaceMember(kit.ARRAY, disks.device(0)))
-    assert asked(B, C) == Wish(ReplaceMember(kit.ARRAY, disks.device(1), disks.device(2)))
+    assert asked(A) == ChangeRequest(ReplaceMember(kit.ARRAY, disks.device(0)))
+    assert asked(B, C) == ChangeRequest(ReplaceMember(kit.ARRAY, disks.device(1), disks.device(2)))
     with pytest.raises(RequestError, match="/dev/x"):
         asked("/dev/x")
     with pytest.raises(RequestError, match="/dev/x"):
@@ -391,16 +405,16 @@ def test_grow() -> None:
     arrays = (kit.mirror(),)
     numbers = count(50)
 
-    def asked(**facts: Any) -> tuple[Wish, ...]:
+    def asked(**facts: Any) -> tuple[ChangeRequest, ...]:
         one = GrowArgs("p", "data", **facts)
-        return build.grow(one, arrays, kit.looks(C), lambda: UUID(int=next(numbers)))
+        return build.grow(one, arrays, kit.device_scans(C), lambda: UUID(int=next(numbers)))
 
     vacant = replace(kit.mirror(), raid_disks=3)
-    first, last = build.grow(GrowArgs("p", "data", 4, devices=(C,)), (vacant,), kit.looks(C))
+    first, last = build.grow(GrowArgs("p", "data", 4, devices=(C,)), (vacant,), kit.device_scans(C))
     assert (type(first.change), type(last.change)) == (SetRaidDisks, AddMember)
     added, disks = asked(raid_disks=3, devices=(C,), force=True)
     assert isinstance(added.change, AddMember) and added.change.member.path == C
-    assert disks == Wish(SetRaidDisks(kit.ARRAY, 3), force=True)
+    assert disks == ChangeRequest(SetRaidDisks(kit.ARRAY, 3), force=True)
     (size,) = asked(size_sectors=arrays[0].size_sectors + 17)
     assert size.change == SetSize(kit.ARRAY, arrays[0].size_sectors + 16)
     (size,) = asked(size_max=True)
@@ -420,18 +434,20 @@ def test_grow() -> None:
 
 
 @pytest.mark.parametrize("degraded", [False, True])
-def test_growing_goes_on_where_it_was_cut_short(degraded: bool) -> None:
+def test_an_interrupted_grow_resumes(degraded: bool) -> None:
     """A repeated request yields only the remaining changes, even without its proposal history."""
     state, devices = kit.mirror(), ("/dev/c", "/dev/d", "/dev/e")
     if degraded:
         gone = disks.device(0)
-        state = disks.after(state, FailMember(kit.ARRAY, gone, ""), RemoveMember(kit.ARRAY, gone))
-    looks, changes = kit.looks(*devices), 4
+        state = disks.state_after(
+            state, FailMember(kit.ARRAY, gone, ""), RemoveMember(kit.ARRAY, gone)
+        )
+    looks, changes = kit.device_scans(*devices), 4
     while changes:
-        wishes = build.grow(GrowArgs("p", "data", 4, devices=devices), (state,), looks)
-        assert len(wishes) == changes
-        state, changes = disks.after(state, wishes[0].change), changes - 1  # type: ignore[arg-type]
-        if isinstance(change := wishes[0].change, AddMember):
+        requests = build.grow(GrowArgs("p", "data", 4, devices=devices), (state,), looks)
+        assert len(requests) == changes
+        state, changes = disks.state_after(state, requests[0].change), changes - 1  # type: ignore[arg-type]
+        if isinstance(change := requests[0].change, AddMember):
             path, uuid = change.member.path, UUID(change.member.device)
             written = replace(images.superblock(), set_uuid=UUID(kit.ARRAY), device_uuid=uuid)
             looks[path] = replace(looks[path], superblock=written)
@@ -439,12 +455,12 @@ def test_growing_goes_on_where_it_was_cut_short(degraded: bool) -> None:
 
 
 def test_actions() -> None:
-    def asked(word: ActionWord) -> Wish:
-        return build.action(ActionArgs("p", "data", word), (kit.mirror(),))
+    def asked(word: SyncActionName) -> ChangeRequest:
+        return build.sync_action(ActionArgs("p", "data", word), (kit.mirror(),))
 
-    assert asked(ActionWord.CHECK) == Wish(BeginSync(kit.ARRAY, SyncKind.CHECK))
-    assert asked(ActionWord.REPAIR) == Wish(BeginSync(kit.ARRAY, SyncKind.REPAIR))
-    assert asked(ActionWord.IDLE) == Wish(StopLooking(kit.ARRAY))
+    assert asked(SyncActionName.CHECK) == ChangeRequest(BeginSync(kit.ARRAY, SyncKind.CHECK))
+    assert asked(SyncActionName.REPAIR) == ChangeRequest(BeginSync(kit.ARRAY, SyncKind.REPAIR))
+    assert asked(SyncActionName.IDLE) == ChangeRequest(CancelScrub(kit.ARRAY))
 
 
 # --- random arguments --------------------------------------------------------------------------
@@ -473,7 +489,7 @@ CREATIONS = st.builds(
     force=st.booleans(),
     run=st.booleans(),
 )
-SOUND = st.builds(
+PLAUSIBLE_CREATIONS = st.builds(
     lambda one, disks, spares: one._replace(
         name="data",
         level=1 if disks % 2 else 10,
@@ -489,18 +505,20 @@ SOUND = st.builds(
 
 
 @given(
-    one=st.one_of(CREATIONS, SOUND),
+    one=st.one_of(CREATIONS, PLAUSIBLE_CREATIONS),
     sizes=st.lists(st.integers(0, 1 << 50), min_size=3, max_size=3),
 )
-def test_nonsense_is_refused_or_makes_a_sound_array(one: CreateArgs, sizes: list[int]) -> None:
-    looks = {p: kit.seen(p, size) for p, size in zip((A, B, C), sizes, strict=True)}
+def test_random_create_arguments_are_refused_or_give_a_valid_array(
+    one: CreateArgs, sizes: list[int]
+) -> None:
+    looks = {p: kit.device_scan(p, size) for p, size in zip((A, B, C), sizes, strict=True)}
     try:
-        wish = creation.create(one, looks, (), 7)
+        request = creation.create(one, looks, (), 7)
     except RequestError as error:
         assert "\n" not in str(error) and len(str(error)) < 1000
         return
-    assert isinstance(wish.change, CreateArray)
-    state = apply_change(None, wish.change, others=(), force=True)
+    assert isinstance(request.change, CreateArray)
+    state = apply_change(None, request.change, others=(), force=True)
     if not isinstance(state, Refused):
         area = area_layout(state)
         assert area.end_bytes <= min(m.data_offset_sectors for m in state.members) * SECTOR
@@ -509,16 +527,16 @@ def test_nonsense_is_refused_or_makes_a_sound_array(one: CreateArgs, sizes: list
 
 
 @given(TEXTS, TEXTS, st.sampled_from([build.fail, build.remove, build.re_add]))
-def test_nonsense_about_members_is_refused(array: str, device: str, verb: Any) -> None:
+def test_random_member_arguments_never_crash(array: str, device: str, verb: Any) -> None:
     try:
-        wishes = verb(MemberArgs("p", array, device), (kit.mirror(),), {}, NOWHERE)
+        requests = verb(MemberArgs("p", array, device), (kit.mirror(),), {}, NO_PATHS)
     except RequestError as error:
         assert "\n" not in str(error)
     else:
-        assert all(isinstance(wish, Wish) for wish in wishes)
+        assert all(isinstance(request, ChangeRequest) for request in requests)
 
 
-def test_data_begins_where_it_is_said_if_the_area_ends_before() -> None:
+def test_a_data_offset_is_accepted_if_it_is_past_the_cluster_area() -> None:
     least = {member.data_offset_sectors for member in create(args()).members}
     wanted = least.pop() + 2048
     assert not least

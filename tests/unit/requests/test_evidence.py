@@ -4,20 +4,20 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.control.arrays import Health, Waiting
-from mdcluster.md.activity import Activity, RequestCounts
+from mdcluster.control.arrays import Health, WaitInfo
+from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.io_counters import IoCounters
-from mdcluster.requests.evidence import (
-    FORGET_MS,
-    QUIET_MS,
+from mdcluster.status.health import Assessment
+from mdcluster.status.measurements import (
+    FAILURE_EXPIRY_MS,
+    RECOVERED_FAILURE_EXPIRY_MS,
     STALL_MS,
-    ArrayEvidence,
-    Probe,
-    with_evidence,
+    ArrayMeasurements,
+    HeaderRead,
+    merge_measured_waits,
 )
-from mdcluster.requests.health import Assessment
-from mdcluster.requests.latency import CONFIRM_SAMPLES, MemberLatencies
-from mdcluster.requests.waits import with_cures
+from mdcluster.status.slow_members import CONFIRM_SAMPLES, MemberLatencies
+from mdcluster.status.wait_ages import with_cures
 from tests.unit.requests import kit
 
 STATE = kit.mirror()
@@ -26,13 +26,15 @@ A, B = (member.device for member in STATE.members)
 
 class Node:
     def __init__(self, runs=True):
-        self.evidence, self.now_ms, self.runs = ArrayEvidence(), 0, runs
+        self.evidence, self.now_ms, self.runs = ArrayMeasurements(), 0, runs
 
-    def after(self, ms, *, unread=(), back=(), refuses="", **counts):
+    def sample_after(self, ms, *, unread=(), back=(), refuses="", **counts):
         """Take a sample `ms` later, and return the causes of the resulting waits."""
         self.now_ms += ms
-        probes = {device: Probe("gone" * (device in unread)) for device in (A, B)}
-        activity = Activity(RequestCounts(**counts), {A: IoCounters(), B: IoCounters()}, refuses)
+        probes = {device: HeaderRead("gone" * (device in unread)) for device in (A, B)}
+        activity = ActivitySample(
+            RequestCounts(**counts), {A: IoCounters(), B: IoCounters()}, refuses
+        )
         self.evidence.sample(STATE, probes, activity if self.runs else None, self.now_ms)
         self.waits = [*map(with_cures, self.evidence.waits(STATE, "a", back))]
         return [wait.cause for wait in self.waits]
@@ -40,25 +42,31 @@ class Node:
 
 def test_a_failure_counts_until_requests_succeed_again():
     node = Node()
-    assert node.after(1000, completed=[1, 0], failed=1) == ["requests"]
-    assert node.after(QUIET_MS, completed=[1, 0], failed=1) == ["requests"]
-    assert node.after(1000, completed=[9, 0], failed=2) == ["requests"]
-    assert node.after(QUIET_MS - 1, completed=[10, 0], failed=2) == ["requests"]
-    assert node.after(1, completed=[10, 0], failed=2) == []
+    assert node.sample_after(1000, completed=[1, 0], failed=1) == ["requests"]
+    assert node.sample_after(RECOVERED_FAILURE_EXPIRY_MS, completed=[1, 0], failed=1) == [
+        "requests"
+    ]
+    assert node.sample_after(1000, completed=[9, 0], failed=2) == ["requests"]
+    assert node.sample_after(RECOVERED_FAILURE_EXPIRY_MS - 1, completed=[10, 0], failed=2) == [
+        "requests"
+    ]
+    assert node.sample_after(1, completed=[10, 0], failed=2) == []
 
 
 def test_the_failure_of_an_idle_array_is_forgotten_but_not_a_driver_that_refuses():
     node = Node()
-    node.after(1000, completed=[1, 0], failed=1)
-    assert node.after(FORGET_MS, completed=[1, 0], failed=1) == []
-    assert node.after(FORGET_MS, completed=[1, 0], failed=1, refuses="broken") == ["requests"]
+    node.sample_after(1000, completed=[1, 0], failed=1)
+    assert node.sample_after(FAILURE_EXPIRY_MS, completed=[1, 0], failed=1) == []
+    assert node.sample_after(FAILURE_EXPIRY_MS, completed=[1, 0], failed=1, refuses="broken") == [
+        "requests"
+    ]
 
 
 def test_writes_stall_although_reads_go_on():
     node = Node()
-    assert node.after(10 * STALL_MS, in_flight=[1, 1]) == []
-    assert node.after(STALL_MS, completed=[5, 0], in_flight=[1, 1]) == ["requests"]
-    assert node.after(STALL_MS, completed=[6, 1], in_flight=[1, 1]) == []
+    assert node.sample_after(10 * STALL_MS, in_flight=[1, 1]) == []
+    assert node.sample_after(STALL_MS, completed=[5, 0], in_flight=[1, 1]) == ["requests"]
+    assert node.sample_after(STALL_MS, completed=[6, 1], in_flight=[1, 1]) == []
 
 
 @pytest.mark.parametrize(
@@ -67,16 +75,16 @@ def test_writes_stall_although_reads_go_on():
 )
 def test_a_member_counts_as_unread_from_the_second_miss_to_the_next_read(runs, unread, causes):
     node = Node(runs)
-    assert node.after(1000, unread=unread) == []
-    assert node.after(1000, unread=unread) == causes
+    assert node.sample_after(1000, unread=unread) == []
+    assert node.sample_after(1000, unread=unread) == causes
     assert bool(node.waits[0].cures) == (len(unread) == 1)  # `--fail` is no cure for a last copy
-    assert node.after(1000) == []
+    assert node.sample_after(1000) == []
 
 
 def test_a_last_copy_that_is_back_needs_a_restart():
     node = Node()
     for _ in range(2):
-        node.after(1000, unread=[A, B], back=[A])
+        node.sample_after(1000, unread=[A, B], back=[A])
     restart = f"mdcadm --stop {STATE.name} --all-nodes, then mdcadm --assemble {STATE.name}"
     assert [[*map(str, wait.cures)] for wait in node.waits] == [[restart], []]
 
@@ -92,7 +100,7 @@ def test_a_last_copy_that_is_back_needs_a_restart():
         ((30, 0.3), (30, 25), [B]),  # B has slowed down, although it is still faster than A
     ],
 )
-def test_slow_is_against_the_past_and_the_mirror(usual, now, slow):
+def test_a_member_is_slow_relative_to_its_history_and_its_mirror(usual, now, slow):
     latencies = MemberLatencies()
     for figures, samples, found in (
         (usual, 20, []),
@@ -116,7 +124,10 @@ def at_sites(*sites):
         (at_sites("east", "west"), ""),
         (at_sites("east", "east"), "site east has every copy"),
         (replace(STATE, raid_disks=1, members=STATE.members[:1]), "has no mirror"),
-        (replace(STATE, suspect=((8, 16),), paused_s=1), "may lack these sectors: 8-15"),
+        (
+            replace(STATE, suspect_ranges=((8, 16),), paused_since_s=1),
+            "may lack these sectors: 8-15",
+        ),
     ],
 )
 def test_an_array_with_all_its_members_can_lack_redundancy(state, words):
@@ -126,8 +137,8 @@ def test_an_array_with_all_its_members_can_lack_redundancy(state, words):
 
 
 def test_failing_requests_block_their_node_and_come_after_their_cause():
-    requests = Waiting(STATE.name, "fail", 0, "requests", ("a",))
-    path = Waiting(STATE.name, "gone", 0, "path", (A,))
+    requests = WaitInfo(STATE.name, "fail", 0, "requests", ("a",))
+    path = WaitInfo(STATE.name, "gone", 0, "path", (A,))
     here = Assessment(kit.view(STATE), (requests, path), {}).of_array(STATE)
     assert (here.health, here.problems) == (Health.BLOCKED, (path, requests))
     elsewhere = Assessment(kit.view(STATE), (), {"b": (requests,)}).of_array(STATE)
@@ -136,8 +147,11 @@ def test_failing_requests_block_their_node_and_come_after_their_cause():
 
 def test_the_better_informed_of_two_equal_waits_is_shown():
     member, path = (
-        Waiting("r", "core", 0, "member", ("a", A)),
-        Waiting("r", "gate", 0, "path", (B,)),
+        WaitInfo("r", "core", 0, "member", ("a", A)),
+        WaitInfo("r", "gate", 0, "path", (B,)),
     )
     lacks = [wait._replace(reason="evidence") for wait in (member, path)]
-    assert [wait.reason for wait in with_evidence((member, path), lacks)] == ["core", "evidence"]
+    assert [wait.reason for wait in merge_measured_waits((member, path), lacks)] == [
+        "core",
+        "evidence",
+    ]

@@ -5,44 +5,46 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.model import ArrayState, ClusterState, Entry, Gone, NodeId, Stamp, Voter
-from mdcluster.requests.differences import Names
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
+from mdcluster.core.model.ids import CommitVersion, NodeId
 from mdcluster.runtime import observe
-from mdcluster.runtime.asking import BY_MAX
-from mdcluster.runtime.changes import WHAT_MAX, Changes
-from tests.unit.core.samples import mirror
+from mdcluster.runtime.attribution import NAME_MAX_CHARS
+from mdcluster.runtime.change_events import DESCRIPTION_MAX_CHARS, ChangeReporter
+from mdcluster.status.differences import DisplayNames
+from tests.unit.core.samples import running_array
 
-NAMES = Names("a", {NodeId("na"): "a"}, {}, ("a",))
+NAMES = DisplayNames("a", {NodeId("na"): "a"}, {}, ("a",))
 BOOTS = {"boot-a": "a", "boot-b": "b"}
-STATE = mirror()
-Told = list[tuple[str, observe.Facts]]
+STATE = running_array()
+Events = list[tuple[str, observe.EventFields]]
 
 
 @pytest.fixture
-def told() -> Iterator[Told]:
-    found: Told = []
+def events() -> Iterator[Events]:
+    found: Events = []
 
-    def receive(kind: str, facts: observe.Facts) -> None:
+    def receive(kind: str, facts: observe.EventFields) -> None:
         found.append((kind, facts))
 
-    observe.observed.connect(receive)
+    observe.notifications.connect(receive)
     yield found
-    observe.observed.disconnect(receive)
+    observe.notifications.disconnect(receive)
 
 
 def entry(seq: int, state: ArrayState, *proposals: str) -> Entry:
-    return Entry(state.uuid, Stamp(3, seq), state, tuple(proposals))
+    return Entry(state.uuid, CommitVersion(3, seq), state, tuple(proposals))
 
 
-def changes(*known: Entry) -> Changes:
-    return Changes(known, lambda: NAMES, lambda: BOOTS)
+def changes(*known: Entry) -> ChangeReporter:
+    return ChangeReporter(known, lambda: NAMES, lambda: BOOTS)
 
 
-def test_what_differs_and_who_asked(told: Told) -> None:
+def test_the_event_names_the_difference_and_the_proposer(events: Events) -> None:
     one = changes(entry(2, STATE, "old"))
-    one.take(entry(4, replace(STATE, paused_s=9), "old", "root@host/1-2-3/1"))
-    one.take(entry(6, replace(STATE, readonly=True), "boot-b:1:7", "boot-a/3/1", "none/1"))
-    assert told == [
+    one.on_commit(entry(4, replace(STATE, paused_since_s=9), "old", "root@host/1-2-3/1"))
+    one.on_commit(entry(6, replace(STATE, readonly=True), "boot-b:1:7", "boot-a/3/1", "none/1"))
+    assert events == [
         (
             "changed",
             {
@@ -66,35 +68,35 @@ def test_what_differs_and_who_asked(told: Told) -> None:
     ]
 
 
-def test_the_same_an_older_one_and_a_checkpoint_tell_nothing(told: Told) -> None:
-    paused = replace(STATE, paused_s=9)
+def test_duplicates_older_commits_and_checkpoints_cause_no_event(events: Events) -> None:
+    paused = replace(STATE, paused_since_s=9)
     one = changes(entry(4, paused))
     for late in (entry(4, paused), entry(2, STATE), entry(6, paused)):
-        one.take(late)
-    one.take(entry(8, replace(paused, resync_sectors=2048)))
-    assert told == []
+        one.on_commit(late)
+    one.on_commit(entry(8, replace(paused, resync_sectors=2048)))
+    assert events == []
 
 
-def test_the_first_word_of_an_array_tells_all_of_it_in_bounds(told: Told) -> None:
+def test_a_new_array_is_described_within_the_size_limits(events: Events) -> None:
     one = changes()
-    one.take(entry(2, STATE, *(f"{'x' * 60}@{n}/1" for n in range(9))))
-    (_, facts) = told[0]
+    one.on_commit(entry(2, STATE, *(f"{'x' * 60}@{n}/1" for n in range(9))))
+    (_, facts) = events[0]
     what, by = str(facts["what"]), str(facts["by"])
-    assert what.startswith(f"new array {STATE.name}: raid1") and len(what) <= WHAT_MAX
-    assert len(by) == BY_MAX
+    assert what.startswith(f"new array {STATE.name}: raid1") and len(what) <= DESCRIPTION_MAX_CHARS
+    assert len(by) == NAME_MAX_CHARS
 
 
-def test_an_array_that_was_given_back_is_a_new_one_when_it_comes_again(told: Told) -> None:
+def test_a_released_array_is_new_when_it_returns(events: Events) -> None:
     one = changes(entry(4, STATE))
     cluster = ClusterState("c", "lab", (Voter("a", NodeId("na")),))
-    gone = replace(cluster, gone=(Gone(STATE.uuid, Stamp(3, 4), 0),))
-    one.take(Entry("cluster", Stamp(3, 6), gone))
-    one.take(entry(8, STATE))
-    assert str(told[-1][1]["what"]).startswith("new array")
+    gone = replace(cluster, tombstones=(Tombstone(STATE.uuid, CommitVersion(3, 4), 0),))
+    one.on_commit(Entry("cluster", CommitVersion(3, 6), gone))
+    one.on_commit(entry(8, STATE))
+    assert str(events[-1][1]["what"]).startswith("new array")
 
 
-def test_voters(told: Told) -> None:
+def test_voters(events: Events) -> None:
     voters = (Voter("a", NodeId("na")), Voter("b", None))
     one = changes()
-    one.take(Entry("cluster", Stamp(1, 2), ClusterState("u", "blue", voters)))
-    assert told[0][1]["what"] == "a is a voter; b is listed, but has no vote yet"
+    one.on_commit(Entry("cluster", CommitVersion(1, 2), ClusterState("u", "blue", voters)))
+    assert events[0][1]["what"] == "a is a voter; b is listed, but has no vote yet"

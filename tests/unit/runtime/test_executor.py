@@ -8,61 +8,52 @@ import pytest
 
 from mdcluster.core.effects import (
     NEVER,
-    Activate,
     Apply,
     DropNonces,
     Effect,
     Fence,
     ForgetPrepared,
-    HoldAll,
-    HoldRange,
     LeaveArray,
     LimitSync,
     PinReads,
     PrepareDevices,
     ProbeMember,
-    SampleStates,
+    ResumeWrites,
+    SampleMemberStates,
     SetBits,
+    SetSuspendedRange,
     StartSync,
     StopSync,
-    Unblock,
+    SuspendAllWrites,
+    UnblockMembers,
     WriteNonces,
     WriteSuperblocks,
     ZeroSlot,
 )
 from mdcluster.core.events import (
     Applied,
-    ArrayKept,
+    ArrayInUse,
     ArrayLeft,
     BitsSet,
     Event,
     Fenced,
-    FenceWaits,
-    Held,
+    FencePending,
     MemberFailed,
+    MemberStatesSampled,
     NoncesWritten,
     Prepared,
     Probed,
-    Sampled,
+    RangeSuspended,
     SlotZeroed,
     StoppedUncleanly,
     SuperblocksWritten,
     SyncReached,
     SyncStopped,
 )
-from mdcluster.core.model import (
-    ArrayId,
-    ArrayState,
-    Claim,
-    DeviceId,
-    Entry,
-    Life,
-    Member,
-    MemberState,
-    NodeId,
-    Stamp,
-    SyncKind,
-)
+from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
+from mdcluster.core.model.changes import DeviceClaim
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.errors import MdclusterError
 from mdcluster.md.driver import (
     ArrayBusyError,
@@ -74,41 +65,41 @@ from mdcluster.md.driver import (
     SyncStep,
 )
 from mdcluster.md.plan import BeforeRun
-from mdcluster.members.members import Proved
-from mdcluster.runtime.executor import Executor
-from mdcluster.runtime.standing import UNCLEAN
-from mdcluster.workers import AccessLateError
+from mdcluster.members.members import VerifyResult
+from mdcluster.runtime.effects.array_records import UNCLEAN_STOP_MESSAGE
+from mdcluster.runtime.effects.executor import Executor
+from mdcluster.workers import IoTimeoutError
 
 ARRAY, DEVICE = ArrayId("array"), DeviceId("device")
-LIFE = Life(NodeId("node"), "boot")
+INCARNATION = Incarnation(NodeId("node"), "boot")
 LIMIT_S = 60
 GOOD = MemberStatus(DEVICE, 0, True, False, False, 0)
 STATUS = ArrayStatus(ARRAY, (GOOD,), False, True, 0, 0, 0, None, 0, 0, 2, 64, 64)
 STATE = ArrayState(
-    ARRAY, "demo", 1, 0, 0, 2, 2048, 128, (), None, None, 0, (), (LIFE,), True, 1, 1, 2
+    ARRAY, "demo", 1, 0, 0, 2, 2048, 128, (), None, None, 0, (), (INCARNATION,), True, 1, 1, 2
 )
 
 
 class FakeDriver:
-    """A driver that records its calls. A call named in `gates` blocks until its event is set."""
+    """A driver that records its calls. A call named in `blockers` blocks until its event is set."""
 
     def __init__(self) -> None:
         self.calls: list[str] = []
-        self.gates: dict[str, asyncio.Event] = {}
+        self.blockers: dict[str, asyncio.Event] = {}
         self.errors: dict[str, MdclusterError] = {}
-        self.now = STATUS
+        self.current_status = STATUS
         self.running = True
         self.stops_clean = True
-        self.waits_for = ""
-        self.said: dict[str, tuple[object, ...]] = {}  # the last arguments of each call
+        self.reshape_refusal = ""
+        self.last_args: dict[str, tuple[object, ...]] = {}  # the last arguments of each call
         self.listener: DriverEvents | None = None
         self.changed = asyncio.Event()
 
     async def _call(self, name: str) -> None:
         self.calls.append(name)
         self.changed.set()
-        if name in self.gates:
-            await self.gates[name].wait()
+        if name in self.blockers:
+            await self.blockers[name].wait()
         if name in self.errors:
             raise self.errors[name]
 
@@ -118,7 +109,7 @@ class FakeDriver:
 
         async def call(*args: object, **options: object) -> None:
             await self._call(name)
-            self.said[name] = args[1:]
+            self.last_args[name] = args[1:]
 
         return call
 
@@ -132,19 +123,19 @@ class FakeDriver:
         return SyncStep(hi_sectors, 8, 8, hi_sectors)
 
     async def stop_sync(self, array: ArrayId) -> None:
-        if "limit_sync" in self.gates:
+        if "limit_sync" in self.blockers:
             self.errors["limit_sync"] = DriverError("the sync was stopped")
-            self.gates["limit_sync"].set()
+            self.blockers["limit_sync"].set()
         await self._call("stop_sync")
 
     def status(self, array: ArrayId) -> ArrayStatus:
-        return self.now
+        return self.current_status
 
     def arrays(self) -> tuple[ArrayId, ...]:
         return (ARRAY,) if self.running else ()
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
-        return self.waits_for if reshape else ""
+        return self.reshape_refusal if reshape else ""
 
     def write_count(self, array):
         return None
@@ -162,10 +153,10 @@ class FakeMembers:
     def __init__(self) -> None:
         self.error: Exception | None = None
 
-    async def prepare(self, claims: Sequence[Claim], *, named: bool) -> Proved:
+    async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool) -> VerifyResult:
         if self.error is not None:
             raise self.error
-        return Proved("")
+        return VerifyResult("")
 
     def state(self, array: ArrayId) -> ArrayState:
         return STATE
@@ -200,13 +191,13 @@ class FakeArrays:
 
 class FakeFencing:
     def __init__(self) -> None:
-        self.asked = 0
-        self.let = asyncio.Event()
+        self.calls = 0
+        self.proceed = asyncio.Event()
 
-    async def fence(self, ask: Fence) -> Fenced | FenceWaits:
-        self.asked += 1
-        await self.let.wait()
-        return Fenced(ask.life, "seen", ask.heard_ms)
+    async def fence(self, ask: Fence) -> Fenced | FencePending:
+        self.calls += 1
+        await self.proceed.wait()
+        return Fenced(ask.incarnation, "seen", ask.last_request_ms)
 
 
 class FakeGatedDriver(FakeDriver):
@@ -231,8 +222,8 @@ class Rig:
         self.fencing = FakeFencing()
         self.members = FakeMembers()
         self.events: list[Event] = []
-        self.broken: list[BaseException] = []
-        self.then: dict[Event, Effect] = {}  # the core's immediate response to an event
+        self.fatal_errors: list[BaseException] = []
+        self.responses: dict[Event, Effect] = {}  # the core's immediate response to an event
         self._changed = self.driver.changed
         self.executor = Executor(
             self.driver,  # type: ignore[arg-type]
@@ -240,34 +231,34 @@ class Rig:
             FakeArrays(self.driver),
             self.fencing,
             self._feed,
-            self._break,
+            self._on_fatal_error,
         )
 
     def _feed(self, event: Event) -> None:
         self.events.append(event)
         self._changed.set()
-        if event in self.then:
-            self.executor.start(self.then[event])
+        if event in self.responses:
+            self.executor.start(self.responses[event])
 
     def start(self, *effects: Effect) -> None:
         for effect in effects:
             self.executor.start(effect)
 
-    async def until(self, *events: Event) -> None:
-        await self.when(lambda: all(event in self.events for event in events))
+    async def wait_for_events(self, *events: Event) -> None:
+        await self.wait_until(lambda: all(event in self.events for event in events))
 
-    async def when(self, happened: Callable[[], bool]) -> None:
+    async def wait_until(self, happened: Callable[[], bool]) -> None:
         async with asyncio.timeout(LIMIT_S):
             while not happened():
                 self._changed.clear()
                 await self._changed.wait()
 
-    def _break(self, error: BaseException) -> None:
-        self.broken.append(error)
+    def _on_fatal_error(self, error: BaseException) -> None:
+        self.fatal_errors.append(error)
         self._changed.set()
 
-    def gate(self, name: str) -> asyncio.Event:
-        return self.driver.gates.setdefault(name, asyncio.Event())
+    def block_call(self, name: str) -> asyncio.Event:
+        return self.driver.blockers.setdefault(name, asyncio.Event())
 
 
 @pytest.fixture
@@ -275,38 +266,40 @@ async def rig() -> AsyncIterator[Rig]:
     made = Rig()
     yield made
     await made.executor.close()
-    assert made.broken == []
+    assert made.fatal_errors == []
 
 
 def apply(seq: int) -> tuple[Apply, Applied]:
-    stamp = Stamp(1, seq)
-    return Apply(Entry(ARRAY, stamp, STATE)), Applied(ARRAY, stamp, "")
+    version = CommitVersion(1, seq)
+    return Apply(Entry(ARRAY, version, STATE)), Applied(ARRAY, version, "")
 
 
 async def test_error_gates_close_and_are_released_ahead_of_the_queue():
     rig = Rig(FakeGatedDriver())
-    let, (first, _), (second, applied) = rig.gate("apply"), apply(2), apply(4)
+    let, (first, _), (second, applied) = rig.block_call("apply"), apply(2), apply(4)
     rig.start(first, second)
     assert rig.driver.calls == ["committed"] * 2
-    rig.start(Unblock(ARRAY, (DEVICE,)))
-    await rig.when(lambda: "release_gates" in rig.driver.calls)
+    rig.start(UnblockMembers(ARRAY, (DEVICE,)))
+    await rig.wait_until(lambda: "release_gates" in rig.driver.calls)
     assert "unblock" not in rig.driver.calls
     let.set()
-    await rig.until(applied)
+    await rig.wait_for_events(applied)
     assert "add_gates" in rig.driver.calls
     await rig.executor.close()
 
 
 async def test_effects_of_an_array_run_one_after_the_other(rig: Rig) -> None:
-    let = rig.gate("apply")
+    let = rig.block_call("apply")
     first, applied = apply(2)
-    rig.start(first, Unblock(ARRAY, (DEVICE,)), SampleStates(ARRAY), Activate(ARRAY))
-    sampled = Sampled(ARRAY, True, "")
+    rig.start(
+        first, UnblockMembers(ARRAY, (DEVICE,)), SampleMemberStates(ARRAY), ResumeWrites(ARRAY)
+    )
+    sampled = MemberStatesSampled(ARRAY, True, "")
     second, then = apply(4)
     rig.start(second)
     assert rig.events == []
     let.set()
-    await rig.until(then)
+    await rig.wait_for_events(then)
     assert rig.driver.calls == ["apply", "unblock", "activate", "apply"]
     assert rig.events == [applied, sampled, then]
 
@@ -314,82 +307,87 @@ async def test_effects_of_an_array_run_one_after_the_other(rig: Rig) -> None:
 @pytest.mark.parametrize(
     ("effect", "call"),
     [
-        (Unblock(ARRAY, (DEVICE,)), "unblock"),
-        (Activate(ARRAY), "activate"),
+        (UnblockMembers(ARRAY, (DEVICE,)), "unblock"),
+        (ResumeWrites(ARRAY), "activate"),
         (PinReads(ARRAY, False), "pin_reads"),
     ],
 )
-async def test_what_lets_writes_go_is_asked_of_md_until_it_is_done(
+async def test_effects_that_resume_writes_are_retried_while_md_is_slow(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, effect: Effect, call: str
 ) -> None:
     """The core does not repeat these effects, so the executor must retry while md is slow."""
-    monkeypatch.setattr("mdcluster.runtime.executor.INSIST_MIN_S", 0.001)
-    rig.driver.errors[call] = AccessLateError("an earlier access has not returned yet")
-    rig.start(effect, SampleStates(ARRAY))
-    await rig.when(lambda: rig.driver.calls.count(call) > 2)
+    monkeypatch.setattr("mdcluster.runtime.effects.executor.RETRY_MIN_S", 0.001)
+    rig.driver.errors[call] = IoTimeoutError("an earlier access has not returned yet")
+    rig.start(effect, SampleMemberStates(ARRAY))
+    await rig.wait_until(lambda: rig.driver.calls.count(call) > 2)
     assert rig.events == []
     del rig.driver.errors[call]
-    await rig.until(Sampled(ARRAY, True, ""))
+    await rig.wait_for_events(MemberStatesSampled(ARRAY, True, ""))
     rig.driver.errors[call] = DriverError("md refuses")  # a permanent error is not retried
-    rig.start(effect, SampleStates(ARRAY))
-    await rig.when(lambda: len(rig.events) == 2)
+    rig.start(effect, SampleMemberStates(ARRAY))
+    await rig.wait_until(lambda: len(rig.events) == 2)
 
 
-async def test_an_apply_does_not_wait_for_a_hold_that_drains(rig: Rig) -> None:
-    let = rig.gate("hold")
+async def test_an_apply_does_not_wait_for_a_draining_suspension(rig: Rig) -> None:
+    let = rig.block_call("hold")
     effect, applied = apply(2)
-    rig.start(HoldRange(ARRAY, 0, 8), effect)
-    await rig.until(applied)
+    rig.start(SetSuspendedRange(ARRAY, 0, 8), effect)
+    await rig.wait_for_events(applied)
     let.set()
-    await rig.until(Held(ARRAY, 0, 8, True, ""))
+    await rig.wait_for_events(RangeSuspended(ARRAY, 0, 8, True, ""))
 
 
-async def test_a_hold_that_waited_through_a_restart_is_not_applied(rig):
+async def test_a_suspension_that_waited_through_a_restart_is_not_applied(rig):
     effect, applied = apply(2)
     rig.start(effect)
-    await rig.until(applied)
-    let = rig.gate("hold")
-    rig.start(HoldRange(ARRAY, 0, 8), HoldRange(ARRAY, 0, 16))
-    await rig.when(lambda: "hold" in rig.driver.calls)
+    await rig.wait_for_events(applied)
+    let = rig.block_call("hold")
+    rig.start(SetSuspendedRange(ARRAY, 0, 8), SetSuspendedRange(ARRAY, 0, 16))
+    await rig.wait_until(lambda: "hold" in rig.driver.calls)
     rig.start(LeaveArray(ARRAY))
-    await rig.until(ArrayLeft(ARRAY, True))
+    await rig.wait_for_events(ArrayLeft(ARRAY, True))
     rig.driver.running = True
     let.set()
-    await rig.until(Held(ARRAY, 0, 16, False, "the array was restarted"))
-    assert rig.driver.said["hold"] == (0, 8)
+    await rig.wait_for_events(RangeSuspended(ARRAY, 0, 16, False, "the array was restarted"))
+    assert rig.driver.last_args["hold"] == (0, 8)
 
 
-async def test_a_hold_over_a_failed_write_is_not_clean(rig: Rig) -> None:
-    rig.driver.now = replace(STATUS, write_pending=True)
-    rig.start(HoldRange(ARRAY, 0, 8))
-    await rig.until(Held(ARRAY, 0, 8, False, ""))
+async def test_a_suspension_over_a_failed_write_is_not_clean(rig: Rig) -> None:
+    rig.driver.current_status = replace(STATUS, write_pending=True)
+    rig.start(SetSuspendedRange(ARRAY, 0, 8))
+    await rig.wait_for_events(RangeSuspended(ARRAY, 0, 8, False, ""))
 
 
 @pytest.mark.parametrize(("busy_looks", "clean"), [(2, True), (100, False)])
-async def test_a_hold_waits_briefly_for_the_thread_that_it_woke(rig, busy_looks, clean):
+async def test_a_suspension_waits_briefly_for_the_raid_thread(rig, busy_looks, clean):
     statuses = iter([replace(STATUS, thread_idle=False)] * busy_looks)
     rig.driver.status = lambda _: next(statuses, STATUS)
-    rig.start(HoldRange(ARRAY, 0, 8))
-    await rig.until(Held(ARRAY, 0, 8, clean, ""))
+    rig.start(SetSuspendedRange(ARRAY, 0, 8))
+    await rig.wait_for_events(RangeSuspended(ARRAY, 0, 8, clean, ""))
 
 
-async def test_a_hold_that_never_returns_is_a_hang(rig: Rig) -> None:
+async def test_a_suspension_that_never_returns_is_a_hang(rig: Rig) -> None:
     rig.driver.errors["hold"] = HungError("md is stuck")
-    rig.start(HoldRange(ARRAY, 0, 8))
-    await rig.until(Held(ARRAY, 0, 8, False, "md is stuck", hung=True))
+    rig.start(SetSuspendedRange(ARRAY, 0, 8))
+    await rig.wait_for_events(RangeSuspended(ARRAY, 0, 8, False, "md is stuck", hung=True))
 
 
-async def test_an_array_that_does_not_run_here_holds_anything(rig: Rig) -> None:
+async def test_suspending_an_array_that_does_not_run_here_succeeds(rig: Rig) -> None:
     rig.driver.running = False
-    rig.start(HoldRange(ARRAY, 0, 8), SampleStates(ARRAY))
-    await rig.until(Held(ARRAY, 0, 8, True, ""), Sampled(ARRAY, True, ""))
+    rig.start(SetSuspendedRange(ARRAY, 0, 8), SampleMemberStates(ARRAY))
+    await rig.wait_for_events(
+        RangeSuspended(ARRAY, 0, 8, True, ""), MemberStatesSampled(ARRAY, True, "")
+    )
     assert rig.driver.calls == []
 
 
 @pytest.mark.parametrize(
     ("status", "clean"),
     [
-        (replace(STATUS, write_pending=True), True),  # the `Activate` that follows ends this state
+        (
+            replace(STATUS, write_pending=True),
+            True,
+        ),  # the `ResumeWrites` that follows ends this state
         (replace(STATUS, writes_in_flight=1), False),
         (replace(STATUS, thread_idle=False), False),
         (replace(STATUS, members=(replace(GOOD, blocked=True, faulty=True),)), False),
@@ -398,30 +396,30 @@ async def test_an_array_that_does_not_run_here_holds_anything(rig: Rig) -> None:
     ],
 )
 async def test_samples(rig: Rig, status: ArrayStatus, clean: bool) -> None:
-    rig.driver.now = status
-    rig.start(SampleStates(ARRAY))
-    await rig.when(lambda: bool(rig.events))
+    rig.driver.current_status = status
+    rig.start(SampleMemberStates(ARRAY))
+    await rig.wait_until(lambda: bool(rig.events))
     (event,) = rig.events
-    assert isinstance(event, Sampled)
+    assert isinstance(event, MemberStatesSampled)
     assert event.clean is clean
     assert bool(event.what) is not clean
 
 
-async def test_copying_holds_up_nothing_and_a_stop_comes_after_its_last_word(rig: Rig) -> None:
-    rig.gate("limit_sync")
+async def test_a_copy_blocks_nothing_and_reports_before_its_stop(rig: Rig) -> None:
+    rig.block_call("limit_sync")
     effect, applied = apply(2)
     sync = StartSync(ARRAY, 7, SyncKind.RESYNC, 0)
     rig.start(sync, LimitSync(ARRAY, 7, 64), LimitSync(ARRAY, 7, 128), effect)
-    await rig.until(applied)
-    await rig.when(lambda: "limit_sync" in rig.driver.calls)
+    await rig.wait_for_events(applied)
+    await rig.wait_until(lambda: "limit_sync" in rig.driver.calls)
     rig.start(StopSync(ARRAY, 7))
-    await rig.until(SyncStopped(ARRAY, 7))
+    await rig.wait_for_events(SyncStopped(ARRAY, 7))
     stopped = SyncReached(ARRAY, 7, 0, 0, 0, 0, "the sync was stopped")
     assert rig.events == [applied, stopped, SyncStopped(ARRAY, 7)]
     assert rig.driver.calls.count("limit_sync") == 1
 
 
-async def test_copying_that_waits_for_a_release_does_not_keep_that_back(
+async def test_a_copy_that_waits_for_an_unblock_does_not_delay_it(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """To suspend local writes, the copy may need a failed write to be unblocked first."""
@@ -430,42 +428,42 @@ async def test_copying_that_waits_for_a_release_does_not_keep_that_back(
         rig.driver.calls.append("stop_sync")
 
     monkeypatch.setattr(rig.driver, "stop_sync", stop_sync)
-    released = rig.gate("limit_sync")
+    released = rig.block_call("limit_sync")
     rig.start(StartSync(ARRAY, 7, SyncKind.BITMAP, 0), LimitSync(ARRAY, 7, 64))
-    await rig.when(lambda: "limit_sync" in rig.driver.calls)
-    rig.start(StopSync(ARRAY, 7), Unblock(ARRAY, (DEVICE,)), Activate(ARRAY))
-    await rig.when(lambda: "activate" in rig.driver.calls)
+    await rig.wait_until(lambda: "limit_sync" in rig.driver.calls)
+    rig.start(StopSync(ARRAY, 7), UnblockMembers(ARRAY, (DEVICE,)), ResumeWrites(ARRAY))
+    await rig.wait_until(lambda: "activate" in rig.driver.calls)
     rig.start(StartSync(ARRAY, 8, SyncKind.BITMAP, 0))
     assert rig.events == []
     released.set()
-    await rig.when(lambda: rig.driver.calls.count("start_sync") == 2)
+    await rig.wait_until(lambda: rig.driver.calls.count("start_sync") == 2)
     assert rig.events == [SyncReached(ARRAY, 7, 64, 8, 8, 64, ""), SyncStopped(ARRAY, 7)]
 
 
-async def test_a_window_that_was_copied_is_told(rig: Rig) -> None:
+async def test_a_copied_window_is_reported(rig: Rig) -> None:
     rig.start(StartSync(ARRAY, 7, SyncKind.RESYNC, 0), LimitSync(ARRAY, 7, 64))
-    await rig.until(SyncReached(ARRAY, 7, 64, 8, 8, 64, ""))
+    await rig.wait_for_events(SyncReached(ARRAY, 7, 64, 8, 8, 64, ""))
 
 
-async def test_bits_that_cannot_be_set_are_told(rig: Rig) -> None:
+async def test_an_error_in_setting_bits_is_reported(rig: Rig) -> None:
     rig.start(SetBits(ARRAY, 7, 0, 64))
-    await rig.until(BitsSet(ARRAY, 7, 64, ""))
+    await rig.wait_for_events(BitsSet(ARRAY, 7, 64, ""))
     rig.driver.errors["set_bits"] = DriverError("write error")
     rig.start(SetBits(ARRAY, 8, 0, 64))
-    await rig.until(BitsSet(ARRAY, 8, 0, "write error"))
+    await rig.wait_for_events(BitsSet(ARRAY, 8, 0, "write error"))
 
 
-async def test_hold_all_is_at_once_and_covers_what_starts_later(rig: Rig) -> None:
-    let = rig.gate("apply")
+async def test_suspend_all_is_immediate_and_covers_arrays_started_later(rig: Rig) -> None:
+    let = rig.block_call("apply")
     effect, applied = apply(2)
-    rig.start(effect, HoldAll(True))
-    await rig.when(lambda: "hold_all" in rig.driver.calls)
+    rig.start(effect, SuspendAllWrites(True))
+    await rig.wait_until(lambda: "hold_all" in rig.driver.calls)
     assert rig.events == []
     rig.driver.running = False
     let.set()
-    await rig.until(applied)
+    await rig.wait_for_events(applied)
     assert rig.driver.calls == ["apply", "hold_all", "pin_reads", "hold", "hold_all"]
-    assert rig.driver.said["hold_all"] == (True,)
+    assert rig.driver.last_args["hold_all"] == (True,)
 
 
 # --- arrays inherited from an earlier daemon ---------------------------------------------------
@@ -478,7 +476,7 @@ def inherit(rig: Rig) -> None:
         FakeArrays(rig.driver),
         rig.fencing,
         rig._feed,
-        rig._break,
+        rig._on_fatal_error,
         inherited=(ARRAY,),
     )
 
@@ -486,46 +484,46 @@ def inherit(rig: Rig) -> None:
 async def test_nothing_is_applied_to_an_inherited_array_while_md_may_still_copy(rig: Rig) -> None:
     """After the apply, other nodes may write to the range that md was copying."""
     inherit(rig)
-    still = rig.gate("stop_sync")
+    still = rig.block_call("stop_sync")
     first, applied = apply(2)
     rig.start(first)
-    await rig.when(lambda: "stop_sync" in rig.driver.calls)
+    await rig.wait_until(lambda: "stop_sync" in rig.driver.calls)
     assert rig.events == [] and "apply" not in rig.driver.calls
     still.set()
-    await rig.until(applied)
+    await rig.wait_for_events(applied)
     second, applied = apply(4)
     rig.start(second)
-    await rig.until(applied)
+    await rig.wait_for_events(applied)
     assert rig.driver.calls.count("stop_sync") == 1
 
 
-async def test_an_inherited_array_is_held_whole_until_it_is_told_otherwise(rig: Rig) -> None:
+async def test_an_inherited_array_is_wholly_suspended_until_a_range_is_set(rig: Rig) -> None:
     inherit(rig)
     first, applied = apply(2)
-    effect, prepared = stopping()
+    effect, prepared = prepare_stop()
     rig.start(first, effect)
-    await rig.until(applied, prepared)
+    await rig.wait_for_events(applied, prepared)
     rig.start(ForgetPrepared(OP))
-    await rig.when(lambda: "hold_all" in rig.driver.calls)
-    assert rig.driver.said["hold"] == (0, STATE.size_sectors)
+    await rig.wait_until(lambda: "hold_all" in rig.driver.calls)
+    assert rig.driver.last_args["hold"] == (0, STATE.size_sectors)
     assert "activate" not in rig.driver.calls
-    rig.start(HoldRange(ARRAY, 0, 0), stopping(OP + 1)[0])
-    await rig.until(Held(ARRAY, 0, 0, True, ""), stopping(OP + 1)[1])
+    rig.start(SetSuspendedRange(ARRAY, 0, 0), prepare_stop(OP + 1)[0])
+    await rig.wait_for_events(RangeSuspended(ARRAY, 0, 0, True, ""), prepare_stop(OP + 1)[1])
     rig.driver.calls.clear()
     rig.start(ForgetPrepared(OP + 1))
-    await rig.when(lambda: "hold_all" in rig.driver.calls)
-    assert rig.driver.said["hold"] == (0, 0)
+    await rig.wait_until(lambda: "hold_all" in rig.driver.calls)
+    assert rig.driver.last_args["hold"] == (0, 0)
 
 
-async def test_what_is_not_to_be_left_by_force_is_kept_while_in_use(rig: Rig) -> None:
+async def test_an_unforced_leave_keeps_an_array_that_is_in_use(rig: Rig) -> None:
     await run_an_array(rig)
     rig.driver.errors["leave if not in use"] = ArrayBusyError("2 clients")
     rig.start(LeaveArray(ARRAY, force=False))
-    await rig.until(ArrayKept(ARRAY, "2 clients"))
+    await rig.wait_for_events(ArrayInUse(ARRAY, "2 clients"))
     assert rig.driver.running
     del rig.driver.errors["leave if not in use"]
     rig.start(LeaveArray(ARRAY, force=False))
-    await rig.until(ArrayLeft(ARRAY, True))
+    await rig.wait_for_events(ArrayLeft(ARRAY, True))
 
 
 # --- prepared stops and their cancellation -----------------------------------------------------
@@ -534,138 +532,138 @@ OP = (1 << 32) + 7
 """A round number of the writer of term 1. The upper 32 bits are the term."""
 
 
-def stopping(op: int = OP) -> tuple[PrepareDevices, Prepared]:
+def prepare_stop(op: int = OP) -> tuple[PrepareDevices, Prepared]:
     return PrepareDevices(op, ARRAY, (), True), Prepared(op, "", (), ())
 
 
 async def run_an_array(rig: Rig) -> None:
     rig.driver.running = False
     effect, applied = apply(2)
-    rig.start(effect, Activate(ARRAY))
-    await rig.until(applied)
-    await rig.when(lambda: "activate" in rig.driver.calls)
+    rig.start(effect, ResumeWrites(ARRAY))
+    await rig.wait_for_events(applied)
+    await rig.wait_until(lambda: "activate" in rig.driver.calls)
     rig.driver.calls.clear()
-    rig.driver.said.clear()
+    rig.driver.last_args.clear()
 
 
 async def test_an_array_in_use_is_not_prepared_for_its_stop(rig: Rig) -> None:
     await run_an_array(rig)
     rig.driver.errors["stop"] = ArrayBusyError("2 clients")
-    rig.start(stopping()[0])
-    await rig.until(Prepared(OP, "2 clients", (), ()))
+    rig.start(prepare_stop()[0])
+    await rig.wait_for_events(Prepared(OP, "2 clients", (), ()))
     assert rig.driver.running
-    rig.start(ForgetPrepared(OP), SampleStates(ARRAY))
-    await rig.until(Sampled(ARRAY, True, ""))
+    rig.start(ForgetPrepared(OP), SampleMemberStates(ARRAY))
+    await rig.wait_for_events(MemberStatesSampled(ARRAY, True, ""))
     assert rig.driver.calls == ["stop"]
 
 
 async def test_a_prepared_stop_stops_and_its_commit_finds_that_done(rig: Rig) -> None:
     await run_an_array(rig)
-    effect, prepared = stopping()
+    effect, prepared = prepare_stop()
     rig.start(effect)
-    await rig.until(prepared)
+    await rig.wait_for_events(prepared)
     assert not rig.driver.running
-    stamp = Stamp(1, 4)
-    rig.start(Apply(Entry(ARRAY, stamp, replace(STATE, running=(), active=False))))
-    await rig.until(Applied(ARRAY, stamp, ""))
-    rig.start(ForgetPrepared(OP), SampleStates(ARRAY))  # a committed stop cannot be cancelled
-    await rig.until(Sampled(ARRAY, True, ""))
+    version = CommitVersion(1, 4)
+    rig.start(Apply(Entry(ARRAY, version, replace(STATE, running=(), active=False))))
+    await rig.wait_for_events(Applied(ARRAY, version, ""))
+    rig.start(ForgetPrepared(OP), SampleMemberStates(ARRAY))  # a committed stop cannot be cancelled
+    await rig.wait_for_events(MemberStatesSampled(ARRAY, True, ""))
     assert rig.driver.calls == ["stop", "apply"]
 
 
-async def test_what_was_prepared_in_vain_goes_on_as_it_was(rig: Rig) -> None:
+async def test_a_cancelled_stop_restores_the_array(rig: Rig) -> None:
     await run_an_array(rig)
-    rig.start(PinReads(ARRAY, False), HoldRange(ARRAY, 0, 8))
-    effect, prepared = stopping()
+    rig.start(PinReads(ARRAY, False), SetSuspendedRange(ARRAY, 0, 8))
+    effect, prepared = prepare_stop()
     rig.start(effect)
-    await rig.until(prepared)
-    rig.start(HoldRange(ARRAY, 8, 16), HoldAll(True))
-    await rig.until(Held(ARRAY, 8, 16, True, ""))
+    await rig.wait_for_events(prepared)
+    rig.start(SetSuspendedRange(ARRAY, 8, 16), SuspendAllWrites(True))
+    await rig.wait_for_events(RangeSuspended(ARRAY, 8, 16, True, ""))
     rig.driver.calls.clear()
     rig.start(ForgetPrepared(OP))
-    await rig.when(lambda: "activate" in rig.driver.calls)
+    await rig.wait_until(lambda: "activate" in rig.driver.calls)
     assert rig.driver.calls == ["apply", "pin_reads", "hold", "hold_all", "activate"]
-    said = {name: rig.driver.said[name] for name in ("pin_reads", "hold", "hold_all")}
+    said = {name: rig.driver.last_args[name] for name in ("pin_reads", "hold", "hold_all")}
     assert said == {"pin_reads": (False,), "hold": (8, 16), "hold_all": (True,)}
 
 
-async def test_two_prepared_stops_are_both_to_be_forgotten(rig: Rig) -> None:
+async def test_two_prepared_stops_must_both_be_cancelled(rig: Rig) -> None:
     await run_an_array(rig)
     for op in (OP, OP + 1):
-        effect, prepared = stopping(op)
+        effect, prepared = prepare_stop(op)
         rig.start(effect, effect)
-        await rig.until(prepared)
-    rig.start(ForgetPrepared(OP), SampleStates(ARRAY))
-    await rig.until(Sampled(ARRAY, True, ""))
+        await rig.wait_for_events(prepared)
+    rig.start(ForgetPrepared(OP), SampleMemberStates(ARRAY))
+    await rig.wait_for_events(MemberStatesSampled(ARRAY, True, ""))
     assert rig.driver.calls == ["stop"]
     rig.start(ForgetPrepared(OP + 1))
-    await rig.when(lambda: rig.driver.running)
+    await rig.wait_until(lambda: rig.driver.running)
 
 
-async def test_a_late_state_does_not_start_what_its_writer_is_stopping(rig: Rig) -> None:
+async def test_a_late_commit_does_not_start_an_array_that_is_being_stopped(rig: Rig) -> None:
     await run_an_array(rig)
-    effect, prepared = stopping()
+    effect, prepared = prepare_stop()
     rig.start(effect)
-    await rig.until(prepared)
+    await rig.wait_for_events(prepared)
     member = Member(DEVICE, 0, 0, MemberState.IN_SYNC, 0, 2048)
     for seq, state in ((4, MemberState.IN_SYNC), (6, MemberState.FAULTY)):
         now = replace(STATE, members=(replace(member, state=state),))
-        rig.start(Apply(Entry(ARRAY, Stamp(1, seq), now)))
-        await rig.until(Applied(ARRAY, Stamp(1, seq), ""))
+        rig.start(Apply(Entry(ARRAY, CommitVersion(1, seq), now)))
+        await rig.wait_for_events(Applied(ARRAY, CommitVersion(1, seq), ""))
     assert rig.driver.calls == ["stop"]
     rig.start(ForgetPrepared(OP))
-    await rig.when(lambda: rig.driver.running)
-    rig.start(SampleStates(ARRAY))
-    await rig.until(Sampled(ARRAY, True, ""))
+    await rig.wait_until(lambda: rig.driver.running)
+    rig.start(SampleMemberStates(ARRAY))
+    await rig.wait_for_events(MemberStatesSampled(ARRAY, True, ""))
     assert "activate" not in rig.driver.calls  # writes stay blocked after a member failure
 
 
 async def test_a_new_writer_that_lists_it_starts_it_again(rig: Rig) -> None:
     await run_an_array(rig)
-    effect, prepared = stopping()
+    effect, prepared = prepare_stop()
     rig.start(effect)
-    await rig.until(prepared)
-    stamp = Stamp(2, 2)
-    rig.start(Apply(Entry(ARRAY, stamp, STATE)))
-    await rig.until(Applied(ARRAY, stamp, ""))
+    await rig.wait_for_events(prepared)
+    version = CommitVersion(2, 2)
+    rig.start(Apply(Entry(ARRAY, version, STATE)))
+    await rig.wait_for_events(Applied(ARRAY, version, ""))
     assert rig.driver.running
     assert rig.driver.calls[-1] == "activate"
 
 
-async def test_a_start_after_the_stop_is_no_late_state(rig: Rig) -> None:
+async def test_a_start_round_after_the_stop_starts_the_array(rig: Rig) -> None:
     await run_an_array(rig)
-    effect, prepared = stopping()
+    effect, prepared = prepare_stop()
     opening = PrepareDevices(OP + 1, ARRAY, (), False)
     rig.start(effect, opening)
-    await rig.until(prepared, Prepared(OP + 1, "", (), ()))
+    await rig.wait_for_events(prepared, Prepared(OP + 1, "", (), ()))
     second, applied = apply(6)
     rig.start(second)
-    await rig.until(applied)
+    await rig.wait_for_events(applied)
     assert rig.driver.running
 
 
-async def test_no_other_shape_while_a_member_keeps_md_waiting(rig: Rig) -> None:
+async def test_a_reshape_is_refused_while_a_member_failure_is_pending(rig: Rig) -> None:
     """A committed reshape would deadlock: it waits for a failed write that waits for its apply."""
     await run_an_array(rig)
-    rig.driver.waits_for = "the failure of /dev/b is pending"
+    rig.driver.reshape_refusal = "the failure of /dev/b is pending"
     rig.start(PrepareDevices(OP, ARRAY, (), stopping=False))
-    await rig.until(Prepared(OP, rig.driver.waits_for, (), ()))
+    await rig.wait_for_events(Prepared(OP, rig.driver.reshape_refusal, (), ()))
 
 
-async def test_what_cannot_be_set_up_again_is_tried_again(
+async def test_restoring_the_array_after_a_cancelled_stop_is_retried(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mdcluster.runtime.standing.AGAIN_MIN_S", 0.01)
+    monkeypatch.setattr("mdcluster.runtime.effects.array_records.RETRY_MIN_S", 0.01)
     await run_an_array(rig)
-    effect, prepared = stopping()
+    effect, prepared = prepare_stop()
     rig.start(effect)
-    await rig.until(prepared)
+    await rig.wait_for_events(prepared)
     rig.driver.errors["apply"] = DriverError("not found")
     rig.start(ForgetPrepared(OP))
-    await rig.when(lambda: rig.driver.calls.count("apply") == 2)
+    await rig.wait_until(lambda: rig.driver.calls.count("apply") == 2)
     assert not rig.driver.running
     del rig.driver.errors["apply"]
-    await rig.when(lambda: rig.driver.running)
+    await rig.wait_until(lambda: rig.driver.running)
 
 
 async def test_an_unclean_stop_is_refused_until_the_array_is_left(rig: Rig) -> None:
@@ -673,103 +671,107 @@ async def test_an_unclean_stop_is_refused_until_the_array_is_left(rig: Rig) -> N
     rig.driver.stops_clean = False
     for op in (OP, OP + 1):
         effect, applied = apply(op - OP + 8)
-        rig.start(replace(stopping()[0], op=op), ForgetPrepared(op), effect)
-        await rig.until(StoppedUncleanly(ARRAY), Prepared(op, UNCLEAN, (), ()), applied)
+        rig.start(replace(prepare_stop()[0], op=op), ForgetPrepared(op), effect)
+        await rig.wait_for_events(
+            StoppedUncleanly(ARRAY), Prepared(op, UNCLEAN_STOP_MESSAGE, (), ()), applied
+        )
         assert not rig.driver.running
         rig.driver.stops_clean = True
     rig.start(LeaveArray(ARRAY))
-    await rig.until(ArrayLeft(ARRAY, False))
+    await rig.wait_for_events(ArrayLeft(ARRAY, False))
 
 
-async def test_what_was_left_is_not_set_up_again(rig: Rig) -> None:
+async def test_a_cancelled_stop_does_not_restore_an_array_that_was_left(rig: Rig) -> None:
     await run_an_array(rig)
-    effect, prepared = stopping()
+    effect, prepared = prepare_stop()
     rig.start(effect)
-    await rig.until(prepared)
-    rig.start(LeaveArray(ARRAY), ForgetPrepared(OP), SampleStates(ARRAY))
-    await rig.until(ArrayLeft(ARRAY, True), Sampled(ARRAY, True, ""))
+    await rig.wait_for_events(prepared)
+    rig.start(LeaveArray(ARRAY), ForgetPrepared(OP), SampleMemberStates(ARRAY))
+    await rig.wait_for_events(ArrayLeft(ARRAY, True), MemberStatesSampled(ARRAY, True, ""))
     assert rig.driver.calls == ["stop", "leave"]
     effect2, applied = apply(8)
     rig.start(effect2)
-    await rig.until(applied)
-    assert rig.driver.said["hold"] == (0, 0)
+    await rig.wait_for_events(applied)
+    assert rig.driver.last_args["hold"] == (0, 0)
     assert "activate" not in rig.driver.calls
 
 
 # --- completion events, also after errors ------------------------------------------------------
 
 
-async def test_a_sync_that_did_not_begin_is_told_by_the_first_limit(rig: Rig) -> None:
+async def test_a_failed_sync_start_is_reported_by_the_first_limit(rig: Rig) -> None:
     rig.driver.errors["start_sync"] = DriverError("another one is running")
     rig.start(StartSync(ARRAY, 7, SyncKind.RESYNC, 0), LimitSync(ARRAY, 7, 64))
-    await rig.until(SyncReached(ARRAY, 7, 0, 0, 0, 0, "another one is running"))
+    await rig.wait_for_events(SyncReached(ARRAY, 7, 0, 0, 0, 0, "another one is running"))
     del rig.driver.errors["start_sync"]
     rig.start(StopSync(ARRAY, 7), StartSync(ARRAY, 8, SyncKind.RESYNC, 0), LimitSync(ARRAY, 8, 64))
-    await rig.until(SyncReached(ARRAY, 8, 64, 8, 8, 64, ""))
+    await rig.wait_for_events(SyncReached(ARRAY, 8, 64, 8, 8, 64, ""))
     assert rig.events.count(SyncStopped(ARRAY, 7)) == 1
 
 
 async def test_a_sync_that_does_not_stop_is_asked_until_it_does(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mdcluster.runtime.executor.STOP_AGAIN_MIN_S", 0.01)
+    monkeypatch.setattr("mdcluster.runtime.effects.executor.STOP_RETRY_MIN_S", 0.01)
     rig.driver.errors["stop_sync"] = DriverError("busy")
     rig.start(StopSync(ARRAY, 7))
-    await rig.when(lambda: rig.driver.calls.count("stop_sync") == 3)
+    await rig.wait_until(lambda: rig.driver.calls.count("stop_sync") == 3)
     assert rig.events == []
     del rig.driver.errors["stop_sync"]
-    await rig.until(SyncStopped(ARRAY, 7))
+    await rig.wait_for_events(SyncStopped(ARRAY, 7))
     rig.driver.running = False
     rig.start(StopSync(ARRAY, 9))
-    await rig.until(SyncStopped(ARRAY, 9))
+    await rig.wait_for_events(SyncStopped(ARRAY, 9))
     assert len(rig.events) == 2
 
 
 async def test_an_md_that_never_stops_copying_is_a_hang(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mdcluster.runtime.executor.STOP_AGAIN_MIN_S", 0.01)
+    monkeypatch.setattr("mdcluster.runtime.effects.executor.STOP_RETRY_MIN_S", 0.01)
     rig.driver.errors["stop_sync"] = HungError("md is stuck")
     rig.start(StopSync(ARRAY, 7))
-    await rig.when(lambda: rig.driver.calls.count("stop_sync") == 3)
-    assert rig.events == [Held(ARRAY, 0, 0, False, "md is stuck", hung=True)]
+    await rig.wait_until(lambda: rig.driver.calls.count("stop_sync") == 3)
+    assert rig.events == [RangeSuspended(ARRAY, 0, 0, False, "md is stuck", hung=True)]
 
 
 @pytest.mark.parametrize("error", [OSError(5, "broken"), DriverError("broken"), TimeoutError()])
-async def test_work_on_members_has_one_answer_whatever_happens(rig: Rig, error: Exception) -> None:
+async def test_member_io_has_exactly_one_completion_after_any_error(
+    rig: Rig, error: Exception
+) -> None:
     rig.members.error = error
-    entry = Entry(ARRAY, Stamp(1, 2), STATE)
+    entry = Entry(ARRAY, CommitVersion(1, 2), STATE)
     rig.start(
         WriteSuperblocks(entry),
         WriteNonces(3, ARRAY, (), False),
         DropNonces(3),
-        ZeroSlot(ARRAY, LIFE, 1),
+        ZeroSlot(ARRAY, INCARNATION, 1),
         ProbeMember(4, ARRAY, DEVICE),
         PrepareDevices(5, ARRAY, (), False),
-        Fence(LIFE, "n", 7, NEVER),
+        Fence(INCARNATION, "n", 7, NEVER),
     )
-    await rig.when(lambda: len(rig.events) == 5)
+    await rig.wait_until(lambda: len(rig.events) == 5)
     why = str(error) or "TimeoutError"
-    assert SuperblocksWritten(ARRAY, Stamp(1, 2), (), (), why) in rig.events
+    assert SuperblocksWritten(ARRAY, CommitVersion(1, 2), (), (), why) in rig.events
     assert NoncesWritten(3, why, ()) in rig.events
-    assert SlotZeroed(ARRAY, LIFE, why) in rig.events
+    assert SlotZeroed(ARRAY, INCARNATION, why) in rig.events
     assert Probed(4, why) in rig.events
     assert Prepared(5, why, (), ()) in rig.events
 
 
-async def test_fencing_of_a_life_is_under_way_once(rig: Rig) -> None:
-    rig.start(Fence(LIFE, "n", 7, NEVER), Fence(LIFE, "n", 9, NEVER))
-    rig.fencing.let.set()
-    await rig.until(Fenced(LIFE, "seen", 7))
-    assert rig.fencing.asked == 1
+async def test_concurrent_fence_requests_run_only_one_fence(rig: Rig) -> None:
+    rig.start(Fence(INCARNATION, "n", 7, NEVER), Fence(INCARNATION, "n", 9, NEVER))
+    rig.fencing.proceed.set()
+    await rig.wait_for_events(Fenced(INCARNATION, "seen", 7))
+    assert rig.fencing.calls == 1
 
 
-async def test_the_core_may_ask_again_as_soon_as_it_hears_of_a_fencing(rig: Rig) -> None:
+async def test_a_fence_can_be_requested_again_from_its_completion(rig: Rig) -> None:
     """If the node answered during the fence and fell silent again, the core needs a new fence."""
-    rig.then[Fenced(LIFE, "seen", 7)] = Fence(LIFE, "n", 9, NEVER)
-    rig.fencing.let.set()
-    rig.start(Fence(LIFE, "n", 7, NEVER))
-    await rig.until(Fenced(LIFE, "seen", 9))
+    rig.responses[Fenced(INCARNATION, "seen", 7)] = Fence(INCARNATION, "n", 9, NEVER)
+    rig.fencing.proceed.set()
+    rig.start(Fence(INCARNATION, "n", 7, NEVER))
+    await rig.wait_for_events(Fenced(INCARNATION, "seen", 9))
 
 
 async def test_failures_of_members_come_from_the_driver(rig: Rig) -> None:
@@ -778,12 +780,12 @@ async def test_failures_of_members_come_from_the_driver(rig: Rig) -> None:
     assert rig.events == [MemberFailed(ARRAY, DEVICE, "write error")]
 
 
-async def test_what_nobody_foresaw_is_handed_to_the_owner(rig: Rig) -> None:
+async def test_an_unexpected_exception_is_fatal(rig: Rig) -> None:
     rig.driver.errors["apply"] = DriverError("not found")
     rig.start(apply(2)[0])
-    await rig.until(Applied(ARRAY, Stamp(1, 2), "not found"))
+    await rig.wait_for_events(Applied(ARRAY, CommitVersion(1, 2), "not found"))
     bug = ValueError("bug")
     rig.driver.errors["apply"] = bug  # type: ignore[assignment]
     rig.start(apply(4)[0])
-    await rig.when(lambda: bool(rig.broken))
-    assert rig.broken.pop() is bug
+    await rig.wait_until(lambda: bool(rig.fatal_errors))
+    assert rig.fatal_errors.pop() is bug

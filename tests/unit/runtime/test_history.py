@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.history import PAGE_MAX, TEXT_MAX, HistoryData, HistoryEntry
-from mdcluster.control.protocol import LINE_MAX_BYTES, Reply, State, encode
+from mdcluster.control.protocol import LINE_MAX_BYTES, Reply, ReplyState, encode
 from mdcluster.runtime import history
 from mdcluster.runtime.history import History
 
@@ -20,12 +20,12 @@ def opened(path: Path) -> History:
 
 def everything(one: History) -> list[HistoryEntry]:
     found: list[HistoryEntry] = []
-    while page := one.after(found[-1].number if found else 0).entries:
+    while page := one.entries_after(found[-1].number if found else 0).entries:
         found += page
     return found
 
 
-def test_it_is_there_again_after_a_restart(tmp_path: Path) -> None:
+def test_the_history_survives_a_restart(tmp_path: Path) -> None:
     first = opened(tmp_path)
     first.publish("node_up", time="T", on="a", node="b", node_uuid="nb", name="b")
     first.publish(
@@ -35,7 +35,7 @@ def test_it_is_there_again_after_a_restart(tmp_path: Path) -> None:
     again = opened(tmp_path)
     again.publish("refused", time="T", on="a", change="StopArray", why="in use")
     again.close()
-    assert opened(tmp_path).after(0) == HistoryData(
+    assert opened(tmp_path).entries_after(0) == HistoryData(
         (
             HistoryEntry(1, "T", "a", "node_up", TERM, node="b"),
             HistoryEntry(2, "T", "a", "changed", 3, "r", "u", by="x@a", text="w"),
@@ -46,7 +46,7 @@ def test_it_is_there_again_after_a_restart(tmp_path: Path) -> None:
     )
 
 
-def test_kinds_that_come_often_are_left_to_the_stream(tmp_path: Path) -> None:
+def test_frequent_events_are_not_stored(tmp_path: Path) -> None:
     one = opened(tmp_path)
     assert not one.wanted("sync_moved") and not one.wanted("committed")
     assert one.wanted("changed")
@@ -63,12 +63,12 @@ def test_the_oldest_goes_when_the_files_are_full(
     assert len(everything(one)) == 60
     sizes = [(tmp_path / name).stat().st_size for name in ("history", "history.old")]
     assert all(0 < size <= 2000 for size in sizes)
-    again = opened(tmp_path).after(0)
+    again = opened(tmp_path).entries_after(0)
     assert 1 < again.first < 60 == again.last
     assert [entry.number for entry in again.entries] == list(range(again.first, 61))
 
 
-def test_what_cannot_be_read_is_left_out(tmp_path: Path) -> None:
+def test_unreadable_lines_are_skipped(tmp_path: Path) -> None:
     one = opened(tmp_path)
     for node in "abc":
         one.publish("node_up", on="a", node=node)
@@ -81,14 +81,14 @@ def test_what_cannot_be_read_is_left_out(tmp_path: Path) -> None:
         b"\n".join([lines[0].strip(), *junk, lines[2].strip()]) + b"\n" + lines[1][:20]
     )
     again = opened(tmp_path)
-    assert [entry.node for entry in again.after(0).entries] == ["a", "c"]
-    assert again.after(0).last == 3
+    assert [entry.node for entry in again.entries_after(0).entries] == ["a", "c"]
+    assert again.entries_after(0).last == 3
     again.publish("node_up", on="a", node="d")  # the entry is appended after a truncated line
     again.close()
-    assert [entry.node for entry in opened(tmp_path).after(0).entries] == ["a", "c", "d"]
+    assert [entry.node for entry in opened(tmp_path).entries_after(0).entries] == ["a", "c", "d"]
 
 
-def test_a_directory_that_takes_nothing_costs_the_restart_only(
+def test_an_unwritable_file_keeps_the_history_in_memory(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / "history").mkdir()
@@ -97,11 +97,11 @@ def test_a_directory_that_takes_nothing_costs_the_restart_only(
         for node in "abc":
             one.publish("node_up", on="a", node=node)
         one.close()
-    assert len(one.after(0).entries) == 3
+    assert len(one.entries_after(0).entries) == 3
     assert caplog.text.count("cannot be written") == 1
 
 
-def test_the_same_again_and_again_is_kept_once(tmp_path: Path) -> None:
+def test_repeated_events_are_stored_once(tmp_path: Path) -> None:
     one = opened(tmp_path)
     for number in range(5):
         one.publish("waiting", on="a", array="r", why=f"{number} ms: node c")
@@ -117,9 +117,9 @@ def test_an_answer_is_never_too_long(tmp_path: Path) -> None:
     for _ in range(2 * PAGE_MAX):
         one.publish("apply_failed", on="a", array="r" * 32, why="\x1b" * 4 * TEXT_MAX, term=1)
         one.publish("node_up", on="a", name="x", why="\x1b" * 4 * TEXT_MAX)
-    page = one.after(0)
+    page = one.entries_after(0)
     assert len(page.entries) == PAGE_MAX
-    assert len(encode(Reply(1, State.DONE, "", page))) < LINE_MAX_BYTES
+    assert len(encode(Reply(1, ReplyState.DONE, "", page))) < LINE_MAX_BYTES
     assert len(everything(one)) > 2 * PAGE_MAX
 
 

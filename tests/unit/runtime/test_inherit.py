@@ -10,24 +10,26 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.config.settings import Driver, Paths, Settings
-from mdcluster.core.events import ShutdownAsked
-from mdcluster.core.model import ArrayId, ArrayState, DeviceId, FailMember, MemberState
-from mdcluster.core.waits import Cause
-from mdcluster.gate import Gate
+from mdcluster.config.settings import DriverSettings, Paths, Settings
+from mdcluster.core.events import ShutdownRequested
+from mdcluster.core.model.array import ArrayState, MemberState
+from mdcluster.core.model.changes import FailMember
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.waits import WaitCause
 from mdcluster.md.driver import DriverError
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Direction, Faults, Purpose
+from mdcluster.md.faults import Direction, FaultInjector, Purpose
 from mdcluster.md.nbd.protocol import NbdError
-from mdcluster.md.open import Md, kernel_boot_id, open_md
-from mdcluster.runtime.local import LocalArrays
+from mdcluster.md.open import OpenedDriver, kernel_boot_id, open_driver
+from mdcluster.runtime.effects.local_arrays import LocalArrays
+from mdcluster.write_gate import WriteGate
 from tests.nbd_client import NbdClient
-from tests.unit.md.port_suite import until
-from tests.unit.members.kit import ARRAY, LIVES, after, creation, device
-from tests.unit.runtime.test_single_node import BLOCK, PATIENCE_S, TIMING, Alone, write
+from tests.unit.md.driver_suite import wait_until
+from tests.unit.members.kit import ARRAY, INCARNATIONS, create_request, device, state_after
+from tests.unit.runtime.test_single_node import BLOCK, TIMEOUT_S, TIMING, SingleNode, write
 
 
-class Outliving(EmbeddedDriver):
+class PersistentDriver(EmbeddedDriver):
     """An embedded driver whose arrays outlive the daemon, as the kernel driver's arrays do."""
 
     @property
@@ -59,26 +61,29 @@ class Boot:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.faults = Faults()
-        self.md = Outliving(
-            folder, Gate().check, write_deadline_ms=TIMING.write_deadline_ms, faults=self.faults
+        self.faults = FaultInjector()
+        self.md = PersistentDriver(
+            folder,
+            WriteGate().check,
+            write_deadline_ms=TIMING.write_deadline_ms,
+            injector=self.faults,
         )
-        self.daemon: Alone | None = None
+        self.daemon: SingleNode | None = None
         self.client: NbdClient | None = None
 
-    async def start(self) -> Alone:
+    async def start(self) -> SingleNode:
         inherited = await self.md.inherit(())
-        self.daemon = Alone(self.folder, self.md, inherited)
+        self.daemon = SingleNode(self.folder, self.md, inherited)
         await self.daemon.__aenter__()
         self.md.tell_again()
         return self.daemon
 
-    async def die(self) -> None:
+    async def kill_daemon(self) -> None:
         assert self.daemon is not None
         await self.daemon.__aexit__()
         self.daemon = None
 
-    async def held(self, block: int) -> "asyncio.Task[None]":
+    async def start_suspended_write(self, block: int) -> "asyncio.Task[None]":
         """Start a write to `block`, assert that md suspends it, and return its task."""
         assert self.client is not None
         task = asyncio.create_task(write(self.client, block, b"h"))
@@ -90,7 +95,7 @@ class Boot:
         if self.client is not None:
             await self.client.close()
         if self.daemon is not None:
-            await self.die()
+            await self.kill_daemon()
         await EmbeddedDriver.close(self.md)
 
 
@@ -109,13 +114,13 @@ async def boot(tmp_path: Path) -> AsyncIterator[Boot]:
 
 async def test_writes_go_on_while_the_daemon_is_away_and_after_it_is_back(boot: Boot) -> None:
     assert boot.client is not None
-    await boot.die()
+    await boot.kill_daemon()
     await write(boot.client, 1, b"b")
     assert await boot.md.inherit(()) == (ARRAY,)
-    held = await boot.held(2)
+    held = await boot.start_suspended_write(2)
     daemon = await boot.start()
-    await asyncio.wait_for(held, PATIENCE_S)
-    await daemon.released()
+    await asyncio.wait_for(held, TIMEOUT_S)
+    await daemon.wait_unblocked()
     assert daemon.on_disk(0, 2) == daemon.on_disk(1, 2) == b"h" * BLOCK
     assert daemon.node.replica.catching_up == []
 
@@ -123,65 +128,67 @@ async def test_writes_go_on_while_the_daemon_is_away_and_after_it_is_back(boot: 
 async def test_a_failure_while_the_daemon_is_away_is_committed_by_the_next(boot: Boot) -> None:
     daemon = boot.daemon
     assert daemon is not None and boot.client is not None
-    await boot.die()
+    await boot.kill_daemon()
     boot.faults.fail(daemon.images[1], Direction.WRITE, purpose=Purpose.DATA)
     held = asyncio.create_task(write(boot.client, 3, b"x"))
-    await until(lambda: any(m.blocked for m in boot.md.status(ARRAY).members))
+    await wait_until(lambda: any(m.blocked for m in boot.md.status(ARRAY).members))
     daemon = await boot.start()
-    await asyncio.wait_for(held, PATIENCE_S)
+    await asyncio.wait_for(held, TIMEOUT_S)
     assert daemon.state_of(1) is MemberState.FAULTY
     assert daemon.on_disk(0, 3) == b"x" * BLOCK
 
 
-async def test_changes_go_on_under_ids_of_their_own(boot: Boot) -> None:
+async def test_a_restarted_daemon_uses_new_proposal_ids(boot: Boot) -> None:
     """A restarted daemon has the same incarnation, but must not reuse earlier proposal IDs."""
     for number in range(2):
-        await boot.die()
+        await boot.kill_daemon()
         daemon = await boot.start()
-        await until(lambda d=daemon: not d.node.replica.catching_up)  # type: ignore[misc]
+        await wait_until(lambda d=daemon: not d.node.replica.catching_up)  # type: ignore[misc]
         change = FailMember(ARRAY, device(1), f"try {number}")
         daemon.node.departures.propose_failure(ARRAY, device(1), change.why)
-        await until(lambda d=daemon: not d.node.asks.pending)  # type: ignore[misc]
+        await wait_until(lambda d=daemon: not d.node.proposer.pending)  # type: ignore[misc]
         assert daemon.state_of(1) is MemberState.FAULTY
 
 
-async def test_an_orderly_stop_leaves_running_what_is_in_use(boot: Boot) -> None:
+async def test_a_clean_shutdown_leaves_busy_arrays_running(boot: Boot) -> None:
     daemon = boot.daemon
     assert daemon is not None and boot.client is not None
-    daemon.runtime.feed(ShutdownAsked())
-    await asyncio.wait_for(daemon.runtime.ended.wait(), PATIENCE_S)
-    assert daemon.runtime.stopped_in_order and daemon.runtime.left_running == (ARRAY,)
+    daemon.runtime.feed(ShutdownRequested())
+    await asyncio.wait_for(daemon.runtime.ended.wait(), TIMEOUT_S)
+    assert daemon.runtime.stopped_cleanly and daemon.runtime.left_running == (ARRAY,)
     assert not daemon.gate.is_open
-    await boot.die()
+    await boot.kill_daemon()
     await write(boot.client, 4, b"d")
     assert boot.md.arrays() == (ARRAY,)
 
 
-async def test_an_orderly_stop_ends_what_is_not_in_use(boot: Boot) -> None:
+async def test_a_clean_shutdown_stops_unused_arrays(boot: Boot) -> None:
     daemon = boot.daemon
     assert daemon is not None and boot.client is not None
     await boot.client.close()
-    await until(lambda: boot.md.status(ARRAY).openers == 0)
-    daemon.runtime.feed(ShutdownAsked())
-    await asyncio.wait_for(daemon.runtime.ended.wait(), PATIENCE_S)
-    assert daemon.runtime.stopped_in_order and daemon.runtime.left_running == ()
+    await wait_until(lambda: boot.md.status(ARRAY).openers == 0)
+    daemon.runtime.feed(ShutdownRequested())
+    await asyncio.wait_for(daemon.runtime.ended.wait(), TIMEOUT_S)
+    assert daemon.runtime.stopped_cleanly and daemon.runtime.left_running == ()
     assert boot.md.arrays() == ()
 
 
-async def test_what_no_commit_is_about_stays_held_and_is_told(boot: Boot, tmp_path: Path) -> None:
-    await boot.die()
+async def test_an_unknown_inherited_array_stays_suspended_and_is_reported(
+    boot: Boot, tmp_path: Path
+) -> None:
+    await boot.kill_daemon()
     (tmp_path / "other").mkdir()
-    boot.daemon = Alone(boot.folder, boot.md, await boot.md.inherit(()), state="other")
+    boot.daemon = SingleNode(boot.folder, boot.md, await boot.md.inherit(()), state="other")
     await boot.daemon.__aenter__()
-    held = await boot.held(5)
+    held = await boot.start_suspended_write(5)
     (told,) = [wait for wait in boot.daemon.node.view().waiting if wait.key == ARRAY]
-    assert told.cause is Cause.UNKNOWN and "mdadm --stop" in told.ends
+    assert told.cause is WaitCause.UNKNOWN and "mdadm --stop" in told.ends_when
     await EmbeddedDriver.close(boot.md)
     with pytest.raises(NbdError):  # closing the driver disconnected the client
         await held
 
 
-class Slots:
+class FakeMembers:
     """A fake of the member I/O that records which bitmap slots the node clears."""
 
     def __init__(self) -> None:
@@ -199,10 +206,10 @@ class Slots:
 async def test_a_slot_is_cleared_only_if_it_was_given_to_this_very_process(
     tmp_path: Path, known: bool, cleared: list[int]
 ) -> None:
-    state, slots = after(None, creation("a", "b"), runners=LIVES), Slots()
-    driver = EmbeddedDriver(tmp_path, Gate().check)
+    state, slots = state_after(None, create_request("a", "b"), runners=INCARNATIONS), FakeMembers()
+    driver = EmbeddedDriver(tmp_path, WriteGate().check)
     arrays = LocalArrays(
-        LIVES[0],
+        INCARNATIONS[0],
         driver,
         slots,  # type: ignore[arg-type]
         known=(state,) if known else (),
@@ -212,18 +219,18 @@ async def test_a_slot_is_cleared_only_if_it_was_given_to_this_very_process(
     assert slots.cleared == cleared
 
 
-def opened(folder: Path, kind: str) -> Md:
+def opened(folder: Path, kind: str) -> OpenedDriver:
     paths = Paths(run_dir=folder, nbd_dir=folder / "nbd")
-    return open_md(Settings(driver=Driver(kind=kind), paths=paths), Gate().check)
+    return open_driver(Settings(driver=DriverSettings(kind=kind), paths=paths), WriteGate().check)
 
 
-def test_each_process_of_the_embedded_driver_is_a_life(tmp_path: Path) -> None:
+def test_each_process_of_the_embedded_driver_is_a_incarnation(tmp_path: Path) -> None:
     assert opened(tmp_path, "embedded").boot_id != opened(tmp_path, "embedded").boot_id
     assert not opened(tmp_path, "embedded").driver.outlives_daemon
     assert (tmp_path / "nbd").stat().st_mode & 0o777 == 0o700
 
 
-def test_a_life_of_the_kernels_md_is_a_boot(tmp_path: Path) -> None:
+def test_a_incarnation_of_the_kernels_md_is_a_boot(tmp_path: Path) -> None:
     one, two = opened(tmp_path, "kernel"), opened(tmp_path, "kernel")
     assert one.boot_id == two.boot_id == kernel_boot_id()
     assert one.driver.outlives_daemon

@@ -2,16 +2,16 @@
 
 from dataclasses import replace
 
-from mdcluster.control.arrays import Waiting
-from mdcluster.control.protocol import LINE_MAX_BYTES, Reply, State, encode
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.control.protocol import LINE_MAX_BYTES, Reply, ReplyState, encode
 from mdcluster.control.status import WhyData
 from mdcluster.control.verbs import Scope
-from mdcluster.core.model import ARRAYS_MAX
-from mdcluster.core.rules.capacity import CLUSTER_MEMBERS_MAX
-from mdcluster.requests import views
-from mdcluster.requests.mdstat_rows import MdstatRows
-from mdcluster.requests.speed import Speeds
-from mdcluster.runtime.inquiry import merged
+from mdcluster.core.model.ids import ARRAYS_MAX
+from mdcluster.core.rules.cluster.capacity import CLUSTER_MEMBERS_MAX
+from mdcluster.runtime.wait_exchange import merge_waits
+from mdcluster.status import views
+from mdcluster.status.mdstat_rows import MdstatRows
+from mdcluster.status.speed import SyncSpeeds
 from tests.unit.core.test_many_arrays import World
 from tests.unit.runtime import test_sizes as sizes
 
@@ -21,28 +21,29 @@ def test_mdstat_fits_in_a_reply():
     state = replace(state, members=state.members[: CLUSTER_MEMBERS_MAX // ARRAYS_MAX])
     states = tuple(replace(state, uuid=sizes.uuid(n)) for n in range(ARRAYS_MAX))
     view = replace(World(()).node.view(), states=states)
-    here = views.Here(0, {member.device: "/" * 160 for member in state.members})
+    here = views.LocalState(0, {member.device: "/" * 160 for member in state.members})
     assert (
-        len(encode(Reply(1, State.DONE, "", views.mdstat(view, here, Speeds())))) < LINE_MAX_BYTES
+        len(encode(Reply(1, ReplyState.DONE, "", views.mdstat(view, here, SyncSpeeds()))))
+        < LINE_MAX_BYTES
     )
 
 
 def test_why_fits_in_a_reply_and_keeps_the_rare_cause():
-    many = [Waiting(f"r{n}", "x" * 200, 0, "member", ("b",), "y" * 200) for n in range(6000)]
-    rare = Waiting("cluster", "no quorum", 0, "writer", (), "")
-    data = merged(WhyData((*many, rare), "a", "a"), {})
+    many = [WaitInfo(f"r{n}", "x" * 200, 0, "member", ("b",), "y" * 200) for n in range(6000)]
+    rare = WaitInfo("cluster", "no quorum", 0, "writer", (), "")
+    data = merge_waits(WhyData((*many, rare), "a", "a"), {})
     assert rare in data.waiting and len(data.waiting) > ARRAYS_MAX
-    assert len(encode(Reply(1, State.DONE, "", data))) < LINE_MAX_BYTES
+    assert len(encode(Reply(1, ReplyState.DONE, "", data))) < LINE_MAX_BYTES
 
 
-def test_kept_rows_follow_states_and_paths():
-    view, rows = World().node.view(), MdstatRows(Speeds())
+def test_cached_rows_follow_states_and_paths():
+    view, rows = World().node.view(), MdstatRows(SyncSpeeds())
     state = views.states_of(view)[0]
     changed = replace(view, states=(replace(state, readonly=True),))
     disk, untouched = state.members[0].device, []
     for now, paths in ((view, {}), (view, {disk: "/a"}), (changed, {disk: "/a"}), (changed, {})):
-        here = views.Here(0, paths)
+        here = views.LocalState(0, paths)
         data = rows.refresh(now, here, Scope.CLUSTER)
-        assert data == views.mdstat(now, here, Speeds())
+        assert data == views.mdstat(now, here, SyncSpeeds())
         untouched.append(data.arrays[1])
     assert untouched[0] is untouched[-1]

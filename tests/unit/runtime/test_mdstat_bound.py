@@ -7,22 +7,24 @@ import threading
 import pytest
 
 from mdcluster.control.arrays import MdstatData
-from mdcluster.control.mdstat import mdstat
-from mdcluster.daemon import mdstat as copies
+from mdcluster.control.mdstat_text import mdstat
+from mdcluster.daemon.mdstat import publisher as copies
 from tests.unit.control.samples import MDSTAT
 
-OURS = "{} : active raid1 sda[0]\n      8 blocks super external:mdcluster [1/1] [U]\n\n"
-HOSTS = "md0 : active raid1 sdb[0]\n      8 blocks super 1.2 [1/1] [U]\n\n"
+CLUSTER_ARRAY_TEXT = (
+    "{} : active raid1 sda[0]\n      8 blocks super external:mdcluster [1/1] [U]\n\n"
+)
+PLAIN_ARRAY_TEXT = "md0 : active raid1 sdb[0]\n      8 blocks super 1.2 [1/1] [U]\n\n"
 
 
 @pytest.mark.parametrize(
     ("kernel", "names"),
     [
         ("", ["md0"]),
-        (OURS.format("md0"), ["md0"]),
-        (OURS.format("md_0"), ["md_0"]),
-        (HOSTS, ["md0", "md_0"]),
-        (HOSTS + OURS.format("md_0"), ["md0", "md_0"]),
+        (CLUSTER_ARRAY_TEXT.format("md0"), ["md0"]),
+        (CLUSTER_ARRAY_TEXT.format("md_0"), ["md_0"]),
+        (PLAIN_ARRAY_TEXT, ["md0", "md_0"]),
+        (PLAIN_ARRAY_TEXT + CLUSTER_ARRAY_TEXT.format("md_0"), ["md0", "md_0"]),
     ],
 )
 def test_a_numbered_array_is_listed_once(kernel, names):
@@ -32,17 +34,19 @@ def test_a_numbered_array_is_listed_once(kernel, names):
 
 
 async def test_commits_wait_for_the_copy_unless_it_is_stalled(tmp_path, monkeypatch):
-    copy = copies.MdstatCopy(tmp_path, lambda: MdstatData((*copy.unreported,)), tmp_path / "proc")
+    copy = copies.MdstatCopy(
+        tmp_path, lambda: MdstatData((*copy.unreported_states,)), tmp_path / "proc"
+    )
     shown, hung = [], threading.Event()
-    monkeypatch.setattr(copies, "TICK_S", 60)
+    monkeypatch.setattr(copies, "REFRESH_S", 60)
     monkeypatch.setattr(copy, "_publish", lambda data: shown.append(data.arrays))
-    await asyncio.gather(copy.applied("a"), copy.applied("b"))
+    await asyncio.gather(copy.on_applied("a"), copy.on_applied("b"))
     assert shown == [("a", "b")]
 
     monkeypatch.setattr(copy, "_publish", lambda data: hung.wait(60))
-    monkeypatch.setattr(copies, "TICK_S", 0.01)
-    await copy.applied("c")
-    monkeypatch.setattr(copies, "TICK_S", 60)
-    await asyncio.wait_for(copy.applied("d"), 10)
+    monkeypatch.setattr(copies, "REFRESH_S", 0.01)
+    await copy.on_applied("c")
+    monkeypatch.setattr(copies, "REFRESH_S", 60)
+    await asyncio.wait_for(copy.on_applied("d"), 10)
     hung.set()
     await copy.close()

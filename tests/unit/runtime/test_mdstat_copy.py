@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.arrays import MdstatData
-from mdcluster.daemon import mdstat
-from mdcluster.daemon.overlay import Overlay
+from mdcluster.daemon.mdstat import publisher
+from mdcluster.daemon.mdstat.bind_mount import BindMount
 from mdcluster.runtime import observe
 from tests.unit.control.samples import MDSTAT
 
@@ -18,7 +18,7 @@ LIMIT_S = 20.0
 
 
 async def test_a_change_is_shown_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mdstat, "TICK_S", 3600.0)
+    monkeypatch.setattr(publisher, "REFRESH_S", 3600.0)
     file, data = tmp_path / "mdstat", MdstatData(())
 
     async def text_after(before):
@@ -28,19 +28,19 @@ async def test_a_change_is_shown_at_once(tmp_path: Path, monkeypatch: pytest.Mon
                     return text
                 await asyncio.sleep(0.01)
 
-    copy = mdstat.MdstatCopy(tmp_path, lambda: data)
+    copy = publisher.MdstatCopy(tmp_path, lambda: data)
     running = asyncio.create_task(copy.run())
     empty = await text_after("")
     assert "md_data" not in empty
     data = MDSTAT
-    observe.tell("changed", {})
+    observe.notify("changed", {})
     assert "md_data : active raid1" in await text_after(empty)
     running.cancel()
     await copy.close()
 
 
-async def test_what_is_asked_for_is_shown_before_it_is_said_to_be_done(tmp_path: Path) -> None:
-    copy = mdstat.MdstatCopy(tmp_path, lambda: MdstatData(()))
+async def test_show_writes_the_copy_before_it_returns(tmp_path: Path) -> None:
+    copy = publisher.MdstatCopy(tmp_path, lambda: MdstatData(()))
     await copy.show()
     assert (tmp_path / "mdstat").read_text().startswith("Personalities : ")
     await copy.close()
@@ -48,19 +48,19 @@ async def test_what_is_asked_for_is_shown_before_it_is_said_to_be_done(tmp_path:
     assert not (tmp_path / "mdstat").exists()
 
 
-async def test_what_is_being_written_at_the_end_does_not_stay(
+async def test_a_write_in_progress_at_close_leaves_no_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mdstat, "TICK_S", LIMIT_S)
-    begun, go_on, replace = threading.Event(), threading.Event(), mdstat._replace
+    monkeypatch.setattr(publisher, "REFRESH_S", LIMIT_S)
+    begun, go_on, replace = threading.Event(), threading.Event(), publisher._replace
 
     def slowly(path: Path, content: bytes) -> None:
         begun.set()
         assert go_on.wait(LIMIT_S)
         replace(path, content)
 
-    monkeypatch.setattr(mdstat, "_replace", slowly)
-    copy = mdstat.MdstatCopy(tmp_path, lambda: MdstatData(()))
+    monkeypatch.setattr(publisher, "_replace", slowly)
+    copy = publisher.MdstatCopy(tmp_path, lambda: MdstatData(()))
     running = asyncio.create_task(copy.run())
     assert await asyncio.to_thread(begun.wait, LIMIT_S)
     running.cancel()
@@ -70,13 +70,13 @@ async def test_what_is_being_written_at_the_end_does_not_stay(
 
 
 def test_the_mount_helper_is_awaited_whatever_the_number_of_open_files(tmp_path, monkeypatch):
-    monkeypatch.setattr("mdcluster.daemon.overlay.END_S", LIMIT_S)
+    monkeypatch.setattr("mdcluster.daemon.mdstat.bind_mount.CHILD_TIMEOUT_S", LIMIT_S)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(limits[1], 4096), limits[1]))
     many = [(tmp_path / "file").open("a") for _ in range(1024)]
-    bound = Overlay(tmp_path / "file", tmp_path / "target")
+    bound = BindMount(tmp_path / "file", tmp_path / "target")
     try:
-        bound.clear()
+        bound.start_child()
         helper, answered = bound._child, select.poll()
         assert helper.stdout.fileno() >= 1024  # select(2) cannot handle this descriptor
         answered.register(helper.stdout, select.POLLIN)

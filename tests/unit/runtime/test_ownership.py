@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster.members.errors import AdoptedError
-from mdcluster.runtime import ownership
-from mdcluster.runtime.ownership import OwnershipWatch
+from mdcluster.runtime.effects import header_poll
+from mdcluster.runtime.effects.header_poll import OwnershipWatch
 
 LIMIT_S = 30
 ARRAYS = [f"r{number}" for number in range(40)]
@@ -54,11 +54,11 @@ async def first_report(disks):
 
 @pytest.fixture(autouse=True)
 def quick_polls(monkeypatch):
-    monkeypatch.setattr(ownership, "POLL_S", 0.001)
+    monkeypatch.setattr(header_poll, "POLL_S", 0.001)
 
 
 async def test_one_thread_reads_every_member_in_turn(monkeypatch):
-    monkeypatch.setattr(ownership, "BATCH_MS", LIMIT_S * 1000)
+    monkeypatch.setattr(header_poll, "BATCH_MS", LIMIT_S * 1000)
     disks = Disks(adopted="r39b")
     assert await first_report(disks) == ("r39", "r39b is adopted")
     assert disks.read[:80] == [array + x for array in ARRAYS for x in "ab"]
@@ -80,7 +80,7 @@ async def test_only_a_source_of_a_sync_must_answer():
     disks = Disks(adopted=None, hung="r0a")
     watch, _ = watch_of(disks, deadline_ms=50)
     try:
-        assert await watch.overwritten("r0", ["r0a"]) == "r0a does not answer"
-        assert await watch.overwritten("r0") == ""
+        assert await watch.find_foreign_write("r0", ["r0a"]) == "r0a does not answer"
+        assert await watch.find_foreign_write("r0") == ""
     finally:
         disks.release.set()

@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 from functools import partial
 
-from mdcluster.runtime.queues import BURST_MAX, Queues
+from mdcluster.runtime.effects.work_queues import BURST_MAX, WorkQueues
 
 
 class Burst:
@@ -12,7 +12,7 @@ class Burst:
 
     def __init__(self):
         self.errors, self.started, self.turn = [], {}, 0
-        self.queues = Queues(self.errors.append)
+        self.queues = WorkQueues(self.errors.append)
         self.release = asyncio.Event()
 
     def put(self, keys):
@@ -49,7 +49,7 @@ async def test_a_few_start_at_once():
     await burst.queues.close()
 
 
-async def test_close_drops_what_waits_for_its_turn():
+async def test_close_drops_queued_work():
     burst = Burst()
     burst.put(range(128))
     await burst.spin(10)

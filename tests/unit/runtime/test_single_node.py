@@ -6,44 +6,33 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.effects import ForgetPrepared, HoldRange, PrepareDevices
-from mdcluster.core.events import Asked, Line, ShutdownAsked
-from mdcluster.core.model import (
-    CLUSTER_KEY,
-    ArrayId,
-    ArrayState,
-    BeginSync,
-    Change,
-    FailMember,
-    Life,
-    MemberState,
-    NodeId,
-    StartArray,
-    StopArray,
-    SyncKind,
-)
+from mdcluster.core.effects import ForgetPrepared, PrepareDevices, SetSuspendedRange
+from mdcluster.core.events import ChangeRequested, NodeSpec, ShutdownRequested
+from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
+from mdcluster.core.model.changes import BeginSync, Change, FailMember, StartArray, StopArray
+from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.fence.chain import FenceChain
-from mdcluster.gate import Gate, boottime_ms
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Direction, Faults, Purpose
+from mdcluster.md.faults import Direction, FaultInjector, Purpose
 from mdcluster.md.nbd.protocol import NbdError
-from mdcluster.members import Members
-from mdcluster.runtime.executor import Executor
-from mdcluster.runtime.local import LocalArrays
+from mdcluster.members import MemberDisks
+from mdcluster.runtime.effects.executor import Executor
+from mdcluster.runtime.effects.local_arrays import LocalArrays
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import Store
+from mdcluster.write_gate import WriteGate, boottime_ms
 from tests.nbd_client import NbdClient
-from tests.timings import short
-from tests.unit.md.port_suite import until
-from tests.unit.members.kit import ARRAY, creation, device, image
+from tests.timings import short_timing
+from tests.unit.md.driver_suite import wait_until
+from tests.unit.members.kit import ARRAY, create_request, device, image
 
 NODE = NodeId("00000000-0000-0000-0000-00000000000a")
-ME = Life(NODE, "00000000-0000-0000-0000-00000000000b")
-LINES = (Line("alone", False, 1),)
-PATIENCE_S = 60
+ME = Incarnation(NODE, "00000000-0000-0000-0000-00000000000b")
+LINES = (NodeSpec("alone", False, 1),)
+TIMEOUT_S = 60
 BLOCK = 4096
-TIMING = short(
+TIMING = short_timing(
     heartbeat_ms=40,
     lease_ms=400,
     election_min_ms=440,
@@ -62,7 +51,7 @@ class NoMesh:
         raise AssertionError(why)
 
 
-class Alone:
+class SingleNode:
     """A cluster of one voter, with everything but a network."""
 
     def __init__(
@@ -76,13 +65,16 @@ class Alone:
         self.folder = folder
         paths = [folder / f"disk{n}.img" for n in range(3)]
         self.images = [str(p) if p.exists() else image(folder, p.name) for p in paths]
-        self.faults = Faults()
-        self.gate = Gate()
+        self.faults = FaultInjector()
+        self.gate = WriteGate()
         self.driver = driver or EmbeddedDriver(
-            folder, self.gate.check, write_deadline_ms=TIMING.write_deadline_ms, faults=self.faults
+            folder,
+            self.gate.check,
+            write_deadline_ms=TIMING.write_deadline_ms,
+            injector=self.faults,
         )
         self.store = Store.open(folder / state, fresh=not any((folder / state).iterdir()))
-        memory = self.store.memory
+        memory = self.store.contents
         known = [r.entry.state for r in memory.entries.values()]
         self.node = Node(
             ME,
@@ -92,17 +84,17 @@ class Alone:
             "digest",
             1,
             spectator=False,
-            promise=memory.promise,
+            hard_state=memory.hard_state,
             entries=[record.entry for record in memory.entries.values()],
-            projected=memory.projected,
+            on_members=memory.on_members,
             cluster_name="lab",
             now_ms=boottime_ms(),
-            start=boottime_ms(),
+            start_number=boottime_ms(),
             inherited=inherited,
-            outlives=self.driver.outlives_daemon,
+            arrays_outlive_daemon=self.driver.outlives_daemon,
         )
-        self.members = Members(
-            NODE, self.gate, (f"{folder}/*.img",), TIMING, lambda: self.node.ledger.entries
+        self.members = MemberDisks(
+            NODE, self.gate, (f"{folder}/*.img",), TIMING, lambda: self.node.stable_state.entries
         )
         self.runtime = Runtime(ME, self.node, self.gate, self.store, retry_min_ms=1)
         self.executor = Executor(
@@ -120,11 +112,11 @@ class Alone:
             inherited=inherited,
         )
         self.runtime.attach(NoMesh(), self.executor)
-        self._asked = 0
+        self._proposal_count = 0
 
-    async def __aenter__(self) -> "Alone":
+    async def __aenter__(self) -> "SingleNode":
         self.runtime.start()
-        await until(lambda: self.node.election.ready)
+        await wait_until(lambda: self.node.election.ready)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -134,29 +126,29 @@ class Alone:
         self.store.close()
         assert self.runtime.fault is None
 
-    async def ask(self, change: Change) -> tuple[str, str]:
+    async def propose(self, change: Change) -> tuple[str, str]:
         """Propose `change`, and return the final state ("done" or "refused") and its text."""
-        self._asked += 1
+        self._proposal_count += 1
         answer: asyncio.Future[tuple[str, str]] = asyncio.get_running_loop().create_future()
-        proposal = f"proposal {self._asked}"
-        forget = self.runtime.ask(
-            Asked(proposal, change),
+        proposal = f"proposal {self._proposal_count}"
+        forget = self.runtime.submit(
+            ChangeRequested(proposal, change),
             lambda a: None if a.state == "waiting" else answer.set_result((a.state, a.text)),
         )
         try:
-            return await asyncio.wait_for(answer, PATIENCE_S)
+            return await asyncio.wait_for(answer, TIMEOUT_S)
         finally:
             forget()
 
     async def create(self) -> None:
-        change = creation(*self.images[:2], clean=True)
-        assert await self.ask(change) == ("done", "")
-        await self.released()
+        change = create_request(*self.images[:2], clean=True)
+        assert await self.propose(change) == ("done", "")
+        await self.wait_unblocked()
 
-    async def released(self) -> None:
+    async def wait_unblocked(self) -> None:
         """Wait until writes are unblocked for every applied commit, and md accepts writes."""
-        await until(lambda: self.node.replica.released == self.node.replica.applied)
-        await until(lambda: self.driver.status(ARRAY).clean)
+        await wait_until(lambda: self.node.replica.unblocked == self.node.replica.applied)
+        await wait_until(lambda: self.driver.status(ARRAY).clean)
 
     @property
     def state(self) -> ArrayState:
@@ -181,32 +173,34 @@ class Alone:
 
 
 @pytest.fixture
-async def alone(tmp_path: Path) -> AsyncIterator[Alone]:
+async def single_node(tmp_path: Path) -> AsyncIterator[SingleNode]:
     (tmp_path / "state").mkdir()
-    async with Alone(tmp_path) as lab:
+    async with SingleNode(tmp_path) as lab:
         yield lab
 
 
 async def write(client: NbdClient, block: int, letter: bytes) -> None:
-    await asyncio.wait_for(client.write(block * BLOCK, letter * BLOCK), PATIENCE_S)
+    await asyncio.wait_for(client.write(block * BLOCK, letter * BLOCK), TIMEOUT_S)
 
 
-async def test_a_started_array_writes_after_its_release(alone: Alone) -> None:
-    await alone.create()
-    client = await alone.client()
+async def test_a_started_array_accepts_writes_once_unblocked(single_node: SingleNode) -> None:
+    await single_node.create()
+    client = await single_node.client()
     await write(client, 0, b"a")
-    assert alone.on_disk(0, 0) == alone.on_disk(1, 0) == b"a" * BLOCK
+    assert single_node.on_disk(0, 0) == single_node.on_disk(1, 0) == b"a" * BLOCK
     await client.close()
 
 
-async def test_a_change_of_an_array_by_the_name_of_the_cluster_is_refused(alone: Alone) -> None:
+async def test_a_change_of_an_array_by_the_name_of_the_cluster_is_refused(
+    single_node: SingleNode,
+) -> None:
     change = BeginSync(ArrayId(CLUSTER_KEY), SyncKind.CHECK)
-    assert await alone.ask(change) == ("refused", "cluster is not an array")
+    assert await single_node.propose(change) == ("refused", "cluster is not an array")
 
 
-async def test_failing_a_good_member_by_command_lets_writes_go_on(alone: Alone) -> None:
-    await alone.create()
-    client = await alone.client()
+async def test_failing_a_good_member_by_command_lets_writes_go_on(single_node: SingleNode) -> None:
+    await single_node.create()
+    client = await single_node.client()
     ended = asyncio.Event()
     written = 0
 
@@ -217,92 +211,96 @@ async def test_failing_a_good_member_by_command_lets_writes_go_on(alone: Alone) 
             written += 1
 
     writing = asyncio.create_task(keep_writing())
-    await until(lambda: written > 10)
+    await wait_until(lambda: written > 10)
     fail = FailMember(ARRAY, device(1), "asked for", seen_by=None)
-    assert await alone.ask(fail) == ("done", "")
+    assert await single_node.propose(fail) == ("done", "")
     before = written
-    await until(lambda: written > before + 10)
+    await wait_until(lambda: written > before + 10)
     ended.set()
-    await asyncio.wait_for(writing, PATIENCE_S)
-    assert alone.state_of(1) is MemberState.FAULTY
+    await asyncio.wait_for(writing, TIMEOUT_S)
+    assert single_node.state_of(1) is MemberState.FAULTY
     for number in range(max(written - 64, 0), written):
         letter = b"%c" % (ord("a") + number % 26)
-        assert alone.on_disk(0, number % 64) == letter * BLOCK
+        assert single_node.on_disk(0, number % 64) == letter * BLOCK
     await client.close()
 
 
-async def test_a_write_over_a_failing_member_is_held_then_acknowledged(alone: Alone) -> None:
-    await alone.create()
-    client = await alone.client()
+async def test_a_write_to_a_failing_member_blocks_until_the_failure_is_committed(
+    single_node: SingleNode,
+) -> None:
+    await single_node.create()
+    client = await single_node.client()
     await write(client, 0, b"a")
     states: list[MemberState] = []
-    alone.faults.fail(alone.images[1], Direction.WRITE, purpose=Purpose.DATA)
+    single_node.faults.fail(single_node.images[1], Direction.WRITE, purpose=Purpose.DATA)
     held = asyncio.create_task(write(client, 0, b"b"))
-    held.add_done_callback(lambda _: states.append(alone.state_of(1)))
+    held.add_done_callback(lambda _: states.append(single_node.state_of(1)))
     await held
     assert states == [MemberState.FAULTY]  # the failure was applied before the write completed
-    assert alone.on_disk(0, 0) == b"b" * BLOCK
-    assert alone.on_disk(1, 0) == b"a" * BLOCK
+    assert single_node.on_disk(0, 0) == b"b" * BLOCK
+    assert single_node.on_disk(1, 0) == b"a" * BLOCK
     for _ in range(4):
         assert bytes(await client.read(0, BLOCK)) == b"b" * BLOCK
     await write(client, 1, b"c")
     await client.close()
 
 
-async def test_an_array_in_use_is_not_stopped_and_goes_on(alone: Alone) -> None:
-    await alone.create()
-    client = await alone.client()
-    state, text = await alone.ask(StopArray(ARRAY))
+async def test_an_array_in_use_is_not_stopped_and_goes_on(single_node: SingleNode) -> None:
+    await single_node.create()
+    client = await single_node.client()
+    state, text = await single_node.propose(StopArray(ARRAY))
     assert state == "refused" and "1 NBD client" in text
     await write(client, 0, b"a")
     await client.close()
-    await until(lambda: alone.driver.status(ARRAY).openers == 0)
-    assert await alone.ask(StopArray(ARRAY)) == ("done", "")
-    assert alone.driver.arrays() == ()
-    assert not (alone.folder / "data.sock").exists()
-    assert await alone.ask(StartArray(ARRAY)) == ("done", "")
-    await until(lambda: alone.driver.arrays() == (ARRAY,))
-    again = await alone.client()
+    await wait_until(lambda: single_node.driver.status(ARRAY).openers == 0)
+    assert await single_node.propose(StopArray(ARRAY)) == ("done", "")
+    assert single_node.driver.arrays() == ()
+    assert not (single_node.folder / "data.sock").exists()
+    assert await single_node.propose(StartArray(ARRAY)) == ("done", "")
+    await wait_until(lambda: single_node.driver.arrays() == (ARRAY,))
+    again = await single_node.client()
     assert bytes(await again.read(0, BLOCK)) == b"a" * BLOCK
     await write(again, 0, b"b")
     await again.close()
 
 
-async def test_a_stop_prepared_in_vain_loses_neither_holds_nor_writes(alone: Alone) -> None:
+async def test_a_cancelled_stop_loses_neither_suspended_ranges_nor_writes(
+    single_node: SingleNode,
+) -> None:
     """The test bypasses the core to play a writer whose stop another node has refused."""
-    await alone.create()
-    client = await alone.client()
+    await single_node.create()
+    client = await single_node.client()
     await write(client, 0, b"a")
     await client.close()
-    await until(lambda: alone.driver.status(ARRAY).openers == 0)
-    op = (alone.node.ledger.term << 32) + 1000
-    alone.executor.start(HoldRange(ARRAY, 0, 8))
-    alone.executor.start(PrepareDevices(op, ARRAY, (), stopping=True))
-    await until(lambda: alone.driver.arrays() == ())
-    assert not (alone.folder / "data.sock").exists()
-    alone.executor.start(ForgetPrepared(op))
-    await until((alone.folder / "data.sock").exists)
-    again = await alone.client()
+    await wait_until(lambda: single_node.driver.status(ARRAY).openers == 0)
+    op = (single_node.node.stable_state.term << 32) + 1000
+    single_node.executor.start(SetSuspendedRange(ARRAY, 0, 8))
+    single_node.executor.start(PrepareDevices(op, ARRAY, (), stopping=True))
+    await wait_until(lambda: single_node.driver.arrays() == ())
+    assert not (single_node.folder / "data.sock").exists()
+    single_node.executor.start(ForgetPrepared(op))
+    await wait_until((single_node.folder / "data.sock").exists)
+    again = await single_node.client()
     assert bytes(await again.read(0, BLOCK)) == b"a" * BLOCK
     held = asyncio.create_task(write(again, 0, b"b"))
     await write(again, 1, b"c")
     assert not held.done()
-    alone.executor.start(HoldRange(ARRAY, 0, 0))
+    single_node.executor.start(SetSuspendedRange(ARRAY, 0, 0))
     await held
-    assert alone.on_disk(0, 0) == alone.on_disk(1, 0) == b"b" * BLOCK
+    assert single_node.on_disk(0, 0) == single_node.on_disk(1, 0) == b"b" * BLOCK
     await again.close()
 
 
-async def test_an_orderly_end_cuts_clients_off(alone: Alone) -> None:
-    await alone.create()
-    client = await alone.client()
+async def test_a_clean_shutdown_disconnects_clients(single_node: SingleNode) -> None:
+    await single_node.create()
+    client = await single_node.client()
     await write(client, 0, b"a")
-    alone.runtime.feed(ShutdownAsked())
-    await asyncio.wait_for(alone.runtime.ended.wait(), PATIENCE_S)
-    assert alone.runtime.fault is None and alone.runtime.stopped_in_order
-    assert alone.driver.arrays() == ()
-    assert ME not in alone.node.ledger.entries[ARRAY].state.running  # type: ignore[union-attr]
+    single_node.runtime.feed(ShutdownRequested())
+    await asyncio.wait_for(single_node.runtime.ended.wait(), TIMEOUT_S)
+    assert single_node.runtime.fault is None and single_node.runtime.stopped_cleanly
+    assert single_node.driver.arrays() == ()
+    assert ME not in single_node.node.stable_state.entries[ARRAY].state.running  # type: ignore[union-attr]
     with pytest.raises(NbdError):
         await client.read(0, BLOCK)
     await client.close()
-    assert CLUSTER_KEY in alone.node.ledger.entries
+    assert CLUSTER_KEY in single_node.node.stable_state.entries

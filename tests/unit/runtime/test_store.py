@@ -11,22 +11,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.core.model import (
-    CLUSTER_KEY,
-    ZERO,
-    ClusterState,
-    Entry,
-    NodeId,
-    Promise,
-    Stamp,
-    Voter,
-)
+from mdcluster.core.model.cluster import ClusterState, Entry, HardState, Voter
+from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, NodeId
 from mdcluster.runtime import store as store_module
 from mdcluster.runtime.store import (
     HEAD,
     MAGIC,
     EntryRecord,
-    PromiseRecord,
+    HardStateRecord,
     Record,
     StartRecord,
     Store,
@@ -37,16 +29,18 @@ from mdcluster.version import VERSION
 NODE = NodeId("47f13322-d046-4f80-9f4e-7d71e8235954")
 
 
-def promise(term: int, voted_for: NodeId | None = None) -> PromiseRecord:
-    return PromiseRecord(Promise(term, voted_for))
+def hard_state_record(term: int, voted_for: NodeId | None = None) -> HardStateRecord:
+    return HardStateRecord(HardState(term, voted_for))
 
 
-def entry(term: int, seq: int, projected: Stamp = ZERO, name: str = "demo") -> EntryRecord:
+def entry(
+    term: int, seq: int, on_members: CommitVersion = ZERO_VERSION, name: str = "demo"
+) -> EntryRecord:
     state = ClusterState("u", name, (Voter("a", NODE),))
-    return EntryRecord(Entry(CLUSTER_KEY, Stamp(term, seq), state), projected)
+    return EntryRecord(Entry(CLUSTER_KEY, CommitVersion(term, seq), state), on_members)
 
 
-def filled(path: Path, *batches: list[Record]) -> bytes:
+def write_journal(path: Path, *batches: list[Record]) -> bytes:
     store = Store.open(path, fresh=True)
     for batch in batches:
         store.append(batch)
@@ -61,43 +55,43 @@ def reopened(path: Path) -> Store:
 
 
 def test_all_records_come_back(tmp_path: Path) -> None:
-    filled(
+    write_journal(
         tmp_path,
         [StartRecord(1, 500)],
-        [promise(3, NODE), entry(3, 2)],
-        [entry(3, 4, Stamp(3, 2)), promise(4)],
+        [hard_state_record(3, NODE), entry(3, 2)],
+        [entry(3, 4, CommitVersion(3, 2)), hard_state_record(4)],
     )
     store = reopened(tmp_path)
-    assert store.torn == ""
-    assert store.memory.promise == Promise(4, None)
-    assert store.memory.entries[CLUSTER_KEY] == entry(3, 4, Stamp(3, 2))
-    assert store.memory.projected == {CLUSTER_KEY: Stamp(3, 2)}
-    assert (store.memory.start.starts, store.lease_before_ms) == (1, 500)
+    assert store.torn_warning == ""
+    assert store.contents.hard_state == HardState(4, None)
+    assert store.contents.entries[CLUSTER_KEY] == entry(3, 4, CommitVersion(3, 2))
+    assert store.contents.on_members == {CLUSTER_KEY: CommitVersion(3, 2)}
+    assert (store.contents.start.start_count, store.previous_lease_ms) == (1, 500)
 
 
-def test_the_projected_stamp_never_goes_back(tmp_path: Path) -> None:
-    filled(tmp_path, [entry(1, 2, Stamp(1, 2))], [entry(1, 4, ZERO)])
-    assert reopened(tmp_path).memory.projected == {CLUSTER_KEY: Stamp(1, 2)}
+def test_the_version_on_members_never_decreases(tmp_path: Path) -> None:
+    write_journal(tmp_path, [entry(1, 2, CommitVersion(1, 2))], [entry(1, 4, ZERO_VERSION)])
+    assert reopened(tmp_path).contents.on_members == {CLUSTER_KEY: CommitVersion(1, 2)}
 
 
 def test_a_batch_is_one_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = Store.open(tmp_path, fresh=True)
-    store.append([promise(1)])
+    store.append([hard_state_record(1)])
     syncs: list[int] = []
     monkeypatch.setattr(os, "fdatasync", syncs.append)
-    store.append([promise(2), entry(2, 2), entry(2, 4), promise(3)])
+    store.append([hard_state_record(2), entry(2, 2), entry(2, 4), hard_state_record(3)])
     store.close()
     assert len(syncs) == 1
 
 
 @given(data=st.data())
-def test_any_torn_end_is_cut_off_and_told(
+def test_any_torn_end_is_truncated_and_reported(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
     path = tmp_path_factory.mktemp("state")
-    whole = filled(path, [promise(1)], [promise(2)])
+    whole = write_journal(path, [hard_state_record(1)], [hard_state_record(2)])
     store = Store.open(path, fresh=False)
-    store.append([promise(3), entry(3, 2)])
+    store.append([hard_state_record(3), entry(3, 2)])
     store.close()
     after = store.path.read_bytes()
     cut = data.draw(st.integers(len(whole) + 1, len(after) - 1))
@@ -106,19 +100,19 @@ def test_any_torn_end_is_cut_off_and_told(
         garbled[cut - 1] ^= 0xFF
     store.path.write_bytes(bytes(garbled))
     again = Store.open(path, fresh=False)
-    assert again.memory.promise == Promise(2, None)
-    assert str(len(whole)) in again.torn
-    assert "discarding" in again.torn
-    again.append([promise(5)])
+    assert again.contents.hard_state == HardState(2, None)
+    assert str(len(whole)) in again.torn_warning
+    assert "discarding" in again.torn_warning
+    again.append([hard_state_record(5)])
     again.close()
-    assert reopened(path).memory.promise == Promise(5, None)
+    assert reopened(path).contents.hard_state == HardState(5, None)
 
 
 def test_damage_in_the_middle_is_refused(tmp_path: Path) -> None:
-    first = filled(tmp_path, [promise(1)])
+    first = write_journal(tmp_path, [hard_state_record(1)])
     store = Store.open(tmp_path, fresh=False)
-    store.append([promise(2)])
-    store.append([promise(3)])
+    store.append([hard_state_record(2)])
+    store.append([hard_state_record(3)])
     store.close()
     data = bytearray(store.path.read_bytes())
     data[len(first) + 30] ^= 1
@@ -130,9 +124,9 @@ def test_damage_in_the_middle_is_refused(tmp_path: Path) -> None:
 
 def test_a_last_record_that_has_rotted_is_refused(tmp_path: Path) -> None:
     """The record was acknowledged. A record torn by a crash would be short or have zero sectors."""
-    before = filled(tmp_path, [promise(1)])
+    before = write_journal(tmp_path, [hard_state_record(1)])
     store = Store.open(tmp_path, fresh=False)
-    store.append([promise(2), entry(2, 2)])
+    store.append([hard_state_record(2), entry(2, 2)])
     store.close()
     whole = store.path.read_bytes()
     for place in (len(before), len(before) + 25, len(whole) - 1):
@@ -143,7 +137,7 @@ def test_a_last_record_that_has_rotted_is_refused(tmp_path: Path) -> None:
             Store.open(tmp_path, fresh=False)
         assert store.path.read_bytes() == bytes(data)
     store.path.write_bytes(before + bytes(len(whole) - len(before)))
-    assert "discarding" in reopened(tmp_path).torn
+    assert "discarding" in reopened(tmp_path).torn_warning
 
 
 @pytest.mark.parametrize("content", [b"", b"mdcj", b"something else entirely"])
@@ -159,7 +153,7 @@ def test_a_file_that_is_no_journal_is_refused(tmp_path: Path, content: bytes) ->
 def test_a_journal_of_another_format_is_left_alone_and_both_versions_named(
     tmp_path: Path, head: bytes, maker: str
 ) -> None:
-    other = filled(tmp_path, [promise(7)]).replace(HEAD, head, 1)
+    other = write_journal(tmp_path, [hard_state_record(7)]).replace(HEAD, head, 1)
     (tmp_path / "journal").write_bytes(other)
     text = rf"\(mdcluster {maker}\); this is mdcluster {VERSION}, .*Nothing was changed"
     with pytest.raises(StoreError, match=text):
@@ -168,17 +162,19 @@ def test_a_journal_of_another_format_is_left_alone_and_both_versions_named(
 
 
 def test_a_journal_of_the_same_format_is_read_whichever_version_made_it(tmp_path: Path) -> None:
-    same = filled(tmp_path, [promise(7)]).replace(VERSION.encode(), b"0.1.0.longer", 1)
+    same = write_journal(tmp_path, [hard_state_record(7)]).replace(
+        VERSION.encode(), b"0.1.0.longer", 1
+    )
     (tmp_path / "journal").write_bytes(same)
     store = Store.open(tmp_path, fresh=False)
-    store.append([promise(8)])
+    store.append([hard_state_record(8)])
     store.close()
-    assert reopened(tmp_path).memory.promise == Promise(8, None)
+    assert reopened(tmp_path).contents.hard_state == HardState(8, None)
 
 
-def test_a_journal_cut_off_before_its_promise_is_refused(tmp_path: Path) -> None:
+def test_a_journal_truncated_before_its_hard_state_is_refused(tmp_path: Path) -> None:
     """A new journal appears by rename, so no crash explains this. The node could vote twice."""
-    whole = filled(tmp_path, [StartRecord(1, 500), promise(3, NODE)])
+    whole = write_journal(tmp_path, [StartRecord(1, 500), hard_state_record(3, NODE)])
     second = whole.index(MAGIC, len(HEAD) + 1)
     for end in (len(HEAD) - 1, len(HEAD), len(HEAD) + 7, second, len(whole) - 1):
         (tmp_path / "journal").write_bytes(whole[:end])
@@ -190,7 +186,7 @@ def test_a_journal_that_can_only_be_read_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A restore from a backup may leave the journal read-only."""
-    filled(tmp_path, [StartRecord(1, 500)])
+    write_journal(tmp_path, [StartRecord(1, 500)])
     real = os.open
 
     def refusing(path: Path, flags: int, *mode: int) -> int:
@@ -206,24 +202,24 @@ def test_a_journal_that_can_only_be_read_is_refused(
 def test_a_missing_journal_is_refused_unless_the_node_is_new(tmp_path: Path) -> None:
     with pytest.raises(StoreError, match="missing, though this node has run before"):
         Store.open(tmp_path, fresh=False)
-    assert Store.open(tmp_path, fresh=True).memory.promise == Promise(0, None)
+    assert Store.open(tmp_path, fresh=True).contents.hard_state == HardState(0, None)
 
 
 @pytest.mark.parametrize(
     ("before", "after"),
     [
-        (promise(3), promise(2)),
-        (promise(3, NODE), promise(3, NodeId("other"))),
-        (promise(3, NODE), promise(3)),
+        (hard_state_record(3), hard_state_record(2)),
+        (hard_state_record(3, NODE), hard_state_record(3, NodeId("other"))),
+        (hard_state_record(3, NODE), hard_state_record(3)),
         (entry(3, 4), entry(3, 2)),
         (entry(3, 4), entry(3, 4, name="forked")),
         (StartRecord(3, 500), StartRecord(2, 500)),
     ],
 )
-def test_what_goes_back_is_refused_at_append_and_at_load(
+def test_a_rollback_is_refused_at_append_and_at_load(
     tmp_path: Path, before: Record, after: Record
 ) -> None:
-    data = filled(tmp_path, [before])
+    data = write_journal(tmp_path, [before])
     store = Store.open(tmp_path, fresh=False)
     with pytest.raises(AssertionError, match="refusing to roll back stored state"):
         store.append([after])
@@ -238,7 +234,7 @@ def test_what_goes_back_is_refused_at_append_and_at_load(
 def test_a_full_disk_leaves_nothing_half_written(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    data = filled(tmp_path, [promise(1)])
+    data = write_journal(tmp_path, [hard_state_record(1)])
     store = Store.open(tmp_path, fresh=False)
     real = os.pwrite
 
@@ -249,19 +245,19 @@ def test_a_full_disk_leaves_nothing_half_written(
 
     monkeypatch.setattr(os, "pwrite", full)
     with pytest.raises(StoreError, match=r"No space left on device.*free space"):
-        store.append([promise(2)])
+        store.append([hard_state_record(2)])
     assert store.path.read_bytes() == data
-    assert store.memory.promise == Promise(1, None)
+    assert store.contents.hard_state == HardState(1, None)
     monkeypatch.setattr(os, "pwrite", real)
-    store.append([promise(2)])
+    store.append([hard_state_record(2)])
     store.close()
-    assert reopened(tmp_path).memory.promise == Promise(2, None)
+    assert reopened(tmp_path).contents.hard_state == HardState(2, None)
 
 
 def test_after_a_failed_sync_all_is_written_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    filled(tmp_path, [promise(1)])
+    write_journal(tmp_path, [hard_state_record(1)])
     inode = (tmp_path / "journal").stat().st_ino
     store = Store.open(tmp_path, fresh=False)
 
@@ -271,42 +267,42 @@ def test_after_a_failed_sync_all_is_written_again(
     with monkeypatch.context() as patched:
         patched.setattr(os, "fdatasync", fails)
         with pytest.raises(StoreError, match="Input/output error"):
-            store.append([promise(2)])
-    store.append([promise(3)])
+            store.append([hard_state_record(2)])
+    store.append([hard_state_record(3)])
     store.close()
     assert (tmp_path / "journal").stat().st_ino != inode
-    assert reopened(tmp_path).memory.promise == Promise(3, None)
+    assert reopened(tmp_path).contents.hard_state == HardState(3, None)
 
 
 def test_outdated_records_are_compacted_away(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(store_module, "COMPACT_DEAD", 50)
+    monkeypatch.setattr(store_module, "COMPACT_RECORDS", 50)
     store = Store.open(tmp_path, fresh=True)
     for term in range(1, 200):
-        store.append([promise(term), entry(term, 2)])
+        store.append([hard_state_record(term), entry(term, 2)])
     store.close()
     assert store.compactions >= 3
     assert store.path.stat().st_size < 50 * 200
     again = reopened(tmp_path)
-    assert again.memory.promise == Promise(199, None)
-    assert again.memory.entries[CLUSTER_KEY].entry.stamp == Stamp(199, 2)
+    assert again.contents.hard_state == HardState(199, None)
+    assert again.contents.entries[CLUSTER_KEY].entry.version == CommitVersion(199, 2)
 
 
 def test_a_crash_during_compaction_leaves_the_old_journal(tmp_path: Path) -> None:
-    filled(tmp_path, [promise(7)])
+    write_journal(tmp_path, [hard_state_record(7)])
     (tmp_path / ".journal.new").write_bytes(HEAD + b"half")
-    assert reopened(tmp_path).memory.promise == Promise(7, None)
+    assert reopened(tmp_path).contents.hard_state == HardState(7, None)
     assert not (tmp_path / ".journal.new").exists()
 
 
-def test_a_failed_compaction_is_no_failed_append(
+def test_a_failed_compaction_does_not_fail_the_append(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    monkeypatch.setattr(store_module, "COMPACT_DEAD", 3)
+    monkeypatch.setattr(store_module, "COMPACT_RECORDS", 3)
     store = Store.open(tmp_path, fresh=True)
-    store.append([promise(1)])
+    store.append([hard_state_record(1)])
 
     attempts = []
 
@@ -317,10 +313,10 @@ def test_a_failed_compaction_is_no_failed_append(
     with monkeypatch.context() as patched:
         patched.setattr(os, "rename", no_space)
         for term in range(2, 8):
-            store.append([promise(term)])
+            store.append([hard_state_record(term)])
     store.close()
     assert attempts
-    assert reopened(tmp_path).memory.promise == Promise(7, None)
+    assert reopened(tmp_path).contents.hard_state == HardState(7, None)
 
 
 def test_a_first_start_on_a_full_file_system_names_the_cause(tmp_path, monkeypatch):
@@ -329,7 +325,7 @@ def test_a_first_start_on_a_full_file_system_names_the_cause(tmp_path, monkeypat
 
     monkeypatch.setattr(os, "rename", no_space)
     with pytest.raises(StoreError, match="No space left"):
-        Store.open(tmp_path, fresh=True).append([promise(1)])
+        Store.open(tmp_path, fresh=True).append([hard_state_record(1)])
 
 
 def test_a_journal_that_cannot_be_compacted_stays_readable(
@@ -339,23 +335,23 @@ def test_a_journal_that_cannot_be_compacted_stays_readable(
     monkeypatch.setattr(store_module, "COMPACT_BYTES", 500)
     monkeypatch.setattr(store_module, "FILE_MAX_BYTES", 8000)
     store = Store.open(tmp_path, fresh=True)
-    store.append([promise(1)])
+    store.append([hard_state_record(1)])
     (tmp_path / ".journal.new").mkdir()
     with pytest.raises(StoreError, match="neither votes nor acknowledges until it can"):
         for term in range(2, 400):
-            store.append([promise(term)])
-    term = store.memory.promise.term
+            store.append([hard_state_record(term)])
+    term = store.contents.hard_state.term
     (tmp_path / ".journal.new").rmdir()
-    assert reopened(tmp_path).memory.promise.term == term
-    store.append([promise(term + 1)])
+    assert reopened(tmp_path).contents.hard_state.term == term
+    store.append([hard_state_record(term + 1)])
     store.close()
-    assert reopened(tmp_path).memory.promise.term == term + 1
+    assert reopened(tmp_path).contents.hard_state.term == term + 1
 
 
-def test_a_journal_that_its_disk_has_lost_tells_the_way_out(
+def test_an_unreadable_journal_recommends_admit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    filled(tmp_path, [promise(7)])
+    write_journal(tmp_path, [hard_state_record(7)])
 
     def lost(*_: object, **__: object) -> bytes:
         raise OSError(errno.EIO, os.strerror(errno.EIO))

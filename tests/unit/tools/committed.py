@@ -7,38 +7,44 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from mdcluster.core.model import (
-    ArrayChange,
-    ArrayState,
-    FailMember,
-    RemoveMember,
-    Stamp,
-)
-from mdcluster.members.projection import project
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import ArrayChange, FailMember, RemoveMember
+from mdcluster.core.model.ids import CommitVersion
+from mdcluster.members.superblocks import build_superblock
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.rings import encode_record, record_offset_bytes
-from mdcluster.metadata.scan import Member, read_member
-from tests.plain import patch
-from tests.unit.members.kit import ARRAY, LIVES, NOW_S, Host, after, creation, device, entry, image
+from mdcluster.metadata.scan import ScannedDevice, read_member
+from tests.plain_images import patch
+from tests.unit.members.kit import (
+    ARRAY,
+    INCARNATIONS,
+    NOW_S,
+    Host,
+    create_request,
+    device,
+    entry,
+    image,
+    state_after,
+)
 
 
 @dataclass
-class Committed:
+class CommittedArray:
     """An array after its latest commit. `paths` is indexed by member number."""
 
     paths: list[str]
     host: Host
     state: ArrayState
-    at: Stamp
+    version: CommitVersion
 
     def commit(self, *changes: ArrayChange, skip: tuple[int, ...] = ()) -> None:
         """Commit `changes`. The members whose numbers are in `skip` keep their old contents."""
-        state = after(self.state, *changes, runners=LIVES)
+        state = state_after(self.state, *changes, runners=INCARNATIONS)
         state = replace(state, updated_s=state.updated_s + 1)
-        self.state, self.at = state, self.at.next(1)
+        self.state, self.version = state, self.version.next(1)
         kept = {number: Path(self.paths[number]).read_bytes() for number in skip}
-        made = replace(entry(state), stamp=self.at)
-        self.host.knows(made)
+        made = replace(entry(state), version=self.version)
+        self.host.set_entry(made)
         asyncio.run(self.host.members.write_superblocks(made))
         for number, raw in kept.items():
             Path(self.paths[number]).write_bytes(raw)
@@ -52,9 +58,12 @@ class Committed:
     @property
     def superblocks(self) -> list[sb.Superblock]:
         """The superblocks that the latest commit prescribes, which may differ from the images."""
-        return [project(self.state, self.at, member, NOW_S) for member in self.state.members]
+        return [
+            build_superblock(self.state, self.version, member, NOW_S)
+            for member in self.state.members
+        ]
 
-    def member(self, number: int) -> Member:
+    def member(self, number: int) -> ScannedDevice:
         return read_member(self.paths[number])
 
     def patch(self, number: int, offset_bytes: int, data: bytes) -> None:
@@ -77,12 +86,14 @@ class Committed:
         return at
 
 
-def committed(folder: Path, members: int = 2, level: int = 1, *, clean: bool = True) -> Committed:
+def create_committed_array(
+    folder: Path, members: int = 2, level: int = 1, *, clean: bool = True
+) -> CommittedArray:
     """Create an array and add three commits. `clean` means that no initial resync is needed."""
     host = Host(folder)
     paths = [image(folder, f"m{number}.img") for number in range(members)]
-    change = creation(*paths, level=level, clean=clean)
-    made = Committed(paths, host, asyncio.run(host.create(change)), Stamp(1, 2))
+    change = create_request(*paths, level=level, clean=clean)
+    made = CommittedArray(paths, host, asyncio.run(host.create(change)), CommitVersion(1, 2))
     for _ in range(3):
         made.commit()
     return made

@@ -14,7 +14,7 @@ def names() -> list[str]:
     return sorted(path.stem for path in FOLDER.glob("*.json"))
 
 
-def _closed(node):
+def _forbid_unknown_fields(node):
     """Forbid undocumented fields in our own output, although the published schemas allow them."""
     if "properties" in node and "type" in node:
         node.setdefault("additionalProperties", False)
@@ -23,7 +23,9 @@ def _closed(node):
 
 def check(name: str, document: object) -> None:
     """Assert that `document` matches `docs/json/NAME.json`. A failure lists every violation."""
-    schema = json.loads((FOLDER / f"{name}.json").read_text(encoding="utf-8"), object_hook=_closed)
+    schema = json.loads(
+        (FOLDER / f"{name}.json").read_text(encoding="utf-8"), object_hook=_forbid_unknown_fields
+    )
     Draft202012Validator.check_schema(schema)
     errors = Draft202012Validator(schema).iter_errors(document)
     found = [f"{error.json_path}: {error.message[:300]}" for error in errors]

@@ -3,38 +3,38 @@
 import pytest
 
 from mdcluster.control.arrays import (
-    ArrayWord,
+    ArrayStateName,
     Health,
     MdstatArray,
     MemberInfo,
-    MemberWord,
+    MemberStateName,
     SyncInfo,
+    SyncKindName,
     SyncState,
-    SyncWord,
-    Waiting,
+    WaitInfo,
 )
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
-from mdcluster.tools import mdadmconf
 from mdcluster.tools.live.alerts import (
     DAEMON_LOST_MS,
-    HELD_MAX,
+    KEPT_ALERTS_MAX,
     NO_WRITER_MS,
     UNHEALTHY_MS,
     WAITING_MS,
     Alert,
-    Look,
+    AlertDetector,
+    ClusterPoll,
+    MonitorOptions,
     Outbox,
-    Tracker,
-    Wanted,
 )
+from mdcluster.tools.mdadm import mdadmconf
 from tests.unit.control.samples import MDSTAT, STATUS
 
 GOOD = (
-    MemberInfo(0, 0, MemberWord.IN_SYNC, "d0", "/dev/sda"),
-    MemberInfo(1, 1, MemberWord.IN_SYNC, "d1", "/dev/sdb"),
+    MemberInfo(0, 0, MemberStateName.IN_SYNC, "d0", "/dev/sda"),
+    MemberInfo(1, 1, MemberStateName.IN_SYNC, "d1", "/dev/sdb"),
 )
 DATA = MDSTAT.arrays[0]._replace(name="data", uuid="u1", members=GOOD, sync=None)
-ALL = Wanted(scan=True)
+ALL = MonitorOptions(scan=True)
 DEVICE = "/dev/md/data"
 
 
@@ -43,29 +43,29 @@ def cluster(writer: str = "a", node: str = "a", alive: str = "abc") -> ClusterSt
     return STATUS._replace(writer=writer, node=node, nodes=nodes, waiting=())
 
 
-def look(*arrays: MdstatArray, status: ClusterStatus | None = None) -> Look:
-    return Look(status or cluster(), arrays)
+def poll_of(*arrays: MdstatArray, status: ClusterStatus | None = None) -> ClusterPoll:
+    return ClusterPoll(status or cluster(), arrays)
 
 
-def between(*looks: Look, wanted: Wanted = ALL) -> list[tuple[str, ...]]:
+def last_alerts(*looks: ClusterPoll, wanted: MonitorOptions = ALL) -> list[tuple[str, ...]]:
     """Feed the polls to a new tracker, one second apart, and return the alerts of the last poll."""
-    tracker = Tracker(wanted)
+    tracker = AlertDetector(wanted)
     for number, one in enumerate(looks):
-        found = tracker.see(one, number * 1000)
+        found = tracker.on_poll(one, number * 1000)
     return [tuple(filter(None, alert[:4])) for alert in found]
 
 
-def members(*states: MemberWord) -> MdstatArray:
+def members(*states: MemberStateName) -> MdstatArray:
     return DATA._replace(
         members=tuple(m._replace(state=s) for m, s in zip(GOOD, states, strict=True))
     )
 
 
-def copied(percent: int, kind: SyncWord = SyncWord.RECOVER) -> MdstatArray:
+def syncing_array(percent: int, kind: SyncKindName = SyncKindName.RECOVER) -> MdstatArray:
     return DATA._replace(sync=SyncInfo(kind, SyncState.RUNNING, percent, 100))
 
 
-IN_SYNC, FAULTY, SPARE = MemberWord.IN_SYNC, MemberWord.FAULTY, MemberWord.SPARE
+IN_SYNC, FAULTY, SPARE = MemberStateName.IN_SYNC, MemberStateName.FAULTY, MemberStateName.SPARE
 
 
 @pytest.mark.parametrize(
@@ -78,128 +78,141 @@ IN_SYNC, FAULTY, SPARE = MemberWord.IN_SYNC, MemberWord.FAULTY, MemberWord.SPARE
         (members(IN_SYNC, SPARE), DATA, [("SpareActive", DEVICE, "/dev/sdb")]),
         (members(IN_SYNC, FAULTY), members(IN_SYNC, FAULTY), []),
         (members(IN_SYNC, SPARE), DATA._replace(members=GOOD[:1]), []),
-        (DATA, copied(0), [("RebuildStarted", DEVICE)]),
-        (copied(3), copied(19), []),
-        (copied(19), copied(41), [("Rebuild41", DEVICE)]),
-        (copied(41), copied(41), []),
-        (copied(90), DATA, [("RebuildFinished", DEVICE)]),
+        (DATA, syncing_array(0), [("RebuildStarted", DEVICE)]),
+        (syncing_array(3), syncing_array(19), []),
+        (syncing_array(19), syncing_array(41), [("Rebuild41", DEVICE)]),
+        (syncing_array(41), syncing_array(41), []),
+        (syncing_array(90), DATA, [("RebuildFinished", DEVICE)]),
         (
-            copied(90, SyncWord.CHECK),
+            syncing_array(90, SyncKindName.CHECK),
             DATA._replace(mismatched_sectors=8),
             [("RebuildFinished", DEVICE, "mismatches found: 8 (on raid level 1)")],
         ),
         (
-            copied(90),
-            copied(1, SyncWord.CHECK),
+            syncing_array(90),
+            syncing_array(1, SyncKindName.CHECK),
             [("RebuildFinished", DEVICE), ("RebuildStarted", DEVICE)],
         ),
-        (DATA, DATA._replace(state=ArrayWord.INACTIVE), [("DeviceDisappeared", DEVICE)]),
-        (DATA._replace(state=ArrayWord.INACTIVE), DATA, [("NewArray", DEVICE)]),
+        (DATA, DATA._replace(state=ArrayStateName.INACTIVE), [("DeviceDisappeared", DEVICE)]),
+        (DATA._replace(state=ArrayStateName.INACTIVE), DATA, [("NewArray", DEVICE)]),
     ],
 )
-def test_one_array(before: MdstatArray, after: MdstatArray, told: list[tuple[str, ...]]) -> None:
-    assert between(look(before), look(after)) == told
+def test_alerts_for_changes_of_one_array(
+    before: MdstatArray, after: MdstatArray, told: list[tuple[str, ...]]
+) -> None:
+    assert last_alerts(poll_of(before), poll_of(after)) == told
 
 
-def test_a_pass_that_is_held_up_has_not_ended() -> None:
-    held = copied(30)
+def test_a_pending_sync_has_not_finished() -> None:
+    held = syncing_array(30)
     held = held._replace(sync=held.sync and held.sync._replace(state=SyncState.PENDING))
-    assert between(look(copied(30)), look(held)) == between(look(held), look(copied(30))) == []
+    assert (
+        last_alerts(poll_of(syncing_array(30)), poll_of(held))
+        == last_alerts(poll_of(held), poll_of(syncing_array(30)))
+        == []
+    )
 
 
 def test_arrays_come_and_go() -> None:
-    assert between(look(), look(DATA)) == [("NewArray", DEVICE)]
-    assert between(look(DATA), look()) == [("DeviceDisappeared", DEVICE)]
+    assert last_alerts(poll_of(), poll_of(DATA)) == [("NewArray", DEVICE)]
+    assert last_alerts(poll_of(DATA), poll_of()) == [("DeviceDisappeared", DEVICE)]
     degraded = members(IN_SYNC, FAULTY)
-    assert between(look(), look(degraded)) == [("NewArray", DEVICE), ("DegradedArray", DEVICE)]
-    assert between(look(DATA)) == []
-    assert between(look(degraded)) == [("DegradedArray", DEVICE)]
-    stopped = DATA._replace(state=ArrayWord.INACTIVE)
-    assert between(look(stopped)) == []
+    assert last_alerts(poll_of(), poll_of(degraded)) == [
+        ("NewArray", DEVICE),
+        ("DegradedArray", DEVICE),
+    ]
+    assert last_alerts(poll_of(DATA)) == []
+    assert last_alerts(poll_of(degraded)) == [("DegradedArray", DEVICE)]
+    stopped = DATA._replace(state=ArrayStateName.INACTIVE)
+    assert last_alerts(poll_of(stopped)) == []
 
 
-def test_only_what_was_named() -> None:
-    wanted = Wanted(frozenset({"data", "gone"}), test=True)
+def test_only_named_arrays_are_monitored() -> None:
+    wanted = MonitorOptions(frozenset({"data", "gone"}), test=True)
     other = DATA._replace(name="other", uuid="u2")
-    assert between(look(DATA, other), wanted=wanted) == [
+    assert last_alerts(poll_of(DATA, other), wanted=wanted) == [
         ("TestMessage", DEVICE),
         ("DeviceDisappeared", "/dev/md/gone"),
     ]
-    lost = look(DATA, status=cluster(alive="ab"))
-    assert between(look(DATA, other), lost, wanted=wanted) == []
-    assert between(look(DATA), look(), wanted=wanted) == [("DeviceDisappeared", DEVICE)]
+    lost = poll_of(DATA, status=cluster(alive="ab"))
+    assert last_alerts(poll_of(DATA, other), lost, wanted=wanted) == []
+    assert last_alerts(poll_of(DATA), poll_of(), wanted=wanted) == [("DeviceDisappeared", DEVICE)]
 
 
 def test_spares_that_should_be_there() -> None:
-    assert between(look(DATA), wanted=ALL._replace(spares={"data": 1})) == [
+    assert last_alerts(poll_of(DATA), wanted=ALL._replace(spares={"data": 1})) == [
         ("SparesMissing", DEVICE)
     ]
-    assert between(look(DATA), wanted=ALL._replace(spares={"data": 0, "x": 2})) == []
+    assert last_alerts(poll_of(DATA), wanted=ALL._replace(spares={"data": 0, "x": 2})) == []
 
 
 def test_nodes_and_writers() -> None:
-    now = look(status=cluster(writer="b", alive="bc"))
-    assert between(look(), now) == [
+    now = poll_of(status=cluster(writer="b", alive="bc"))
+    assert last_alerts(poll_of(), now) == [
         ("WriterChanged", STATUS.name, "b"),
         ("NodeLost", STATUS.name, "a"),
     ]
-    assert between(now, look(status=cluster(writer="b"))) == [("NodeBack", STATUS.name, "a")]
+    assert last_alerts(now, poll_of(status=cluster(writer="b"))) == [("NodeBack", STATUS.name, "a")]
 
 
 def test_a_daemon_that_has_just_started_sees_nobody_yet() -> None:
-    tracker = Tracker(ALL)
-    alone = look(status=cluster(writer="", alive="a"))
-    assert tracker.see(look(), 0) == tracker.see(alone, 0) == []
-    assert tracker.see(look(), 0) == [], "all of them are back"
-    tracker.see(alone, 0)
-    told = tracker.see(look(status=cluster(writer="b", alive="ab")), 0)
+    tracker = AlertDetector(ALL)
+    alone = poll_of(status=cluster(writer="", alive="a"))
+    assert tracker.on_poll(poll_of(), 0) == tracker.on_poll(alone, 0) == []
+    assert tracker.on_poll(poll_of(), 0) == [], "all of them are back"
+    tracker.on_poll(alone, 0)
+    told = tracker.on_poll(poll_of(status=cluster(writer="b", alive="ab")), 0)
     assert [(one.event, one.member) for one in told] == [("WriterChanged", "b"), ("NodeLost", "c")]
 
 
-def test_no_writer_is_told_once_and_only_after_a_while() -> None:
-    tracker = Tracker(ALL)
-    none = look(status=cluster(writer="")._replace(waiting=(Waiting("cluster", "no quorum"),)))
-    assert tracker.see(none, 0) == tracker.see(none, NO_WRITER_MS - 1) == []
-    (told,) = tracker.see(none, NO_WRITER_MS)
-    assert told == Alert("NoWriter", STATUS.name, extra="no quorum") and told.third[0] == " "
-    assert tracker.see(none, 2 * NO_WRITER_MS) == []
+def test_no_writer_is_reported_once_after_a_delay() -> None:
+    tracker = AlertDetector(ALL)
+    none = poll_of(status=cluster(writer="")._replace(waiting=(WaitInfo("cluster", "no quorum"),)))
+    assert tracker.on_poll(none, 0) == tracker.on_poll(none, NO_WRITER_MS - 1) == []
+    (told,) = tracker.on_poll(none, NO_WRITER_MS)
+    assert (
+        told == Alert("NoWriter", STATUS.name, extra="no quorum") and told.third_argument[0] == " "
+    )
+    assert tracker.on_poll(none, 2 * NO_WRITER_MS) == []
 
 
-def test_what_waits_for_long_is_told_once() -> None:
-    def waits(since_ms: int) -> Look:
-        waiting = (Waiting("data", "b misses d1", since_ms),)
-        return look(DATA, status=cluster()._replace(waiting=waiting))
+def test_a_long_wait_is_reported_once() -> None:
+    def waits(since_ms: int) -> ClusterPoll:
+        waiting = (WaitInfo("data", "b misses d1", since_ms),)
+        return poll_of(DATA, status=cluster()._replace(waiting=waiting))
 
     told = [("Waiting", DEVICE, "b misses d1")]
-    assert between(look(DATA), waits(WAITING_MS - 1)) == []
-    assert between(look(DATA), waits(WAITING_MS)) == told
-    assert between(look(DATA), waits(WAITING_MS), waits(2 * WAITING_MS)) == []
-    assert between(waits(WAITING_MS), look(DATA), waits(WAITING_MS)) == told
+    assert last_alerts(poll_of(DATA), waits(WAITING_MS - 1)) == []
+    assert last_alerts(poll_of(DATA), waits(WAITING_MS)) == told
+    assert last_alerts(poll_of(DATA), waits(WAITING_MS), waits(2 * WAITING_MS)) == []
+    assert last_alerts(waits(WAITING_MS), poll_of(DATA), waits(WAITING_MS)) == told
 
 
-def test_each_wait_of_an_array_is_told_but_for_what_somebody_wants() -> None:
-    def waits(*waiting: Waiting) -> Look:
-        return look(DATA, status=cluster()._replace(waiting=waiting))
+def test_each_wait_is_reported_unless_it_was_requested() -> None:
+    def waits(*waiting: WaitInfo) -> ClusterPoll:
+        return poll_of(DATA, status=cluster()._replace(waiting=waiting))
 
-    paused = Waiting("data", "paused since noon", WAITING_MS, "paused")
-    still = Waiting("data", "read-only on every node", WAITING_MS, "readonly")
-    b = Waiting("data", "b misses d1", WAITING_MS, "member", ("b", "d1"))
-    c = Waiting("data", "c misses d1", WAITING_MS, "member", ("c", "d1"))
-    assert between(waits(paused, still)) == []
-    assert between(waits(paused, still), waits(b, paused, still)) == [("Waiting", DEVICE, b.reason)]
-    assert between(waits(b), waits(b._replace(reason="b misses it"), c)) == [
+    paused = WaitInfo("data", "paused since noon", WAITING_MS, "paused")
+    still = WaitInfo("data", "read-only on every node", WAITING_MS, "readonly")
+    b = WaitInfo("data", "b misses d1", WAITING_MS, "member", ("b", "d1"))
+    c = WaitInfo("data", "c misses d1", WAITING_MS, "member", ("c", "d1"))
+    assert last_alerts(waits(paused, still)) == []
+    assert last_alerts(waits(paused, still), waits(b, paused, still)) == [
+        ("Waiting", DEVICE, b.reason)
+    ]
+    assert last_alerts(waits(b), waits(b._replace(reason="b misses it"), c)) == [
         ("Waiting", DEVICE, c.reason)
     ]
 
 
 def test_a_daemon_that_does_not_answer() -> None:
-    tracker = Tracker(ALL)
-    tracker.see(look(DATA), 0)
-    assert tracker.blind("frozen", 1000) == []
-    (lost,) = tracker.blind("frozen", 1000 + DAEMON_LOST_MS)
+    tracker = AlertDetector(ALL)
+    tracker.on_poll(poll_of(DATA), 0)
+    assert tracker.on_poll_failed("frozen", 1000) == []
+    (lost,) = tracker.on_poll_failed("frozen", 1000 + DAEMON_LOST_MS)
     assert (lost.event, lost.device, lost.local) == ("DaemonLost", STATUS.name, True)
-    assert tracker.blind("frozen", 9_000_000) == []
-    after = tracker.see(look(members(IN_SYNC, FAULTY)), 9_000_001)
+    assert tracker.on_poll_failed("frozen", 9_000_000) == []
+    after = tracker.on_poll(poll_of(members(IN_SYNC, FAULTY)), 9_000_001)
     assert [alert.event for alert in after] == ["DaemonBack", "Fail"]
 
 
@@ -208,39 +221,41 @@ def test_a_daemon_that_does_not_answer() -> None:
 FAIL = Alert("Fail", DEVICE, "/dev/sdb")
 
 
-def test_the_monitor_beside_the_writer_sends() -> None:
+def test_the_monitor_on_the_writer_sends() -> None:
     here, there = (Outbox(60_000, everywhere=False) for _ in range(2))
-    assert here.due([FAIL], cluster("a", "a"), 0) == [FAIL]
-    assert there.due([FAIL], cluster("a", "b"), 0) == []
-    assert there.due([], cluster("a", "b"), 60_000) == [] and not len(there)
-    assert there.due([], cluster("b", "b"), 60_001) == []
+    assert here.take_due([FAIL], cluster("a", "a"), 0) == [FAIL]
+    assert there.take_due([FAIL], cluster("a", "b"), 0) == []
+    assert there.take_due([], cluster("a", "b"), 60_000) == [] and not len(there)
+    assert there.take_due([], cluster("b", "b"), 60_001) == []
 
 
-def test_a_writer_that_dies_takes_no_alert_along() -> None:
+def test_no_alert_is_lost_when_the_writer_dies() -> None:
     next_, third = (Outbox(60_000, everywhere=False) for _ in range(2))
     for box, node in ((next_, "b"), (third, "c")):
-        assert box.due([FAIL], cluster("a", node), 0) == []
-        assert box.due([], cluster("", node), 59_000) == []
-        assert box.due([], cluster("", node), 61_000) == []
-    assert next_.due([], cluster("b", "b"), 62_000) == [FAIL]
-    assert third.due([], cluster("b", "c"), 62_000) == []
-    assert third.due([], cluster("c", "c"), 121_999) == [FAIL]  # b died before the alert expired.
+        assert box.take_due([FAIL], cluster("a", node), 0) == []
+        assert box.take_due([], cluster("", node), 59_000) == []
+        assert box.take_due([], cluster("", node), 61_000) == []
+    assert next_.take_due([], cluster("b", "b"), 62_000) == [FAIL]
+    assert third.take_due([], cluster("b", "c"), 62_000) == []
+    assert third.take_due([], cluster("c", "c"), 121_999) == [
+        FAIL
+    ]  # b died before the alert expired.
 
 
-def test_without_a_writer_the_first_that_lives_sends() -> None:
+def test_without_a_writer_the_first_live_node_sends() -> None:
     first, second = (Outbox(60_000, everywhere=False) for _ in range(2))
     for box, node in ((first, "b"), (second, "c")):
-        assert box.due([FAIL], cluster("", node, "bc"), 0) == []
-        now = box.due([], cluster("", node, "bc"), NO_WRITER_MS)
+        assert box.take_due([FAIL], cluster("", node, "bc"), 0) == []
+        now = box.take_due([], cluster("", node, "bc"), NO_WRITER_MS)
         assert now == ([FAIL] if box is first else [])
 
 
-def test_everywhere_local_and_bounded() -> None:
-    assert Outbox(1, everywhere=True).due([FAIL], None, 0) == [FAIL]
+def test_everywhere_and_local_alerts_are_sent_and_the_queue_is_bounded() -> None:
+    assert Outbox(1, everywhere=True).take_due([FAIL], None, 0) == [FAIL]
     box = Outbox(60_000, everywhere=False)
     test = Alert("TestMessage", DEVICE, local=True)
-    assert box.due([test, *[FAIL] * 2 * HELD_MAX], cluster("a", "b"), 0) == [test]
-    assert len(box) == HELD_MAX
+    assert box.take_due([test, *[FAIL] * 2 * KEPT_ALERTS_MAX], cluster("a", "b"), 0) == [test]
+    assert len(box) == KEPT_ALERTS_MAX
 
 
 def test_severities() -> None:
@@ -265,41 +280,43 @@ def test_mdadm_conf() -> None:
     assert conf[:4] == ("root", "mdadm <x@y>", "/bin/true", 30)
     assert conf.spares == {"data": 2, "8a2d4b1c-0f3e-4a5b-9c6d-7e8f90a1b2c3": 2}
     assert mdadmconf.parse("ARRAY /dev/md0 spares=1").spares == {"0": 1}
-    assert mdadmconf.load("none") == mdadmconf.Conf()
+    assert mdadmconf.load("none") == mdadmconf.MonitorConf()
     with pytest.raises(mdadmconf.ConfError, match="cannot be read: No such file"):
         mdadmconf.load("/nonexistent/mdadm.conf")
 
 
 def test_every_lasting_problem_raises_one_alert_and_so_does_its_end():
     lost = DATA._replace(health=Health.DEGRADED, causes=("unreadable",))
-    link = Waiting("b", "a link to it is down", 0, "link", ("b",))
+    link = WaitInfo("b", "a link to it is down", 0, "link", ("b",))
     status = cluster()._replace(health=Health.DEGRADED, problems=(link,))
-    well = look(DATA, status=cluster()._replace(health=Health.HEALTHY, problems=()))
-    tracker, ill = Tracker(ALL), look(lost, status=status)
+    well = poll_of(DATA, status=cluster()._replace(health=Health.HEALTHY, problems=()))
+    tracker, ill = AlertDetector(ALL), poll_of(lost, status=status)
 
     def told(one, now_ms):
-        return sorted(alert[:2] for alert in tracker.see(one, now_ms))
+        return sorted(alert[:2] for alert in tracker.on_poll(one, now_ms))
 
-    assert told(well, 0) == told(ill, 1) == [] and tracker.is_timing
+    assert told(well, 0) == told(ill, 1) == [] and tracker.has_pending_alert
     assert told(ill, 1 + UNHEALTHY_MS) == [("Unhealthy", DEVICE), ("Unhealthy", status.name)]
-    assert told(ill, 9 * UNHEALTHY_MS) == [] and not tracker.is_timing
+    assert told(ill, 9 * UNHEALTHY_MS) == [] and not tracker.has_pending_alert
     assert told(well, 9 * UNHEALTHY_MS) == [("Healthy", DEVICE), ("Healthy", status.name)]
-    assert between(look(lost))[0][0] == "Unhealthy"  # The first poll alerts at once for --oneshot.
+    assert (
+        last_alerts(poll_of(lost))[0][0] == "Unhealthy"
+    )  # The first poll alerts at once for --oneshot.
 
 
 def test_a_missing_member_raises_only_mdadms_event():
     failed = members(IN_SYNC, FAULTY)._replace(health=Health.DEGRADED, causes=("degraded",))
-    assert between(look(failed)) == [("DegradedArray", DEVICE)]
+    assert last_alerts(poll_of(failed)) == [("DegradedArray", DEVICE)]
 
 
 def test_a_slow_member_raises_one_alert():
-    wait = Waiting("data", "sdb is slow", WAITING_MS, "slow", ("a", "d1"))
-    slow = look(DATA, status=cluster()._replace(waiting=(wait,)))
-    assert between(look(DATA), slow) == [("SlowMember", DEVICE, "sdb is slow")]
-    assert between(slow, slow) == []
+    wait = WaitInfo("data", "sdb is slow", WAITING_MS, "slow", ("a", "d1"))
+    slow = poll_of(DATA, status=cluster()._replace(waiting=(wait,)))
+    assert last_alerts(poll_of(DATA), slow) == [("SlowMember", DEVICE, "sdb is slow")]
+    assert last_alerts(slow, slow) == []
 
 
 @pytest.mark.parametrize(("causes", "events"), [(("requests",), 1), (("lease", "requests"), 0)])
 def test_failing_requests_raise_an_alert_at_once_unless_a_failover_explains_them(causes, events):
     blocked = DATA._replace(health=Health.BLOCKED, causes=causes)
-    assert [one[0] for one in between(look(DATA), look(blocked))] == ["Blocked"] * events
+    assert [one[0] for one in last_alerts(poll_of(DATA), poll_of(blocked))] == ["Blocked"] * events

@@ -6,23 +6,24 @@ import pytest
 
 from mdcluster import blockdev
 from mdcluster.config.clusterips import parse_cluster_file
-from mdcluster.config.listing import changed_keys
+from mdcluster.config.flat_settings import changed_keys
 from mdcluster.config.settings import parse_settings
-from mdcluster.control.checkup import Checkup, MemberPaths, Power
+from mdcluster.control.checkup import Checkup, MemberPaths, PowerStatus
 from mdcluster.control.client import RefusedError
 from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounters
-from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole, Quorum
+from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole, QuorumInfo
 from mdcluster.control.verbs import Verb
-from mdcluster.core.reasons import Code, Reason
-from mdcluster.daemon import host
-from mdcluster.daemon.findings import configuration_findings
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.daemon.checks import host
+from mdcluster.daemon.checks.config import configuration_findings
 from mdcluster.daemon.reloading import reloadable_part
 from mdcluster.fence import checks
-from mdcluster.tools import doctor, fence_test, mdcadm
-from mdcluster.tools.doctor import Examined
-from mdcluster.tools.fence_test import daemon_problems
+from mdcluster.tools import mdcadm
+from mdcluster.tools.commands import doctor, fence_test
+from mdcluster.tools.commands.doctor import NodeCheckup
+from mdcluster.tools.commands.fence_test import daemon_problems
 from mdcluster.tools.live.latency import latencies
-from tests.unit.control.fake import FakeDaemon, answers
+from tests.unit.control.fake import FakeDaemon, canned_handler
 
 KERNEL = "[driver]\nkind = 'kernel'\nmembers = []\n"
 AGENT = "[fence.agent]\ncommand = '/bin/true'\nnodes = { a = {}, b = {} }\n"
@@ -33,7 +34,7 @@ def node(name, version="0.5", level=5):
 
 
 def examined(name, paths=2, offset_ms=0):
-    return Examined(Checkup(name, 0, "0.5", members=(MemberPaths("r", "u", paths),)), offset_ms)
+    return NodeCheckup(Checkup(name, 0, "0.5", members=(MemberPaths("r", "u", paths),)), offset_ms)
 
 
 @pytest.mark.parametrize(
@@ -49,16 +50,18 @@ def examined(name, paths=2, offset_ms=0):
 )
 def test_nodes_are_compared(b, result, code, line):
     nodes = (node("a"), b)
-    status = ClusterStatus("c", "u", "a", "a", NodeRole.WRITER, "a", 1, 1, Quorum(2, 2, 2), nodes)
+    status = ClusterStatus(
+        "c", "u", "a", "a", NodeRole.WRITER, "a", 1, 1, QuorumInfo(2, 2, 2), nodes
+    )
     found = doctor.compare(status, {"a": examined("a"), "b": result})
-    assert found.exit_code == code and doctor.text(found).startswith(line)
+    assert found.exit_code == code and doctor.diagnosis_text(found).startswith(line)
 
 
 def test_a_host_with_every_fault(tmp_path, monkeypatch):
     monkeypatch.setattr(host, "ROOT", tmp_path)
     monkeypatch.setattr(host, "kernel_version", lambda: (99, 0))
     monkeypatch.setattr(host, "has_multipath", lambda: True)
-    monkeypatch.setattr(host, "_runs", lambda program: program == "chronyd")
+    monkeypatch.setattr(host, "_is_program_running", lambda program: program == "chronyd")
     monkeypatch.setattr(host, "_likely_members", lambda _: ["/dev/x"])
     monkeypatch.setattr(host, "_has_volatile_cache", lambda _: True)
     monkeypatch.setattr(checks, "command_timeout_ms", lambda _: 180_000)
@@ -91,8 +94,10 @@ def test_paths_of_a_multipath_map_and_of_an_nvme_namespace(tmp_path, monkeypatch
 
 def test_the_fencing_test_believes_the_daemons_over_the_file():
     daemons = {
-        "a": Examined(Checkup("a", 0, "", power=(Power("b", "on"), Power("c", "on")))),
-        "b": Examined(Checkup("b", 0, "", power=(Power("a", "on"),))),
+        "a": NodeCheckup(
+            Checkup("a", 0, "", power=(PowerStatus("b", "on"), PowerStatus("c", "on")))
+        ),
+        "b": NodeCheckup(Checkup("b", 0, "", power=(PowerStatus("a", "on"),))),
     }
     assert [*daemon_problems("a", daemons)] == []
     assert next(daemon_problems("c", daemons)).startswith("b cannot fence it")
@@ -110,7 +115,7 @@ def test_the_fencing_test_believes_the_daemons_over_the_file():
         ("", "[timing]\nhold_deadline_ms = 9000", True),
     ],
 )
-def test_what_a_reload_puts_into_force(old, new, needs_restart):
+def test_which_setting_changes_need_a_restart(old, new, needs_restart):
     running, file = parse_settings(KERNEL + old), parse_settings(KERNEL + new)
     assert bool(changed_keys(reloadable_part(running, file), file)) == needs_restart
 
@@ -136,8 +141,10 @@ def test_a_daemon_that_is_not_examined(tmp_path, monkeypatch, refusal, fencing_c
     (tmp_path / "settings").write_text(AGENT)
     monkeypatch.setattr(fence_test, "SETTINGS_FILE", tmp_path / "settings")
     nodes = (node("a"), node("b"))
-    status = ClusterStatus("c", "u", "a", "a", NodeRole.WRITER, "a", 1, 1, Quorum(2, 2, 2), nodes)
+    status = ClusterStatus(
+        "c", "u", "a", "a", NodeRole.WRITER, "a", 1, 1, QuorumInfo(2, 2, 2), nodes
+    )
     path = tmp_path / "control.sock"
-    with FakeDaemon(path, answers({"status": status, "checkup": [Reason(refusal, "no")]})):
+    with FakeDaemon(path, canned_handler({"status": status, "checkup": [Reason(refusal, "no")]})):
         assert mdcadm.main(["--test-fencing", f"--socket={path}"]) == fencing_code
         assert mdcadm.main(["--doctor", f"--socket={path}"]) == doctor_code

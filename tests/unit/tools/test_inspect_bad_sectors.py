@@ -11,25 +11,25 @@ import pytest
 
 from mdcluster.metadata.layout import AREA_OFFSET_BYTES, RECORD_BYTES
 from mdcluster.tools import mdcinspect
-from tests.unit.members.kit import Break, bad_sectors
-from tests.unit.tools.committed import Committed, committed
+from tests.unit.members.kit import BreakSector, bad_sectors
+from tests.unit.tools.committed import CommittedArray, create_committed_array
 
 Capture = pytest.CaptureFixture[str]
 
 
 @pytest.fixture
-def array(tmp_path: Path) -> Committed:
-    return committed(tmp_path)
+def array(tmp_path: Path) -> CommittedArray:
+    return create_committed_array(tmp_path)
 
 
 @pytest.fixture
-def broken(array: Committed, monkeypatch: pytest.MonkeyPatch) -> Break:
+def break_sector(array: CommittedArray, monkeypatch: pytest.MonkeyPatch) -> BreakSector:
     """Return a function that makes the first member's sector at a given byte offset unreadable."""
-    monkeypatch.setattr(mdcinspect, "LOOK_PAUSE_S", 0.0)
+    monkeypatch.setattr(mdcinspect, "SCAN_PAUSE_S", 0.0)
     return bad_sectors(array.paths[0], monkeypatch)
 
 
-def look(capsys: Capture, view: str, *paths: str) -> dict[str, object]:
+def run_view(capsys: Capture, view: str, *paths: str) -> dict[str, object]:
     """Run a view, expect exit code 2 and one I/O error, and return the view's first JSON entry."""
     assert mdcinspect.main(["--json", view, *paths]) == 2
     out, err = capsys.readouterr()
@@ -39,40 +39,44 @@ def look(capsys: Capture, view: str, *paths: str) -> dict[str, object]:
     return first
 
 
-def test_one_copy_of_the_header(array: Committed, broken: Break, capsys: Capture) -> None:
-    broken(AREA_OFFSET_BYTES)
-    assert look(capsys, "verify", *array.paths)["newest"] == {"term": 1, "seq": 8}
+def test_one_copy_of_the_header(
+    array: CommittedArray, break_sector: BreakSector, capsys: Capture
+) -> None:
+    break_sector(AREA_OFFSET_BYTES)
+    assert run_view(capsys, "verify", *array.paths)["newest"] == {"term": 1, "seq": 8}
 
 
-def test_one_record_of_a_ring(array: Committed, broken: Break, capsys: Capture) -> None:
+def test_one_record_of_a_ring(
+    array: CommittedArray, break_sector: BreakSector, capsys: Capture
+) -> None:
     member = array.member(0)
     assert member.header is not None
-    broken(member.header.area.ring_offset_bytes(0) + RECORD_BYTES)
+    break_sector(member.header.area.ring_offset_bytes(0) + RECORD_BYTES)
     assert mdcinspect.main(["--json", "rings", array.paths[0]]) == 2
     commits = json.loads(capsys.readouterr().out)["rings"]
     assert [one["seq"] for one in commits] == [2, 4, 6, 8]
 
 
-def test_one_bitmap_slot(array: Committed, broken: Break, capsys: Capture) -> None:
+def test_one_bitmap_slot(array: CommittedArray, break_sector: BreakSector, capsys: Capture) -> None:
     member = array.member(0)
     assert member.header is not None
     area = member.header.area
     array.patch(0, area.slot_offset_bytes(1), b"\x07")
-    broken(area.slot_offset_bytes(0))
-    union = look(capsys, "bitmap", array.paths[0])["union"]
+    break_sector(area.slot_offset_bytes(0))
+    union = run_view(capsys, "bitmap", array.paths[0])["union"]
     assert isinstance(union, dict)
     assert (union["dirty_chunks"], union["complete"]) == (3, False)
 
 
-def test_the_superblock(array: Committed, broken: Break, capsys: Capture) -> None:
-    broken(4096)
-    found = look(capsys, "compare", *array.paths)
+def test_the_superblock(array: CommittedArray, break_sector: BreakSector, capsys: Capture) -> None:
+    break_sector(4096)
+    found = run_view(capsys, "compare", *array.paths)
     members = found["members"]
     assert isinstance(members, list)
     assert [one["word"] for one in members] == ["wins", "damaged"]
 
 
-def test_output_that_cannot_be_written_is_no_damage(array: Committed) -> None:
+def test_output_that_cannot_be_written_is_no_damage(array: CommittedArray) -> None:
     command = [sys.executable, "-m", "mdcluster.tools.mdcinspect", "verify", array.paths[0]]
     with open("/dev/full", "w", encoding="utf-8") as full:
         done = subprocess.run(

@@ -16,20 +16,20 @@ from mdcluster.metadata.superblock import (
     SUPER_OFFSET_BYTES,
 )
 from mdcluster.tools import mdcinspect
-from tests.plain import plain_array
-from tests.unit.tools.committed import Committed, committed
+from tests.plain_images import plain_array
+from tests.unit.tools.committed import CommittedArray, create_committed_array
 
 Capture = pytest.CaptureFixture[str]
 
 
-def compared(capsys: Capture, *paths: str, code: int) -> dict[str, object]:
+def run_compare(capsys: Capture, *paths: str, code: int) -> dict[str, object]:
     assert mdcinspect.main(["--json", "compare", *paths]) == code
     (array,) = json.loads(capsys.readouterr().out)["compare"]
     assert isinstance(array, dict)
     return array
 
 
-def words(array: dict[str, object]) -> list[tuple[str, bool]]:
+def verdicts(array: dict[str, object]) -> list[tuple[str, bool]]:
     members = array["members"]
     assert isinstance(members, list)
     return [(member["word"], member["wins"]) for member in members]
@@ -42,14 +42,14 @@ def fields(array: dict[str, object]) -> set[str]:
 
 
 @pytest.fixture
-def array(tmp_path: Path) -> Committed:
-    return committed(tmp_path, 3)
+def array(tmp_path: Path) -> CommittedArray:
+    return create_committed_array(tmp_path, 3)
 
 
-def test_members_of_one_commit(array: Committed, capsys: Capture) -> None:
-    found = compared(capsys, *array.paths, code=0)
+def test_members_of_one_commit(array: CommittedArray, capsys: Capture) -> None:
+    found = run_compare(capsys, *array.paths, code=0)
     assert found["rule"] == "commits"
-    assert words(found) == [("wins", True), ("wins", True), ("spare", False)]
+    assert verdicts(found) == [("wins", True), ("wins", True), ("spare", False)]
     assert fields(found) == set()
     assert mdcinspect.main(["compare", *array.paths]) == 0
     out = capsys.readouterr().out
@@ -57,27 +57,29 @@ def test_members_of_one_commit(array: Committed, capsys: Capture) -> None:
     assert "in sync by commit (1, 8)" in out
 
 
-def test_an_old_copy_loses(array: Committed, capsys: Capture) -> None:
+def test_an_old_copy_loses(array: CommittedArray, capsys: Capture) -> None:
     array.commit(skip=(1,))
-    found = compared(capsys, *array.paths, code=1)
-    assert words(found)[1] == ("behind", False)
+    found = run_compare(capsys, *array.paths, code=1)
+    assert verdicts(found)[1] == ("behind", False)
     assert {"events", "newest_commit"} <= fields(found)
 
 
-def test_a_failed_member_loses(array: Committed, capsys: Capture) -> None:
+def test_a_failed_member_loses(array: CommittedArray, capsys: Capture) -> None:
     array.fail(1)
-    found = compared(capsys, *array.paths, code=1)
-    assert words(found)[:2] == [("wins", True), ("faulty", False)]
-    assert words(found)[2] == ("recovering", False)  # The spare took the failed member's role.
+    found = run_compare(capsys, *array.paths, code=1)
+    assert verdicts(found)[:2] == [("wins", True), ("faulty", False)]
+    assert verdicts(found)[2] == ("recovering", False)  # The spare took the failed member's role.
 
 
-def test_a_removed_member_is_no_member(array: Committed, capsys: Capture) -> None:
+def test_a_removed_member_is_no_member(array: CommittedArray, capsys: Capture) -> None:
     array.fail(1)
     array.remove(1)
-    assert words(compared(capsys, *array.paths, code=1))[1] == ("removed", False)
+    assert verdicts(run_compare(capsys, *array.paths, code=1))[1] == ("removed", False)
 
 
-def test_a_superblock_behind_its_rings_does_not_lose(array: Committed, capsys: Capture) -> None:
+def test_a_member_whose_superblock_lags_its_rings_still_wins(
+    array: CommittedArray, capsys: Capture
+) -> None:
     """A former writer's late write can restore an old superblock, but the ring keeps the commit."""
     array.change(1, lambda one: replace(one, events=one.events - 2))
     assert mdcinspect.main(["compare", *array.paths]) == 0
@@ -85,42 +87,42 @@ def test_a_superblock_behind_its_rings_does_not_lose(array: Committed, capsys: C
     assert "in sync by commit (1, 8); its superblock is older than its rings" in out
 
 
-def test_without_the_commit_the_events_count(array: Committed, capsys: Capture) -> None:
+def test_without_the_commit_the_events_count(array: CommittedArray, capsys: Capture) -> None:
     for number in range(3):
         array.change(number, lambda one: replace(one, events=one.events + 2))
-    found = compared(capsys, *array.paths, code=0)
+    found = run_compare(capsys, *array.paths, code=0)
     assert found["rule"] == "events"
-    assert words(found) == [("wins", True), ("wins", True), ("spare", False)]
+    assert verdicts(found) == [("wins", True), ("wins", True), ("spare", False)]
 
 
 def test_plain_members_by_events(tmp_path: Path, capsys: Capture) -> None:
     plain = plain_array(tmp_path, disks=3)
-    plain.change(1, lambda one: replace(one, events=one.events - 1))
-    plain.change(2, lambda one: replace(one, events=one.events - 2))
-    found = compared(capsys, *plain.paths, code=1)
+    plain.rewrite_superblock(1, lambda one: replace(one, events=one.events - 1))
+    plain.rewrite_superblock(2, lambda one: replace(one, events=one.events - 2))
+    found = run_compare(capsys, *plain.paths, code=1)
     assert found["rule"] == "events"
-    assert words(found) == [("wins", True), ("wins", True), ("behind", False)]
+    assert verdicts(found) == [("wins", True), ("wins", True), ("behind", False)]
     assert {"events", "seq"} == fields(found)
 
 
 def test_a_damaged_superblock_does_not_make_a_failed_member_win(
-    array: Committed, capsys: Capture
+    array: CommittedArray, capsys: Capture
 ) -> None:
     """The rings of the damaged member are still readable, and they record the failure."""
     array.fail(1)
     array.patch(0, SUPER_OFFSET_BYTES + 193, b"?")
-    found = compared(capsys, *array.paths, code=1)
-    assert words(found) == [("faulty", False), ("recovering", False), ("damaged", False)]
+    found = run_compare(capsys, *array.paths, code=1)
+    assert verdicts(found) == [("faulty", False), ("recovering", False), ("damaged", False)]
 
 
-def test_a_writer_killed_between_two_superblocks(array: Committed, capsys: Capture) -> None:
+def test_a_writer_killed_between_two_superblocks(array: CommittedArray, capsys: Capture) -> None:
     """Rings are written first, so the member with the older superblock has all the commits."""
     old = array.member(0).superblock
     array.commit()
     array.commit()
     array.change(0, lambda _: old)  # type: ignore[arg-type, return-value]
-    found = compared(capsys, *array.paths, code=0)
-    assert words(found)[:2] == [("wins", True), ("wins", True)]
+    found = run_compare(capsys, *array.paths, code=0)
+    assert verdicts(found)[:2] == [("wins", True), ("wins", True)]
     assert mdcinspect.main(["--json", "checkpoint", *array.paths]) == 0
     (one,) = json.loads(capsys.readouterr().out)["checkpoint"]
     assert [member["up_to_date"] for member in one["members"]] == [True, True, False]
@@ -130,9 +132,9 @@ def test_a_writer_killed_between_two_superblocks(array: Committed, capsys: Captu
 def test_only_the_first_copy_wins_while_a_resync_is_open(
     tmp_path: Path, capsys: Capture, level: int
 ) -> None:
-    array = committed(tmp_path, level=level, clean=False)
-    found = compared(capsys, *array.paths, code=0)
-    assert words(found) == [("wins", True), ("resyncing", False)]
+    array = create_committed_array(tmp_path, level=level, clean=False)
+    found = run_compare(capsys, *array.paths, code=0)
+    assert verdicts(found) == [("wins", True), ("resyncing", False)]
     assert mdcinspect.main(["--json", "checkpoint", *array.paths]) == 0
     (one,) = json.loads(capsys.readouterr().out)["checkpoint"]
     assert one["resync"] == "position"
@@ -141,10 +143,10 @@ def test_only_the_first_copy_wins_while_a_resync_is_open(
 @pytest.mark.parametrize("guarded", [True, False], ids=("cluster", "plain"))
 def test_a_device_that_was_cut_short(tmp_path: Path, capsys: Capture, guarded: bool) -> None:
     """The superblock of the truncated device is intact and still identifies the array."""
-    paths = committed(tmp_path).paths if guarded else plain_array(tmp_path).paths
+    paths = create_committed_array(tmp_path).paths if guarded else plain_array(tmp_path).paths
     os.truncate(paths[1], 9 << 20)
-    found = compared(capsys, *paths, code=1)
-    assert words(found) == [("wins", True), ("damaged", False)]
+    found = run_compare(capsys, *paths, code=1)
+    assert verdicts(found) == [("wins", True), ("damaged", False)]
     assert found["absent"] == []
     for view in ("compare", "checkpoint"):
         assert mdcinspect.main([view, *paths]) == 1
@@ -157,7 +159,7 @@ def test_a_device_that_was_cut_short_may_have_the_newest_data(
     tmp_path: Path, capsys: Capture
 ) -> None:
     plain = plain_array(tmp_path)
-    plain.change(1, lambda one: replace(one, events=one.events + 9))
+    plain.rewrite_superblock(1, lambda one: replace(one, events=one.events + 9))
     os.truncate(plain.paths[1], 9 << 20)
     assert mdcinspect.main(["compare", *plain.paths]) == 1
     assert "is missing; the remaining data is the newest" in capsys.readouterr().out
@@ -168,7 +170,10 @@ def test_a_plain_array_in_use_is_not_at_the_beginning_of_a_resync(
 ) -> None:
     """md stores a resync offset of 0 while an array is being written to."""
     plain = plain_array(tmp_path, resync=0)
-    assert words(compared(capsys, *plain.paths, code=0)) == [("wins", True), ("resyncing", False)]
+    assert verdicts(run_compare(capsys, *plain.paths, code=0)) == [
+        ("wins", True),
+        ("resyncing", False),
+    ]
     assert mdcinspect.main(["checkpoint", *plain.paths]) == 0
     out = capsys.readouterr().out
     assert "equal if the array is in use" in out
@@ -178,16 +183,16 @@ def test_a_plain_array_in_use_is_not_at_the_beginning_of_a_resync(
 def test_each_of_three_raid10_members_has_first_copies(tmp_path: Path, capsys: Capture) -> None:
     """With two copies on three disks, the second chunk's first copy is on the last disk."""
     plain = plain_array(tmp_path, level=10, disks=3, resync=1024)
-    assert words(compared(capsys, *plain.paths, code=0)) == [("wins", True)] * 3
-    assert words(compared(capsys, *plain.paths[1:], code=0)) == [("wins", True)] * 2
+    assert verdicts(run_compare(capsys, *plain.paths, code=0)) == [("wins", True)] * 3
+    assert verdicts(run_compare(capsys, *plain.paths[1:], code=0)) == [("wins", True)] * 2
     (tmp_path / "4").mkdir()
     plain = plain_array(tmp_path / "4", level=10, disks=4, resync=1024)
-    found = words(compared(capsys, *plain.paths, code=0))
+    found = verdicts(run_compare(capsys, *plain.paths, code=0))
     assert found == [("wins", True), ("resyncing", False)] * 2
 
 
-def test_what_was_written_when_all_hosts_went_down_may_differ(
-    array: Committed, capsys: Capture
+def test_dirty_chunks_may_differ_after_all_hosts_crash(
+    array: CommittedArray, capsys: Capture
 ) -> None:
     """If all hosts crash at once, no commit records the crash. Only the bitmaps show it."""
     header = array.member(1).header
@@ -199,8 +204,8 @@ def test_what_was_written_when_all_hosts_went_down_may_differ(
     assert checkpoint(capsys, *array.paths) == ("bitmap", "if no host runs it, 3 chunks may differ")
 
 
-def test_what_a_failed_member_lacks_differs_nowhere_else(tmp_path: Path, capsys: Capture) -> None:
-    array = committed(tmp_path)
+def test_dirty_chunks_need_no_resync_without_redundancy(tmp_path: Path, capsys: Capture) -> None:
+    array = create_committed_array(tmp_path)
     array.fail(1)
     header = array.member(0).header
     assert header is not None
@@ -217,13 +222,13 @@ def checkpoint(capsys: Capture, *paths: str) -> tuple[str, str]:
     return one["resync"], "".join(line for line in lines if line.startswith("if no host"))
 
 
-def test_members_not_given_are_named(array: Committed, capsys: Capture) -> None:
+def test_members_not_given_are_named(array: CommittedArray, capsys: Capture) -> None:
     assert mdcinspect.main(["compare", array.paths[1]]) == 0
     assert "not given: role 0, device" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("view", ["compare", "checkpoint", "verify"])
-def test_the_half_that_was_left_behind_does_not_win_without_a_hint(
+def test_a_lone_plain_member_gets_a_hint_about_the_missing_one(
     tmp_path: Path, capsys: Capture, view: str
 ) -> None:
     """The missing member may be newer, which the given member's superblock cannot show."""
@@ -238,13 +243,16 @@ def test_the_half_that_was_left_behind_does_not_win_without_a_hint(
 def test_a_plain_member_that_is_recovering_is_not_read(tmp_path: Path, capsys: Capture) -> None:
     plain = plain_array(tmp_path)
     part = {"feature_map": FEATURE_RECOVERY, "recovery_offset_sectors": 2048}
-    plain.change(1, lambda one: replace(one, **part))  # type: ignore[arg-type]
-    assert words(compared(capsys, *plain.paths, code=0)) == [("wins", True), ("recovering", False)]
+    plain.rewrite_superblock(1, lambda one: replace(one, **part))  # type: ignore[arg-type]
+    assert verdicts(run_compare(capsys, *plain.paths, code=0)) == [
+        ("wins", True),
+        ("recovering", False),
+    ]
 
 
 @pytest.mark.parametrize("away", [ROLE_FAULTY, ROLE_SPARE], ids=("old-md", "md"))
 @pytest.mark.parametrize("behind", [0, 2])
-def test_two_halves_of_a_plain_array_that_went_on_alone(
+def test_neither_half_of_a_forked_plain_array_wins(
     tmp_path: Path, capsys: Capture, behind: int, away: int
 ) -> None:
     """Each half lists the other as failed, so neither half may win."""
@@ -253,14 +261,17 @@ def test_two_halves_of_a_plain_array_that_went_on_alone(
     for number, roles in ((0, (0, away)), (1, (away, 1))):
         events = plain.superblocks[number].events - behind * number
         facts = {"dev_roles": (*roles, *others), "events": events}
-        plain.change(number, lambda one, facts=facts: replace(one, **facts))  # type: ignore[misc]
+        plain.rewrite_superblock(number, lambda one, facts=facts: replace(one, **facts))  # type: ignore[misc]
     for paths in (plain.paths, plain.paths[::-1]):
-        assert words(compared(capsys, *paths, code=1)) == [("forked", False), ("forked", False)]
+        assert verdicts(run_compare(capsys, *paths, code=1)) == [
+            ("forked", False),
+            ("forked", False),
+        ]
 
 
 def test_members_of_two_arrays_are_told_apart(tmp_path: Path, capsys: Capture) -> None:
     (tmp_path / "a").mkdir()
-    paths = [*committed(tmp_path / "a").paths, *plain_array(tmp_path).paths]
+    paths = [*create_committed_array(tmp_path / "a").paths, *plain_array(tmp_path).paths]
     assert mdcinspect.main(["compare", *paths]) == 1
     err = capsys.readouterr().err
     assert err.count("\n") == 1

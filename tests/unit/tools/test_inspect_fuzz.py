@@ -20,7 +20,7 @@ from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.errors import TooLargeError
 from mdcluster.tools import mdcinspect
 from tests.unit.metadata import images
-from tests.unit.tools.committed import Committed, committed
+from tests.unit.tools.committed import CommittedArray, create_committed_array
 
 VIEWS = tuple(mdcinspect.VIEWS)
 FUZZ = settings(
@@ -28,7 +28,7 @@ FUZZ = settings(
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 NEAR_BYTES = 1 << 20
-INTERESTING = st.one_of(
+METADATA_OFFSETS = st.one_of(
     st.integers(4096, 4096 + 600),
     st.integers(253952, 262144 + 8192),
     st.integers(270336, 270336 + 131072),
@@ -38,14 +38,14 @@ INTERESTING = st.one_of(
 
 
 @pytest.fixture
-def array(tmp_path: Path) -> Committed:
-    return committed(tmp_path)
+def array(tmp_path: Path) -> CommittedArray:
+    return create_committed_array(tmp_path)
 
 
 @pytest.fixture(autouse=True)
-def quick(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_scan_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip the pause between scans, because the images do not change during a run."""
-    monkeypatch.setattr(mdcinspect, "LOOK_PAUSE_S", 0.0)
+    monkeypatch.setattr(mdcinspect, "SCAN_PAUSE_S", 0.0)
 
 
 def check(view: str, paths: list[str], capsys: pytest.CaptureFixture[str]) -> None:
@@ -72,13 +72,13 @@ def test_random_bytes(
 @FUZZ
 @given(
     view=st.sampled_from(VIEWS),
-    flips=st.lists(st.tuples(INTERESTING, st.integers(0, 7)), min_size=1, max_size=20),
+    flips=st.lists(st.tuples(METADATA_OFFSETS, st.integers(0, 7)), min_size=1, max_size=20),
 )
 @pytest.mark.extended
 def test_flipped_bits(
     view: str,
     flips: list[tuple[int, int]],
-    array: Committed,
+    array: CommittedArray,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -103,8 +103,8 @@ NUMBERS = st.one_of(st.integers(0, 300), st.integers(0, (1 << 64) - 1))
     number=NUMBERS,
 )
 @pytest.mark.extended
-def test_any_number_in_a_sealed_superblock(
-    view: str, field: str, number: int, array: Committed, capsys: pytest.CaptureFixture[str]
+def test_any_number_in_a_superblock_with_a_valid_checksum(
+    view: str, field: str, number: int, array: CommittedArray, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A correct checksum does not make the fields valid."""
     one = array.superblocks[1]
@@ -127,11 +127,11 @@ def test_any_number_in_a_sealed_superblock(
     term=st.integers(0, (1 << 64) - 1),
 )
 @pytest.mark.extended
-def test_any_state_in_a_sealed_record(
+def test_any_state_in_a_record_with_a_valid_checksum(
     view: str,
     payload: bytes,
     term: int,
-    array: Committed,
+    array: CommittedArray,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     if not any(one.seq == 8 for ring in array.member(1).rings for one in ring.records):
@@ -148,7 +148,7 @@ def full_area(path: Path) -> str:
     size_bytes = covered * 512 + (1 << 30)
     one = images.superblock(1, 1, size_bytes=size_bytes)
     one = replace(one, size_sectors=covered, data_offset_sectors=200 * 2048)
-    header = cluster_area.Header(
+    header = cluster_area.AreaHeader(
         UUID(int=3), "lab", one.set_uuid, one.device_uuid, 1, area, chunk, covered
     )
     with path.open("wb") as file:
@@ -163,7 +163,7 @@ def full_area(path: Path) -> str:
     return str(path)
 
 
-def limited() -> None:
+def limit_address_space() -> None:
     resource.setrlimit(resource.RLIMIT_AS, (1 << 29, 1 << 29))
 
 
@@ -178,7 +178,7 @@ def test_the_largest_area_stays_in_bounds(view: str, tmp_path: Path) -> None:
         text=True,
         timeout=120,
         check=False,
-        preexec_fn=limited,
+        preexec_fn=limit_address_space,
     )
     assert done.returncode in (0, 1), done.stderr
     assert "Traceback" not in done.stderr

@@ -11,24 +11,30 @@ from uuid import UUID
 
 import pytest
 
-from mdcluster.core.model import Entry
-from mdcluster.members.area import ENTRY_CODEC
+from mdcluster.core.model.cluster import Entry
+from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.metadata import superblock as sb
-from mdcluster.metadata.cluster_area import Header, NodeEntry, encode_header
+from mdcluster.metadata.cluster_area import AreaHeader, NodeEntry, encode_header
 from mdcluster.tools import mdcinspect
 from mdcluster.tools.inspection import verify as inspect_verify
-from tests.plain import BITMAP_AT_SECTORS, patch, plain_array, write_bitmap, write_log
-from tests.unit.tools.committed import Committed, committed
+from tests.plain_images import (
+    BITMAP_AT_SECTORS,
+    patch,
+    plain_array,
+    write_bad_block_log,
+    write_bitmap,
+)
+from tests.unit.tools.committed import CommittedArray, create_committed_array
 
 BITMAP_AT_BYTES = sb.SUPER_OFFSET_BYTES + BITMAP_AT_SECTORS * sb.SECTOR
 
 
 @pytest.fixture
-def array(tmp_path: Path) -> Committed:
-    return committed(tmp_path)
+def array(tmp_path: Path) -> CommittedArray:
+    return create_committed_array(tmp_path)
 
 
-def test_a_sound_array(array: Committed, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_sound_array(array: CommittedArray, capsys: pytest.CaptureFixture[str]) -> None:
     assert mdcinspect.main(["verify", *array.paths]) == 0
     out, err = capsys.readouterr()
     assert err == ""
@@ -62,7 +68,7 @@ def test_an_internal_bitmap_that_md_would_refuse(
     write_bitmap(array.paths[1], array.superblocks[1], uuid=UUID(int=1))
     patch(array.paths[2], BITMAP_AT_BYTES + 4, b"\x06")  # Only later kernels use bitmap version 6.
     roles = (0, 1, 2, *[sb.ROLE_SPARE] * 125)
-    array.change(3, lambda one: replace(one, dev_roles=roles))
+    array.rewrite_superblock(3, lambda one: replace(one, dev_roles=roles))
     patch(array.paths[3], BITMAP_AT_BYTES, bytes(4096))  # `mdadm --grow` gives spares no bitmap.
     assert mdcinspect.main(["--json", "verify", *array.paths]) == 1
     document = json.loads(capsys.readouterr().out)
@@ -74,11 +80,11 @@ def test_an_internal_bitmap_that_md_would_refuse(
 
 def test_bad_blocks_that_md_has_noted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     array = plain_array(tmp_path)
-    write_log(array.paths[1], struct.pack("<QQ", 100 << 10 | 8, 5000 << 10 | 3))
+    write_bad_block_log(array.paths[1], struct.pack("<QQ", 100 << 10 | 8, 5000 << 10 | 3))
     assert mdcinspect.main(["verify", *array.paths]) == 0  # The superblock does not enable the log.
     capsys.readouterr()
     features = sb.FEATURE_BITMAP | sb.FEATURE_BAD_BLOCKS
-    array.change(1, lambda one: replace(one, feature_map=features))
+    array.rewrite_superblock(1, lambda one: replace(one, feature_map=features))
     assert mdcinspect.main(["verify", *array.paths]) == 1
     err = capsys.readouterr().err
     assert err.count("\n") == 1
@@ -86,33 +92,33 @@ def test_bad_blocks_that_md_has_noted(tmp_path: Path, capsys: pytest.CaptureFixt
     assert "its bad block log lists 11 sectors, which are not read" in err
 
 
-def superblock(**changes: object) -> Callable[[Committed], object]:
+def damage_superblock(**changes: object) -> Callable[[CommittedArray], object]:
     return lambda array: array.change(1, lambda one: replace(one, **changes))  # type: ignore[arg-type]
 
 
-def header(change: Callable[[Header], Header]) -> Callable[[Committed], object]:
-    def damage(array: Committed) -> None:
+def damage_header(change: Callable[[AreaHeader], AreaHeader]) -> Callable[[CommittedArray], object]:
+    def damage(array: CommittedArray) -> None:
         now = array.member(1).header
         assert now is not None
         made = change(replace(now, generation=now.generation + 1))
-        array.patch(1, made.area.header_offset_bytes(made.copy), encode_header(made))
+        array.patch(1, made.area.header_offset_bytes(made.copy_index), encode_header(made))
 
     return damage
 
 
-def nodes(*changes: dict[str, object]) -> Callable[[Committed], object]:
-    def change(one: Header) -> Header:
+def damage_node_table(*changes: dict[str, object]) -> Callable[[CommittedArray], object]:
+    def change(one: AreaHeader) -> AreaHeader:
         made = [
             replace(node, **fields)  # type: ignore[arg-type]
             for node, fields in zip(one.nodes, (*changes, {}, {}), strict=False)
         ]
         return replace(one, nodes=tuple(made))
 
-    return header(change)
+    return damage_header(change)
 
 
-def bits(slot: int, at_byte: int) -> Callable[[Committed], object]:
-    def damage(array: Committed) -> None:
+def damage_bitmap(slot: int, at_byte: int) -> Callable[[CommittedArray], object]:
+    def damage(array: CommittedArray) -> None:
         now = array.member(1).header
         assert now is not None
         array.patch(1, now.area.slot_offset_bytes(slot) + at_byte, b"\x01")
@@ -120,53 +126,75 @@ def bits(slot: int, at_byte: int) -> Callable[[Committed], object]:
     return damage
 
 
-DAMAGES: list[tuple[str, str, Callable[[Committed], object], str]] = [
+DAMAGES: list[tuple[str, str, Callable[[CommittedArray], object], str]] = [
     ("bad-checksum", "superblock", lambda a: a.patch(1, 4200, b"\xff"), "checksum"),
-    ("unfinished", "superblock", superblock(events=(1 << 32) + 6), "a ring has (1, 8)"),
-    ("damaged", "superblock", superblock(dev_number=500), "is not in its table of 128 roles"),
-    ("damaged", "superblock", superblock(data_size_sectors=20000), "are used of"),
-    ("damaged", "superblock", superblock(resync_offset_sectors=9 << 30), "resync is at sector"),
+    ("unfinished", "superblock", damage_superblock(events=(1 << 32) + 6), "a ring has (1, 8)"),
     (
         "damaged",
         "superblock",
-        superblock(feature_map=sb.GUARD_BIT | sb.FEATURE_RECOVERY, recovery_offset_sectors=1 << 40),
+        damage_superblock(dev_number=500),
+        "is not in its table of 128 roles",
+    ),
+    ("damaged", "superblock", damage_superblock(data_size_sectors=20000), "are used of"),
+    (
+        "damaged",
+        "superblock",
+        damage_superblock(resync_offset_sectors=9 << 30),
+        "resync is at sector",
+    ),
+    (
+        "damaged",
+        "superblock",
+        damage_superblock(
+            feature_map=sb.GUARD_BIT | sb.FEATURE_RECOVERY, recovery_offset_sectors=1 << 40
+        ),
         "recovery is at sector 1099511627776 of 22528",
     ),
     (
         "damaged",
         "superblock",
-        superblock(dev_roles=(0, 1, 7, *[sb.ROLE_SPARE] * 125)),
+        damage_superblock(dev_roles=(0, 1, 7, *[sb.ROLE_SPARE] * 125)),
         "role 7 is assigned in an array of 2 devices",
     ),
     (
         "damaged",
         "superblock",
-        superblock(dev_roles=(0, 1, 1, 1, *[sb.ROLE_SPARE] * 124)),
+        damage_superblock(dev_roles=(0, 1, 1, 1, *[sb.ROLE_SPARE] * 124)),
         "role 1 is assigned 3 times",
     ),
-    ("damaged", "array", superblock(layout=7), "not match its commit (1, 8): layout"),
-    ("damaged", "array", superblock(devflags=1), "not match its commit (1, 8): devflags"),
-    ("damaged", "array", superblock(set_name="other"), "but a different set_name"),
-    ("foreign", "array", superblock(dev_number=0), "device number 0 is also used by "),
+    ("damaged", "array", damage_superblock(layout=7), "not match its commit (1, 8): layout"),
+    ("damaged", "array", damage_superblock(devflags=1), "not match its commit (1, 8): devflags"),
+    ("damaged", "array", damage_superblock(set_name="other"), "but a different set_name"),
+    ("foreign", "array", damage_superblock(dev_number=0), "device number 0 is also used by "),
     (
         "foreign",
         "array",
-        superblock(dev_roles=(0, 0, *[sb.ROLE_SPARE] * 126)),
+        damage_superblock(dev_roles=(0, 0, *[sb.ROLE_SPARE] * 126)),
         "role 0 is also used by ",
     ),
-    ("unfinished", "area", superblock(feature_map=0), "the superblock is plain md"),
-    ("overlap", "places", superblock(data_size_sectors=1 << 30), "the data ends at byte"),
+    ("unfinished", "area", damage_superblock(feature_map=0), "the superblock is plain md"),
+    ("overlap", "places", damage_superblock(data_size_sectors=1 << 30), "the data ends at byte"),
     (
         "overlap",
         "places",
-        superblock(bblog_size_sectors=8, bblog_offset_sectors=4),
+        damage_superblock(bblog_size_sectors=8, bblog_offset_sectors=4),
         "the bad block log begins within the superblock",
     ),
-    ("foreign", "area", header(lambda h: replace(h, device_uuid=UUID(int=1))), "area of device"),
-    ("damaged", "area", header(lambda h: replace(h, covered_sectors=128)), "bitmaps cover 128"),
-    ("damaged", "area", nodes({"bitmap_slot": 1}), "bitmap slot 1 occurs 2 times"),
-    ("damaged", "area", nodes({"voter_index": 2}), "ring 2 occurs 2 times"),
-    ("misplaced", "area", nodes({"bitmap_slot": 64}), "bitmap slot 64 does not exist"),
+    (
+        "foreign",
+        "area",
+        damage_header(lambda h: replace(h, device_uuid=UUID(int=1))),
+        "area of device",
+    ),
+    (
+        "damaged",
+        "area",
+        damage_header(lambda h: replace(h, covered_sectors=128)),
+        "bitmaps cover 128",
+    ),
+    ("damaged", "area", damage_node_table({"bitmap_slot": 1}), "bitmap slot 1 occurs 2 times"),
+    ("damaged", "area", damage_node_table({"voter_index": 2}), "ring 2 occurs 2 times"),
+    ("misplaced", "area", damage_node_table({"bitmap_slot": 64}), "bitmap slot 64 does not exist"),
     ("bad-checksum", "area", lambda a: a.patch(1, 262144 - 4096, b"MDCLNONC"), "nonce block"),
     ("torn", "rings", lambda a: a.patch(1, 270336 + 16384 * 5 - 8, b"\xff"), "torn"),
     (
@@ -177,22 +205,22 @@ DAMAGES: list[tuple[str, str, Callable[[Committed], object], str]] = [
     ),
     ("unsupported", "rings", lambda a: a.change_record(1, 4, payload=b"\x01"), "this version"),
     ("damaged", "rings", lambda a: a.change_record(1, 4, seq=5), "holds the state of"),
-    ("damaged", "bitmaps", bits(1, 4000), "has 1 bits set beyond its 176 chunks"),
+    ("damaged", "bitmaps", damage_bitmap(1, 4000), "has 1 bits set beyond its 176 chunks"),
 ]
 
 
-def _named(one: object) -> str:
+def _test_id(one: object) -> str:
     """Return a test ID without memory addresses, so that parallel test workers agree on the IDs."""
     return "" if callable(one) else str(one)[:50]
 
 
-@pytest.mark.parametrize(("kind", "part", "damage", "text"), DAMAGES, ids=_named)
+@pytest.mark.parametrize(("kind", "part", "damage", "text"), DAMAGES, ids=_test_id)
 def test_damage_is_found(
     kind: str,
     part: str,
-    damage: Callable[[Committed], object],
+    damage: Callable[[CommittedArray], object],
     text: str,
-    array: Committed,
+    array: CommittedArray,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     damage(array)
@@ -211,7 +239,9 @@ def test_damage_is_found(
     assert counts[0] >= 1
 
 
-def test_two_states_of_one_commit(array: Committed, capsys: pytest.CaptureFixture[str]) -> None:
+def test_two_states_of_one_commit(
+    array: CommittedArray, capsys: pytest.CaptureFixture[str]
+) -> None:
     (other,) = [one for ring in array.member(0).rings for one in ring.records if one.seq == 4]
     array.change_record(1, 4, payload=other.payload.replace(b"data", b"atad"))
     assert mdcinspect.main(["verify", *array.paths]) == 1
@@ -222,19 +252,19 @@ def test_two_states_of_one_commit(array: Committed, capsys: pytest.CaptureFixtur
 @pytest.mark.parametrize(
     "changes",
     [
-        {"next_number": 0},
-        {"next_number": 1 << 40},
+        {"next_dev_number": 0},
+        {"next_dev_number": 1 << 40},
         {"level": 10, "layout": 0x102},
         {"raid_disks": 1 << 60},
     ],
     ids=("none", "absurd", "no-chunk", "disks"),
 )
-def test_a_state_that_cannot_be(
-    changes: dict[str, object], array: Committed, capsys: pytest.CaptureFixture[str]
+def test_an_invalid_state_is_reported(
+    changes: dict[str, object], array: CommittedArray, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Every member has the invalid state in a record whose checksum is correct."""
     state = replace(array.state, resync_sectors=0, **changes)  # type: ignore[arg-type]
-    payload = ENTRY_CODEC.encode(Entry(state.uuid, array.at, state))
+    payload = ENTRY_CODEC.encode(Entry(state.uuid, array.version, state))
     for number in (0, 1):
         array.change_record(number, 8, payload=payload)
     assert mdcinspect.main(["verify", *array.paths]) == 1
@@ -243,7 +273,9 @@ def test_a_state_that_cannot_be(
     assert "no, " not in capsys.readouterr().out  # By their superblocks, all members are current.
 
 
-def test_a_member_that_was_removed(array: Committed, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_member_that_was_removed(
+    array: CommittedArray, capsys: pytest.CaptureFixture[str]
+) -> None:
     array.fail(1)
     array.remove(1)
     assert mdcinspect.main(["verify", *array.paths]) == 1
@@ -252,7 +284,7 @@ def test_a_member_that_was_removed(array: Committed, capsys: pytest.CaptureFixtu
 
 
 def test_clones_and_arrays_of_one_name(
-    array: Committed, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    array: CommittedArray, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     clone = tmp_path / "clone.img"
     clone.write_bytes(Path(array.paths[0]).read_bytes())
@@ -267,7 +299,7 @@ def test_clones_and_arrays_of_one_name(
 
 
 def test_an_area_with_fewer_rings_than_voters(
-    array: Committed, capsys: pytest.CaptureFixture[str]
+    array: CommittedArray, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The writer always takes a ring, so a superblock newer than all rings is still an error."""
     for number in (0, 1):

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from mdcluster.tools import mdcadm, mdcinspect
-from tests.plain import patch, plain_array
+from tests.plain_images import patch, plain_array
 from tests.unit.tools import schemas
-from tests.unit.tools.committed import committed
+from tests.unit.tools.committed import create_committed_array
 
 Capture = pytest.CaptureFixture[str]
 ACTIONS = ("examine", "examine-bitmap", "examine-badblocks", "query")
@@ -19,7 +19,7 @@ ACTIONS = ("examine", "examine-bitmap", "examine-badblocks", "query")
 @pytest.fixture
 def paths(tmp_path: Path) -> list[str]:
     """Create a cluster array with a failed member, a plain array, a torn member and a junk file."""
-    made = committed(tmp_path, 3)
+    made = create_committed_array(tmp_path, 3)
     made.fail(1)
     (tmp_path / "torn").mkdir()
     torn = plain_array(tmp_path / "torn").paths[0]

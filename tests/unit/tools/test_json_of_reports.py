@@ -12,12 +12,12 @@ import pytest
 
 from mdcluster.control.protocol import EventLine
 from mdcluster.control.status import WhyData
-from mdcluster.texts import utc
+from mdcluster.formatting import format_utc
 from mdcluster.tools import mdcadm
 from mdcluster.tools.live import stream
 from mdcluster.tools.live.alerts import Alert
-from mdcluster.tools.live.messenger import as_dict
-from tests.unit.control.fake import FakeDaemon, answers
+from mdcluster.tools.live.delivery import as_dict
+from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS, DETAIL, MDSTAT, STATUS
 from tests.unit.tools import schemas
 
@@ -50,7 +50,7 @@ def test_documents_of_a_daemon(
     line: str, name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "control.sock"
-    with FakeDaemon(path, answers(ANSWERS)):
+    with FakeDaemon(path, canned_handler(ANSWERS)):
         mdcadm.main([*line.split(), "--json", f"--socket={path}"])
     schemas.check(name, json.loads(capsys.readouterr().out))
 
@@ -64,7 +64,7 @@ def test_documents_of_a_daemon(
     ],
 )
 def test_alerts(alert: Alert) -> None:
-    schemas.check("monitor", {"time": utc(0), **as_dict(alert)})
+    schemas.check("monitor", {"time": format_utc(0), **as_dict(alert)})
 
 
 def test_every_field_of_an_event_is_described() -> None:
@@ -78,7 +78,7 @@ def test_every_field_of_an_event_is_described() -> None:
     schema = json.loads((schemas.FOLDER / "events.json").read_text())
     assert facts <= set(schema["properties"])
     for line in (EventLine(stream.LOST, {"why": "x"}), EventLine(stream.RESUMED, {"gap_ms": 1})):
-        schemas.check("events", {"event": line.event, "time": utc(0), **line.fields})
+        schemas.check("events", {"event": line.event, "time": format_utc(0), **line.fields})
 
 
 def test_an_event_in_a_watch_is_an_event() -> None:
@@ -90,7 +90,7 @@ def test_an_event_in_a_watch_is_an_event() -> None:
 
 
 @pytest.mark.parametrize("name", schemas.names())
-def test_each_schema_is_listed_and_says_what_it_is_about(name: str) -> None:
+def test_each_schema_is_listed_and_has_a_title(name: str) -> None:
     schema = json.loads((schemas.FOLDER / f"{name}.json").read_text())
     assert schema["title"].startswith(("mdcadm ", "mdcinspect ", "a line of mdcadm "))
     listed = (schemas.FOLDER / "README.md").read_text()

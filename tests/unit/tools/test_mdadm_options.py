@@ -6,10 +6,10 @@ mdadm prints its version and exits as soon as it reaches `--version`, so no comm
 import pytest
 
 from mdcluster.tools.cli import grammar
-from mdcluster.tools.cli.options import Kind, Standing
+from mdcluster.tools.cli.options import OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS
 from mdcluster.tools.cli.values import UsageError
-from tests.real_mdadm import compares, run
+from tests.real_mdadm import needs_mdadm, run
 
 LINES = [
     *("-C x -l10 -n2 -b clustered a b", "-A x", "-As", "x --add a", "-G x -n3", "-Fsf"),
@@ -37,7 +37,7 @@ REJECTED_AFTER_PARSING = {
 }
 
 
-def complaint(words):
+def usage_error(words):
     try:
         grammar.parse(words)
     except UsageError as error:
@@ -45,19 +45,22 @@ def complaint(words):
     return ""
 
 
-@compares
+@needs_mdadm
 @pytest.mark.parametrize("line", LINES)
 def test_what_mdadm_accepts_is_accepted_or_listed_as_refused(line):
     mode = grammar.parse(line.split()).mode
     assert run(*line.split(), "--version").returncode == 0
     wrong = []
     for name, option in OPTIONS.items():
-        takes_devices = option.kind is Kind.MEMBER or (option.kind, mode) == (Kind.ACTION, "misc")
-        if option.standing is Standing.OWN or option.refusal(mode) or takes_devices:
+        takes_devices = option.kind is OptionKind.MEMBER or (option.kind, mode) == (
+            OptionKind.ACTION,
+            "misc",
+        )
+        if option.support is OptionSupport.MDCADM_ONLY or option.refusal(mode) or takes_devices:
             continue
-        word = f"--{name}={VALUES.get(name, 16)}" if option.value else f"--{name}"
+        word = f"--{name}={VALUES.get(name, 16)}" if option.metavar else f"--{name}"
         for words in ([*line.split(), word], [*line.split(), word, word]):
-            why = (line, name) not in REJECTED_AFTER_PARSING and complaint(words)
+            why = (line, name) not in REJECTED_AFTER_PARSING and usage_error(words)
             if why and run(*words, "--version").returncode == 0:
                 wrong.append((words, why))
     assert wrong == []
@@ -75,6 +78,6 @@ def test_lines_of_resource_agents(line, action):
     assert [step[:2] for step in grammar.parse(line.split()).steps] == [(action, "0")]
 
 
-def test_same_is_not_said_of_an_option_that_is_partly_refused():
-    same = [option for option in OPTIONS.values() if option.standing is Standing.SAME]
-    assert [option.name for option in same if option.refused or "refused" in option.why] == []
+def test_a_partly_refused_option_is_not_marked_as_same():
+    same = [option for option in OPTIONS.values() if option.support is OptionSupport.SAME]
+    assert [option.name for option in same if option.refused_in or "refused" in option.note] == []

@@ -16,12 +16,12 @@ import pytest
 
 from mdcluster.metadata import superblock as sb
 from mdcluster.tools import mdcadm
-from tests import plain
-from tests.real_mdadm import compares, same
+from tests import plain_images
+from tests.real_mdadm import assert_same_output, needs_mdadm
 from tests.unit.metadata import images
 
 Capture = pytest.CaptureFixture[str]
-LOOPS = pytest.mark.skipif(
+needs_loop_devices = pytest.mark.skipif(
     os.geteuid() != 0 or not Path("/dev/loop-control").exists(), reason="loop devices need root"
 )
 
@@ -43,47 +43,60 @@ def loop(path: str) -> Iterator[str]:
         subprocess.run(["losetup", "-d", device], timeout=20, check=True)
 
 
-@compares
-@LOOPS
+@needs_mdadm
+@needs_loop_devices
 @pytest.mark.parametrize("options", [["-X"], ["-X", "--brief"], ["--examine-bitmap"]])
 def test_a_plain_members_bitmap(options: list[str], tmp_path: Path, capsys: Capture) -> None:
-    array = plain.plain_array(tmp_path)
-    plain.write_bitmap(array.paths[0], array.superblocks[0], b"\x07\x80", state=2)
+    array = plain_images.plain_array(tmp_path)
+    plain_images.write_bitmap(array.paths[0], array.superblocks[0], b"\x07\x80", state=2)
     with loop(array.paths[0]) as device:
-        out = same(capsys, *options, device)
+        out = assert_same_output(capsys, *options, device)
     assert ("4 dirty" in out) == ("--brief" not in options)
     assert "State : Out of date" in out
 
 
-@compares
-@LOOPS
+@needs_mdadm
+@needs_loop_devices
 @pytest.mark.parametrize(("chunk_bytes", "blocks"), [(65536, 1), (512, 2)])
-def test_bitmaps_of_md_s_own_cluster(
+def test_bitmaps_of_md_cluster(
     chunk_bytes: int, blocks: int, tmp_path: Path, capsys: Capture
 ) -> None:
     """md-cluster stores the nodes' bitmaps consecutively, each padded to whole 4 KiB blocks."""
-    array = plain.plain_array(tmp_path, log=False)
+    array = plain_images.plain_array(tmp_path, log=False)
     for slot in range(3):
         head = struct.pack(
             "<II16sQQQIIIIII64s",
-            *(0x6D746962, 5, plain.ARRAY.bytes, 18 + slot, 17, 40000, 0, chunk_bytes, 5, 0, 8, 3),
+            *(
+                0x6D746962,
+                5,
+                plain_images.ARRAY.bytes,
+                18 + slot,
+                17,
+                40000,
+                0,
+                chunk_bytes,
+                5,
+                0,
+                8,
+                3,
+            ),
             b"lab",
         )
         at = sb.SUPER_OFFSET_BYTES + 4096 * (1 + slot * blocks)
-        plain.patch(array.paths[0], at, head.ljust(256, b"\0") + bytes([1 << slot, slot]))
+        plain_images.patch(array.paths[0], at, head.ljust(256, b"\0") + bytes([1 << slot, slot]))
     with loop(array.paths[0]) as device:
-        out = same(capsys, "-X", device)
+        out = assert_same_output(capsys, "-X", device)
     assert "Cluster nodes : 3" in out
     assert "Node Slot : 2" in out
 
 
-@compares
+@needs_mdadm
 def test_a_bitmap_file(tmp_path: Path, capsys: Capture) -> None:
-    array = plain.plain_array(tmp_path)
+    array = plain_images.plain_array(tmp_path)
     raw = Path(array.paths[0]).read_bytes()[8192 : 8192 + 4096]
     file = tmp_path / "bitmap"
     file.write_bytes(raw)
-    assert "176 bits (chunks), 0 dirty" in same(capsys, "-X", str(file))
+    assert "176 bits (chunks), 0 dirty" in assert_same_output(capsys, "-X", str(file))
 
 
 def test_the_slots_of_all_nodes(tmp_path: Path, capsys: Capture) -> None:
@@ -106,7 +119,7 @@ def test_the_slots_of_all_nodes(tmp_path: Path, capsys: Capture) -> None:
 
 
 def test_without_a_bitmap(tmp_path: Path, capsys: Capture) -> None:
-    array = plain.plain_array(tmp_path, bitmap=False)
+    array = plain_images.plain_array(tmp_path, bitmap=False)
     noise = tmp_path / "noise"
     noise.write_bytes(b"?" * 8192)
     assert mdcadm.main(["-X", array.paths[0], str(noise), str(tmp_path / "absent")]) == 1
@@ -115,24 +128,24 @@ def test_without_a_bitmap(tmp_path: Path, capsys: Capture) -> None:
     assert err.count("\n") == 3
 
 
-@compares
+@needs_mdadm
 def test_bad_blocks(tmp_path: Path, capsys: Capture) -> None:
-    array = plain.plain_array(tmp_path)
-    assert "is empty" in same(capsys, "--examine-badblocks", array.paths[0])
+    array = plain_images.plain_array(tmp_path)
+    assert "is empty" in assert_same_output(capsys, "--examine-badblocks", array.paths[0])
     entries = struct.pack("<QQ", 100 << 10 | 8, 5000 << 10 | 3)
-    plain.write_log(array.paths[0], entries)
+    plain_images.write_bad_block_log(array.paths[0], entries)
     for shift in (0, 1):
-        array.change(
+        array.rewrite_superblock(
             0,
             lambda one, shift=shift: replace(  # type: ignore[misc]
                 one, feature_map=one.feature_map | sb.FEATURE_BAD_BLOCKS, bblog_shift=shift
             ),
         )
-        assert f"{5000 << shift} for {3 << shift} sectors" in same(
+        assert f"{5000 << shift} for {3 << shift} sectors" in assert_same_output(
             capsys, "--examine-badblocks", array.paths[0]
         )
-    array.change(1, lambda one: replace(one, bblog_size_sectors=0))
-    assert "No bad-blocks list" in same(capsys, "--examine-badblocks", array.paths[1])
+    array.rewrite_superblock(1, lambda one: replace(one, bblog_size_sectors=0))
+    assert "No bad-blocks list" in assert_same_output(capsys, "--examine-badblocks", array.paths[1])
     mdcadm.main(["--examine-badblocks", "--json", *array.paths])
     first, second = json.loads(capsys.readouterr().out)["members"]
     assert first["extents_sectors"] == [[200, 16], [10000, 6]]
@@ -142,14 +155,14 @@ def test_bad_blocks(tmp_path: Path, capsys: Capture) -> None:
     assert "cannot open it: No such file" in capsys.readouterr().err
 
 
-@compares
+@needs_mdadm
 def test_query(tmp_path: Path, capsys: Capture) -> None:
-    array = plain.plain_array(tmp_path, level=10, disks=4)
+    array = plain_images.plain_array(tmp_path, level=10, disks=4)
     noise = tmp_path / "noise"
     noise.write_bytes(b"?" * 8192)
-    out = same(capsys, "--query", array.paths[3], str(noise))
+    out = assert_same_output(capsys, "--query", array.paths[3], str(noise))
     assert "device 3 in 4 device inactive raid10 array." in out
-    assert same(capsys, "-Q", str(tmp_path / "absent")) == ""
+    assert assert_same_output(capsys, "-Q", str(tmp_path / "absent")) == ""
     assert mdcadm.main(["-Q", "--json", array.paths[0], str(noise)]) == 0
     member, other = json.loads(capsys.readouterr().out)["devices"]
     assert (member["member"]["device_number"], member["used_by"]) == (0, None)
@@ -163,18 +176,18 @@ def test_query_of_a_cluster_that_does_not_answer(tmp_path: Path, capsys: Capture
     assert "device undetected raid1 array." in capsys.readouterr().out
 
 
-@compares
+@needs_mdadm
 @pytest.mark.parametrize("options", [[], ["-b"], ["-bv"], ["--scan"], ["--export"]])
 def test_examine_of_plain_torn_and_foreign_devices(
     options: list[str], tmp_path: Path, capsys: Capture
 ) -> None:
     (tmp_path / "other").mkdir()
-    array = plain.plain_array(tmp_path)
-    other = plain.plain_array(tmp_path / "other", level=10, disks=4, name="x")
+    array = plain_images.plain_array(tmp_path)
+    other = plain_images.plain_array(tmp_path / "other", level=10, disks=4, name="x")
     torn = tmp_path / "torn"
     shutil.copy(array.paths[0], torn)
-    plain.patch(str(torn), sb.SUPER_OFFSET_BYTES + 190, b"\x77")
+    plain_images.patch(str(torn), sb.SUPER_OFFSET_BYTES + 190, b"\x77")
     noise = tmp_path / "noise"
     noise.write_bytes(b"?" * 8192)
     paths = [*array.paths, *other.paths, str(torn), str(noise), str(tmp_path / "absent")]
-    same(capsys, "--examine", *options, *paths)
+    assert_same_output(capsys, "--examine", *options, *paths)

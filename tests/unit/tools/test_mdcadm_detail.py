@@ -7,21 +7,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.control import mdstat
+from mdcluster.control import mdstat_text
 from mdcluster.control.arrays import (
     ArrayDetail,
-    ArrayWord,
+    ArrayStateName,
     MemberInfo,
-    MemberWord,
+    MemberStateName,
     SyncInfo,
+    SyncKindName,
     SyncState,
-    SyncWord,
-    Waiting,
+    WaitInfo,
 )
 from mdcluster.control.status import LinkInfo, WhyData
-from mdcluster.core.waits import Cause
-from mdcluster.tools import cluster, detail
+from mdcluster.core.model.waits import WaitCause
 from mdcluster.tools.output import Output, duration, one_line
+from mdcluster.tools.render import cluster, detail
 from tests.unit.control.samples import DETAIL, MDSTAT, STATUS, SYNC
 
 pytestmark = pytest.mark.usefixtures("utc")
@@ -73,7 +73,7 @@ def test_detail_is_mdadms_line_by_line() -> None:
 def raid10(states: str, layout: int = 0x102) -> ArrayDetail:
     """Return a raid10 with one role per character of `states`: "U" is in sync, "_" is removed."""
     members = tuple(
-        MemberInfo(n, n, MemberWord.IN_SYNC, f"d{n}", f"/dev/sd{n}", 8, n)
+        MemberInfo(n, n, MemberStateName.IN_SYNC, f"d{n}", f"/dev/sd{n}", 8, n)
         for n, state in enumerate(states)
         if state == "U"
     )
@@ -86,7 +86,7 @@ def raid10(states: str, layout: int = 0x102) -> ArrayDetail:
         sync=None,
         bitmap=None,
         waiting=(),
-        state=ArrayWord.CLEAN,
+        state=ArrayStateName.CLEAN,
     )
 
 
@@ -106,50 +106,58 @@ def test_detail_of_a_raid10_with_removed_members() -> None:
     [("UUUU", 0), ("U_UU", 1), ("U__U", 1), ("__UU", 2), ("UU__", 2), ("UUU", 0), ("U_U", 1)],
 )
 def test_the_exit_codes_of_test(states: str, code: int) -> None:
-    assert detail.test_code(raid10(states)) == code
+    assert detail.test_exit_code(raid10(states)) == code
 
 
 @pytest.mark.parametrize(
     ("cause", "code"),
-    [(Cause.LEASE, 2), (Cause.LEAVING, 2), (Cause.LEFT, 2), (Cause.PAUSED, 0), (Cause.APPLY, 0)],
+    [
+        (WaitCause.LEASE, 2),
+        (WaitCause.LEAVING, 2),
+        (WaitCause.LEFT, 2),
+        (WaitCause.PAUSED, 0),
+        (WaitCause.APPLY, 0),
+    ],
 )
-def test_an_array_that_this_node_cannot_use_is_not_healthy(cause: Cause, code: int) -> None:
-    wait = Waiting("r", "some reason", cause=cause.value)
-    assert detail.test_code(raid10("UUUU")._replace(waiting=(wait,))) == code
+def test_an_array_that_this_node_cannot_use_is_not_healthy(cause: WaitCause, code: int) -> None:
+    wait = WaitInfo("r", "some reason", cause=cause.value)
+    assert detail.test_exit_code(raid10("UUUU")._replace(waiting=(wait,))) == code
 
 
 def test_a_raid1_is_usable_with_one_member_and_not_without() -> None:
-    assert detail.test_code(DETAIL) == 1
-    assert detail.test_code(DETAIL._replace(members=DETAIL.members[1:])) == 2
-    assert detail.state_words(DETAIL._replace(members=())) == "active, FAILED, recovering"
+    assert detail.test_exit_code(DETAIL) == 1
+    assert detail.test_exit_code(DETAIL._replace(members=DETAIL.members[1:])) == 2
+    assert detail.state_text(DETAIL._replace(members=())) == "active, FAILED, recovering"
 
 
 @pytest.mark.parametrize("layout", [0, 0x100, 2, 0x10201, 0xFFFF])
-def test_a_layout_from_nowhere_does_no_harm(layout: int) -> None:
+def test_an_invalid_layout_does_not_raise(layout: int) -> None:
     array = raid10("UU", layout)
     detail.detail_text(array)
-    assert detail.test_code(array) == 0
+    assert detail.test_exit_code(array) == 0
 
 
 @pytest.mark.parametrize(
     ("kind", "state", "words"),
     [
-        (SyncWord.RESYNC, SyncState.RUNNING, "resyncing"),
-        (SyncWord.BITMAP, SyncState.PENDING, "resyncing (PENDING)"),
-        (SyncWord.CHECK, SyncState.RUNNING, "checking"),
-        (SyncWord.RECOVER, SyncState.RUNNING, "recovering"),
+        (SyncKindName.RESYNC, SyncState.RUNNING, "resyncing"),
+        (SyncKindName.BITMAP, SyncState.PENDING, "resyncing (PENDING)"),
+        (SyncKindName.CHECK, SyncState.RUNNING, "checking"),
+        (SyncKindName.RECOVER, SyncState.RUNNING, "recovering"),
     ],
 )
-def test_the_state_says_what_is_done(kind: SyncWord, state: SyncState, words: str) -> None:
+def test_the_state_names_the_sync_operation(
+    kind: SyncKindName, state: SyncState, words: str
+) -> None:
     array = raid10("UU")._replace(sync=SyncInfo(kind, state, 0, 100))
-    assert detail.state_words(array) == f"clean, {words}"
+    assert detail.state_text(array) == f"clean, {words}"
 
 
 def test_a_replacement_has_a_row_behind_the_member_it_replaces() -> None:
     members = (
-        MemberInfo(0, 0, MemberWord.IN_SYNC, "d0", "/dev/sda", 8, 0),
-        MemberInfo(2, 0, MemberWord.RECOVERING, "d2", "/dev/sdc", 8, 32, replacement=True),
-        MemberInfo(1, 1, MemberWord.IN_SYNC, "d1", "/dev/sdb", 8, 16),
+        MemberInfo(0, 0, MemberStateName.IN_SYNC, "d0", "/dev/sda", 8, 0),
+        MemberInfo(2, 0, MemberStateName.RECOVERING, "d2", "/dev/sdc", 8, 32, replacement=True),
+        MemberInfo(1, 1, MemberStateName.IN_SYNC, "d1", "/dev/sdb", 8, 16),
     )
     rows = detail.detail_text(DETAIL._replace(members=members)).splitlines()[-3:]
     assert rows == [
@@ -157,11 +165,11 @@ def test_a_replacement_has_a_row_behind_the_member_it_replaces() -> None:
         "       2       8       32        0      spare rebuilding   /dev/sdc",
         "       1       8       16        1      active sync   /dev/sdb",
     ]
-    text = mdstat.mdstat((MDSTAT.arrays[0]._replace(members=members, raid_disks=2),))
+    text = mdstat_text.mdstat((MDSTAT.arrays[0]._replace(members=members, raid_disks=2),))
     assert " raid1 sda[0] sdc[2](R) sdb[1]\n" in text and "[2/2] [UU]" in text
 
 
-def test_what_a_check_found_has_a_row() -> None:
+def test_mismatches_have_a_row() -> None:
     assert "Mismatches" not in detail.detail_text(DETAIL)
     text = detail.detail_text(DETAIL._replace(mismatched_sectors=24))
     assert "        Mismatches : 24 sectors at the last check or repair\n" in text
@@ -180,7 +188,7 @@ def test_brief_and_export() -> None:
     assert detail.brief_text(DETAIL) == (
         f"ARRAY /dev/md/data metadata=1.2 spares=2 name=data UUID={uuid}\n"
     )
-    assert detail.brief_text(DETAIL._replace(state=ArrayWord.INACTIVE), verbose=True) == (
+    assert detail.brief_text(DETAIL._replace(state=ArrayStateName.INACTIVE), verbose=True) == (
         "INACTIVE-ARRAY /dev/md/data level=raid1 num-devices=2 metadata=1.2 spares=2 name=data "
         f"UUID={uuid}\n   devices=/dev/sda,/dev/sdb,/dev/sdd\n"
     )
@@ -201,7 +209,7 @@ def test_quotes_as_in_mdadm() -> None:
 
 
 @given(st.text(min_size=1, max_size=20), st.integers(2, (1 << 64) - 1))
-def test_whatever_the_daemon_says_ends_in_lines(name: str, number: int) -> None:
+def test_any_name_keeps_the_line_count_and_is_escaped(name: str, number: int) -> None:
     array = DETAIL._replace(name=name, created_s=number, array_sectors=number, cluster=name)
     text = detail.detail_text(array)
     assert text.count("\n") == GOLDEN.count("\n")
@@ -229,11 +237,11 @@ unused devices: <none>
 
 
 def test_mdstat_is_the_kernels_line_by_line() -> None:
-    assert mdstat.mdstat(MDSTAT.arrays) == MDSTAT_GOLDEN
+    assert mdstat_text.mdstat(MDSTAT.arrays) == MDSTAT_GOLDEN
 
 
 def test_mdstat_matches_the_regexes_of_monitoring() -> None:
-    text = mdstat.mdstat(MDSTAT.arrays)
+    text = mdstat_text.mdstat(MDSTAT.arrays)
     status = re.findall(r"(\d+) blocks .*\[(\d+)/(\d+)\] \[([U_]+)\]", text)
     assert status == [("1046528", "2", "1", "U_"), ("2093056", "4", "4", "UUUU")]
     bar = text.splitlines()[3]
@@ -259,15 +267,15 @@ def test_mdstat_matches_the_regexes_of_monitoring() -> None:
     )
 
 
-def test_mdstat_of_a_pass_that_waits() -> None:
+def test_mdstat_of_a_pending_sync() -> None:
     waits = SYNC._replace(state=SyncState.PENDING)
-    assert mdstat.sync_line(waits) == "\trecovery=PENDING"
+    assert mdstat_text.sync_line(waits) == "\trecovery=PENDING"
 
 
 @given(st.integers(0, 1 << 64), st.integers(0, 1 << 64), st.integers(0, 1 << 40))
-def test_the_bar_is_always_as_long(position: int, end: int, speed: int) -> None:
-    sync = SyncInfo(SyncWord.CHECK, SyncState.RUNNING, position, end, speed)
-    line = mdstat.sync_line(sync)
+def test_the_progress_bar_has_a_fixed_width(position: int, end: int, speed: int) -> None:
+    sync = SyncInfo(SyncKindName.CHECK, SyncState.RUNNING, position, end, speed)
+    line = mdstat_text.sync_line(sync)
     assert re.fullmatch(
         r"\[=*>\.*\]  check = *\d+\.\d% \(\d+/\d+\) finish=\d+\.\dmin speed=\d+K/sec", line
     )
@@ -327,7 +335,7 @@ def test_cluster_without_writer_and_quorum_says_so() -> None:
     assert "1 of 3 voters alive, 2 needed - NO QUORUM\n" in text
 
 
-def test_a_link_that_is_down_has_no_end_here() -> None:
+def test_a_link_that_is_down_shows_no_local_address() -> None:
     node = STATUS.nodes[1]._replace(links=(LinkInfo("", "10.0.0.2:7600", False),))
     text = cluster.cluster_text(
         STATUS._replace(nodes=(node,)), Output(io.StringIO(), io.StringIO())
@@ -335,7 +343,7 @@ def test_a_link_that_is_down_has_no_end_here() -> None:
     assert "  10.0.0.2:7600 DOWN\n" in text
 
 
-def test_why_two_nodes_do_not_talk_is_told_once() -> None:
+def test_a_refused_connection_is_reported_once_per_node() -> None:
     link = LinkInfo("", "10.0.0.2:7600", False, refusal="mdcluster 1 (format a) meets 2 (format b)")
     node = STATUS.nodes[1]._replace(links=(link, link))
     text = cluster.cluster_text(
@@ -344,7 +352,7 @@ def test_why_two_nodes_do_not_talk_is_told_once() -> None:
     assert f"\nRefused\n  {node.name}: {link.refusal}\n\nWaiting\n" in text
 
 
-def test_a_node_that_is_not_the_writer_says_who_knows_more() -> None:
+def test_why_on_a_follower_refers_to_the_writer() -> None:
     assert cluster.why_text(WhyData((), "a", "a")) == "nothing is blocked\n"
     assert cluster.why_text(WhyData((), "a", "")) == "nothing is blocked\n"
     assert cluster.why_text(WhyData((), "a", "b")) == (
@@ -353,8 +361,8 @@ def test_a_node_that_is_not_the_writer_says_who_knows_more() -> None:
     )
 
 
-def test_what_waits_without_anybody_being_waited_for() -> None:
-    wait = Waiting("data", "paused", 0, "paused", (), "somebody resumes it: mdcadm --resume data")
+def test_a_wait_that_names_no_node() -> None:
+    wait = WaitInfo("data", "paused", 0, "paused", (), "somebody resumes it: mdcadm --resume data")
     assert [*cluster.why_lines([wait])] == [
         "data: paused",
         "    ends when somebody resumes it: mdcadm --resume data",

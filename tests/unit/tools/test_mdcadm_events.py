@@ -12,20 +12,20 @@ from typing import Any
 
 import pytest
 
-from mdcluster.control.kinds import KINDS
+from mdcluster.control.event_kinds import KINDS
 from mdcluster.control.protocol import EventLine
 from mdcluster.runtime import observe
 from mdcluster.tools import mdcadm
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.live import events, stream
-from tests.unit.control.fake import FakeDaemon, answers
+from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS, DETAIL
 
 ROOT = Path(__file__).parents[3]
 LIMIT_S = 60
 
 
-class Reader:
+class EventsProcess:
     """A child process that runs `mdcadm --events`."""
 
     def __init__(self, path: Path, *words: str) -> None:
@@ -53,12 +53,12 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def daemon(path: Path) -> Iterator[FakeDaemon]:
-    with FakeDaemon(path, answers({"arrays": ARRAYS})) as made:
+    with FakeDaemon(path, canned_handler({"arrays": ARRAYS})) as made:
         yield made
 
 
 def test_lines_come_as_they_happen(daemon: FakeDaemon, path: Path) -> None:
-    reader = Reader(path)
+    reader = EventsProcess(path)
     assert reader.line()["event"] == stream.BEGUN
     daemon.publish("writer_changed", node="b", term=4)
     assert reader.line() == {"event": "writer_changed", "node": "b", "term": 4}
@@ -67,7 +67,7 @@ def test_lines_come_as_they_happen(daemon: FakeDaemon, path: Path) -> None:
 
 
 def test_kinds_and_arrays_are_chosen(daemon: FakeDaemon, path: Path) -> None:
-    reader = Reader(path, f"/dev/md/{DETAIL.uuid}", "new", "--kinds=committed,node_up")
+    reader = EventsProcess(path, f"/dev/md/{DETAIL.uuid}", "new", "--kinds=committed,node_up")
     reader.line()
     for kind, array in (("node_up", ""), ("committed", "x"), ("sync_moved", "data")):
         daemon.publish(kind, array=array)
@@ -78,15 +78,15 @@ def test_kinds_and_arrays_are_chosen(daemon: FakeDaemon, path: Path) -> None:
     reader.end()
 
 
-def test_a_restart_of_the_daemon_is_told_and_survived(path: Path) -> None:
+def test_a_restart_of_the_daemon_is_reported_and_survived(path: Path) -> None:
     begun_s = time.monotonic()
-    with FakeDaemon(path, answers({})):
-        reader = Reader(path)
+    with FakeDaemon(path, canned_handler({})):
+        reader = EventsProcess(path)
         assert reader.line()["event"] == stream.BEGUN
     lost = reader.line()
     assert lost["event"] == stream.LOST and "closed the connection" in lost["why"]
     time.sleep(0.2)
-    with FakeDaemon(path, answers({})) as again:
+    with FakeDaemon(path, canned_handler({})) as again:
         resumed = reader.line()
         assert resumed["event"] == stream.RESUMED
         assert 200 <= resumed["gap_ms"] <= (time.monotonic() - begun_s) * 1000
@@ -98,8 +98,8 @@ def test_a_restart_of_the_daemon_is_told_and_survived(path: Path) -> None:
 
 
 @pytest.mark.parametrize("told", [True, False])
-def test_nobody_reads_any_more(daemon: FakeDaemon, path: Path, told: bool) -> None:
-    reader = Reader(path)
+def test_a_closed_pipe_ends_the_command(daemon: FakeDaemon, path: Path, told: bool) -> None:
+    reader = EventsProcess(path)
     reader.line()
     reader.out.close()
     if told:
@@ -107,12 +107,12 @@ def test_nobody_reads_any_more(daemon: FakeDaemon, path: Path, told: bool) -> No
     assert reader.end() == (0, "")
 
 
-def test_no_daemon_at_the_beginning_ends_it(path: Path) -> None:
-    code, said = Reader(path).end()
+def test_the_command_fails_without_a_daemon(path: Path) -> None:
+    code, said = EventsProcess(path).end()
     assert code == 1 and "no daemon listens" in said and said.count("\n") == 1
 
 
-def test_it_is_given_up_in_the_end_and_waits_longer_each_time(
+def test_reconnecting_backs_off_and_finally_gives_up(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now_s = [0.0]
@@ -123,30 +123,30 @@ def test_it_is_given_up_in_the_end_and_waits_longer_each_time(
         now_s[0] += args[3]
         return [], [], []
 
-    with FakeDaemon(path, answers({})):
-        one = stream.Stream(str(path), now_s=lambda: now_s[0])
-        while not one.up:
+    with FakeDaemon(path, canned_handler({})):
+        one = stream.EventSubscription(str(path), now_s=lambda: now_s[0])
+        while not one.is_subscribed:
             one.step(1)
-    while one.up:
+    while one.is_subscribed:
         one.step(1)
     monkeypatch.setattr("mdcluster.tools.live.stream.select.select", select)
     with pytest.raises(Exception, match="no daemon for 600 s"):
         while True:
             one.step(1000)
-    assert waited[0] == pytest.approx(stream.FIRST_S)
-    assert max(waited) == pytest.approx(stream.LONGEST_S)
-    assert len(waited) < 2 * stream.GIVE_UP_S / stream.LONGEST_S
+    assert waited[0] == pytest.approx(stream.RETRY_MIN_S)
+    assert max(waited) == pytest.approx(stream.RETRY_MAX_S)
+    assert len(waited) < 2 * stream.GIVE_UP_S / stream.RETRY_MAX_S
 
 
-def test_a_kind_that_there_is_not_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_kind_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(UsageError, match="the kinds are"):
-        events.kinds_of("node_up,node_wup")
-    assert events.kinds_of("node_up,,node_up") == ("node_up",)
+        events.parse_kinds("node_up,node_wup")
+    assert events.parse_kinds("node_up,,node_up") == ("node_up",)
     assert mdcadm.main(["--detail", "x", "--kinds=node_up"]) == 2
     assert "only meaningful with --events" in capsys.readouterr().err
 
 
-def test_every_kind_that_is_told_is_known() -> None:
+def test_every_emitted_kind_is_known() -> None:
     told = set()
     for file in [*(ROOT / "mdcluster").rglob("*.py"), *(ROOT / "daemon").glob("*.py")]:
         text = file.read_text()
@@ -156,7 +156,7 @@ def test_every_kind_that_is_told_is_known() -> None:
     assert told == set(KINDS)
 
 
-def test_the_daemon_tells_names(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_events_carry_names_as_well_as_uuids(monkeypatch: pytest.MonkeyPatch) -> None:
     published: list[tuple[str, dict[str, Any]]] = []
 
     class Sink:
@@ -181,8 +181,8 @@ def test_the_daemon_tells_names(monkeypatch: pytest.MonkeyPatch) -> None:
     ]
 
 
-def test_what_concerns_an_array() -> None:
+def test_filtering_events_by_array() -> None:
     line = EventLine("committed", {"array": "data"})
-    assert events.concerns(line, ()) and events.concerns(line, {"data"})
-    assert not events.concerns(line, {"other"})
-    assert events.concerns(EventLine(stream.LOST, {}), {"other"})
+    assert events.matches_arrays(line, ()) and events.matches_arrays(line, {"data"})
+    assert not events.matches_arrays(line, {"other"})
+    assert events.matches_arrays(EventLine(stream.LOST, {}), {"other"})

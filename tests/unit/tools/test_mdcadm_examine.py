@@ -10,8 +10,8 @@ import pytest
 
 from mdcluster.metadata import superblock as sb
 from mdcluster.tools import mdcadm, mdcinspect
-from tests import plain
-from tests.real_mdadm import compares, same
+from tests import plain_images
+from tests.real_mdadm import assert_same_output, needs_mdadm
 from tests.unit.metadata import images
 
 
@@ -29,61 +29,79 @@ def members(tmp_path: Path) -> list[str]:
     return [*made.paths, str(spare)]
 
 
-@compares
+@needs_mdadm
 @pytest.mark.parametrize(
     "options", [[], ["--export"], ["--brief"], ["-bv"], ["--metadata=1.2"], ["--scan"]]
 )
 def test_agrees_with_mdadm(
     members: list[str], options: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert same(capsys, "--examine", *options, *members)
+    assert assert_same_output(capsys, "--examine", *options, *members)
 
 
-@compares
+@needs_mdadm
 @pytest.mark.parametrize("option", ["-s", "-sv", "-svv"])
 def test_scan_looks_where_device_lines_say(
     members: list[str], option: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     conf = tmp_path / "conf"
     conf.write_text(f"DEVICE {Path(members[0]).parent}/m*\nDEV {members[-1]} {tmp_path}/none*\n")
-    assert same(capsys, "--examine", option, f"--config={conf}")
+    assert assert_same_output(capsys, "--examine", option, f"--config={conf}")
 
 
-@compares
+@needs_mdadm
 @pytest.mark.parametrize("options", [["--examine"], ["-E", "--brief"]])
-def test_the_first_mib_of_a_member_tell_what_it_was(
+def test_a_member_truncated_to_one_mib_can_be_examined(
     members: list[str], options: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     with open(members[0], "r+b") as file:
         file.truncate(images.MIB)
-    assert same(capsys, *options, members[0])
+    assert assert_same_output(capsys, *options, members[0])
 
 
-@compares
+@needs_mdadm
 def test_a_write_journal_is_smaller_than_the_members(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    array = plain.plain_array(tmp_path, disks=3, bitmap=False)
+    array = plain_images.plain_array(tmp_path, disks=3, bitmap=False)
     roles = (0, 1, sb.ROLE_JOURNAL, *array.superblocks[0].dev_roles[3:])
     for number in range(3):
-        array.change(number, lambda one: replace(one, level=5, raid_disks=2, dev_roles=roles))
-    os.truncate(array.paths[2], 8 * plain.MIB)
-    assert "Device Role : Journal" in same(capsys, "-E", array.paths[2])
+        array.rewrite_superblock(
+            number, lambda one: replace(one, level=5, raid_disks=2, dev_roles=roles)
+        )
+    os.truncate(array.paths[2], 8 * plain_images.MIB)
+    assert "Device Role : Journal" in assert_same_output(capsys, "-E", array.paths[2])
     assert mdcadm.main(["-E", array.paths[2]]) == 0
     assert capsys.readouterr().err == ""
     assert mdcinspect.main(["compare", *array.paths]) == 0
     assert "a write journal: it may hold writes" in capsys.readouterr().out
 
 
-@compares
+@needs_mdadm
 def test_a_member_of_an_md_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    array = plain.plain_array(tmp_path)
+    array = plain_images.plain_array(tmp_path)
     head = struct.pack(
         "<II16sQQQIIIIII64s",
-        *(0x6D746962, 5, plain.ARRAY.bytes, 18, 18, 22528, 0, 65536, 5, 0, 8, 2, b"hacluster"),
+        *(
+            0x6D746962,
+            5,
+            plain_images.ARRAY.bytes,
+            18,
+            18,
+            22528,
+            0,
+            65536,
+            5,
+            0,
+            8,
+            2,
+            b"hacluster",
+        ),
     )
-    plain.patch(array.paths[0], sb.SUPER_OFFSET_BYTES + plain.BITMAP_AT_SECTORS * 512, head)
-    assert "Cluster Name : hacluster" in same(capsys, "-E", array.paths[0])
+    plain_images.patch(
+        array.paths[0], sb.SUPER_OFFSET_BYTES + plain_images.BITMAP_AT_SECTORS * 512, head
+    )
+    assert "Cluster Name : hacluster" in assert_same_output(capsys, "-E", array.paths[0])
 
 
 def test_one_bad_device_does_not_hide_the_others(

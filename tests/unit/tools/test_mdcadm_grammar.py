@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mdcluster.tools.actions import create_args, grow_args
 from mdcluster.tools.cli import grammar, values
 from mdcluster.tools.cli.checks import check
-from mdcluster.tools.cli.command import Command, Plea, Step
-from mdcluster.tools.cli.options import Kind, Mode, Standing
+from mdcluster.tools.cli.command import Command, HelpRequest, Step
+from mdcluster.tools.cli.options import Mode, OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS, SYNONYMS, by_letter
 from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.commands.changes import create_args, grow_args
 
 UUID = "8a2d4b1c:0f3e4a5b:9c6d7e8f:90a1b2c3"
 CANONICAL = "8a2d4b1c-0f3e-4a5b-9c6d-7e8f90a1b2c3"
@@ -22,7 +22,7 @@ CANONICAL = "8a2d4b1c-0f3e-4a5b-9c6d-7e8f90a1b2c3"
 
 def parse(line: str) -> Command:
     command = grammar.parse(shlex.split(line))
-    assert not isinstance(command, Plea)
+    assert not isinstance(command, HelpRequest)
     return command
 
 
@@ -67,7 +67,7 @@ def test_create_with_all_its_options() -> None:
     assert create_args(parse("-C x -l1 -n2 a b -z max")).size_sectors is None
 
 
-def test_what_mdadm_says_of_clusters_is_taken() -> None:
+def test_mdadms_cluster_options_are_accepted() -> None:
     line = "-C x -l1 -n2 a b -b clustered --nodes=4 --homehost=any -N any:x -k bitmap -a yes"
     args = create_args(parse(line + " --data-offset=128M"))
     assert (args.name, args.bitmap, args.data_offset_sectors) == ("x", "internal", 128 << 11)
@@ -164,7 +164,7 @@ def test_assemble_mode() -> None:
     assert parse("--assemble --scan").steps == ()
     assert parse("-As x y").devices == ("x", "y")
     assert parse("-A x -f").has("force")
-    assert parse(f"-As --uuid={UUID}").given["uuid"] == UUID
+    assert parse(f"-As --uuid={UUID}").options["uuid"] == UUID
 
 
 @pytest.mark.parametrize(
@@ -215,22 +215,22 @@ def test_all_of_mdadms_grammar_is_read(
     line: str, mode: str, array: str, found: str, given: str
 ) -> None:
     """`grammar.read` only parses. A later step refuses options that clusters do not support."""
-    command = grammar.read(shlex.split(line))
+    command = grammar.parse_unchecked(shlex.split(line))
     assert isinstance(command, Command)
     assert (command.mode, command.array) == (mode, array)
     assert " ".join(command.devices) == found.strip()
-    assert set(command.given) - {"udev-rules"} == set(given.split()) - {"udev-rules"}
+    assert set(command.options) - {"udev-rules"} == set(given.split()) - {"udev-rules"}
 
 
 def test_help_and_version_need_no_mode_and_end_the_line() -> None:
-    assert grammar.parse(["--help", "--nonsense"]) == Plea("help", None)
-    assert grammar.parse(["-C", "-h"]) == Plea("help", "create")
-    assert grammar.parse(["-V"]) == Plea("version", None)
-    assert grammar.parse(["--help-options"]) == Plea("help-options", None)
-    assert grammar.parse(["-c", "--help"]) == Plea("help-config", None)
+    assert grammar.parse(["--help", "--nonsense"]) == HelpRequest("help", None)
+    assert grammar.parse(["-C", "-h"]) == HelpRequest("help", "create")
+    assert grammar.parse(["-V"]) == HelpRequest("version", None)
+    assert grammar.parse(["--help-options"]) == HelpRequest("help-options", None)
+    assert grammar.parse(["-c", "--help"]) == HelpRequest("help-config", None)
 
 
-def test_what_begins_as_one_option_of_mdadm_is_that_one() -> None:
+def test_an_abbreviation_prefers_mdadms_option() -> None:
     assert grammar._find_long("ch").name == "chunk"  # mdadm's option wins over `--check-timing`.
     assert grammar._find_long("daemon").name == "daemonise"
     assert grammar._find_long("relo").name == "reload"
@@ -372,7 +372,7 @@ FORBIDDEN = [
 
 
 @pytest.mark.parametrize(("line", "code", "said"), FORBIDDEN)
-def test_what_is_forbidden_is_explained(line: str, code: int, said: str) -> None:
+def test_invalid_lines_are_explained(line: str, code: int, said: str) -> None:
     with pytest.raises(UsageError) as caught:
         parse(line)
     assert said in str(caught.value)
@@ -380,7 +380,7 @@ def test_what_is_forbidden_is_explained(line: str, code: int, said: str) -> None
     assert "\n" not in str(caught.value)
 
 
-WHERE = {
+SAMPLE_LINE_BY_MODE = {
     Mode.CREATE: "-C x -l1 -n2 a b",
     Mode.BUILD: "-B x -l1 -n2 a b",
     Mode.ASSEMBLE: "-A x",
@@ -395,19 +395,21 @@ REFUSED = [
     (option.name, mode)
     for option in OPTIONS.values()
     for mode in option.modes
-    if option.refusal(mode) and option.kind is not Kind.ACTION and option.forces in (None, mode)
+    if option.refusal(mode)
+    and option.kind is not OptionKind.ACTION
+    and option.required_mode in (None, mode)
 ]
-LINES = [
-    WHERE[mode]
-    + ("" if name == mode else f" --{name}" + ("=1" if OPTIONS[name].value else ""))
-    + (" c" if OPTIONS[name].kind is Kind.MEMBER else "")
+REFUSED_LINES = [
+    SAMPLE_LINE_BY_MODE[mode]
+    + ("" if name == mode else f" --{name}" + ("=1" if OPTIONS[name].metavar else ""))
+    + (" c" if OPTIONS[name].kind is OptionKind.MEMBER else "")
     for name, mode in REFUSED
 ]
 
 
-@pytest.mark.parametrize("line", LINES)
-def test_what_is_refused_is_refused_with_its_reason(line: str) -> None:
-    command = grammar.read(shlex.split(line))
+@pytest.mark.parametrize("line", REFUSED_LINES)
+def test_unsupported_options_are_refused_with_a_reason(line: str) -> None:
+    command = grammar.parse_unchecked(shlex.split(line))
     assert isinstance(command, Command)
     with pytest.raises(UsageError) as caught:
         check(command)
@@ -417,7 +419,11 @@ def test_what_is_refused_is_refused_with_its_reason(line: str) -> None:
 
 @pytest.mark.parametrize(
     "action",
-    [o.name for o in OPTIONS.values() if o.kind is Kind.ACTION and o.standing is Standing.REFUSED],
+    [
+        o.name
+        for o in OPTIONS.values()
+        if o.kind is OptionKind.ACTION and o.support is OptionSupport.REFUSED
+    ],
 )
 def test_actions_that_are_refused_say_why(action: str) -> None:
     value = "=1" if OPTIONS[action].needs_value else ""
@@ -425,14 +431,14 @@ def test_actions_that_are_refused_say_why(action: str) -> None:
         parse(f"--{action}{value} x")
 
 
-def test_the_table_holds_together() -> None:
+def test_the_option_table_is_consistent() -> None:
     assert not set(SYNONYMS) & set(OPTIONS)
     assert {"create", "auto-detect"} <= set(OPTIONS) and set(Mode) <= set(OPTIONS)
     for option in OPTIONS.values():
-        assert set(option.refused) <= set(option.modes), option
-        assert option.why or option.standing is not Standing.REFUSED, option
+        assert set(option.refused_in) <= set(option.modes), option
+        assert option.note or option.support is not OptionSupport.REFUSED, option
         assert not option.letter or any(by_letter(option.letter, m) is option for m in Mode), option
-        if option.kind is Kind.ANY:
+        if option.kind is OptionKind.ANY:
             assert option.modes == tuple(Mode), option
 
 
@@ -445,7 +451,7 @@ def test_sizes_are_mdadms(text: str, sectors: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "0", "-1", "1k", "1KiB", "K", "1.5G", "1 M", "9" * 30, "٣"])
-def test_what_is_no_size(text: str) -> None:
+def test_invalid_sizes(text: str) -> None:
     assert values.parse_size(text) is None
 
 
@@ -471,21 +477,21 @@ WORDS = st.sampled_from(
 
 @given(st.lists(WORDS, max_size=8))
 @settings(max_examples=500, deadline=None)
-def test_no_words_end_in_anything_but_a_command_or_an_explanation(words: list[str]) -> None:
+def test_any_arguments_give_a_command_or_a_usage_error(words: list[str]) -> None:
     try:
         command = grammar.parse(words)
     except UsageError as error:
         assert str(error)
         assert error.exit_code in (1, 2)
     else:
-        assert isinstance(command, Command | Plea)
+        assert isinstance(command, Command | HelpRequest)
         if isinstance(command, Command):
             assert all(isinstance(step, Step) for step in command.steps)
 
 
 def test_adopt_and_release() -> None:
     assert steps("--adopt /dev/x /dev/y") == [("adopt", "/dev/x"), ("adopt", "/dev/y")]
-    assert parse("--adopt --name=n /dev/x").given["name"] == "n"
+    assert parse("--adopt --name=n /dev/x").options["name"] == "n"
     assert steps("--release /dev/md/data old") == [("release", "data"), ("release", "old")]
 
 

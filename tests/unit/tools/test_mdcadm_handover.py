@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.tools import handover, mdadmconf
-from tests.unit.control.fake import FakeDaemon, answers
+from mdcluster.tools.mdadm import mdadmconf, passthrough
+from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS
 from tests.unit.metadata import images
 
@@ -32,15 +32,15 @@ sys.exit(7)
 """
 
 
-class Host:
+class FakeHost:
     """A fake host with the local arrays md127 and md8, and the cluster array md_data."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
         self.socket = root / "control.sock"
-        self.said = root / "words"
+        self.mdadm_args_file = root / "words"
         program = root / "mdadm"
-        program.write_text(SCRIPT.format(path=str(self.said)))
+        program.write_text(SCRIPT.format(path=str(self.mdadm_args_file)))
         program.chmod(0o755)
         (root / "dev/md").mkdir(parents=True)
         for name, version in (("md127", "1.2"), ("md8", "1.2"), ("md_data", "external:mdcluster")):
@@ -57,7 +57,7 @@ class Host:
 
     def run(self, line: str, **env: str) -> tuple[int, str, list[str] | None]:
         """Run `mdcadm`. Return its exit code, its stderr, and mdadm's arguments or None."""
-        self.said.unlink(missing_ok=True)
+        self.mdadm_args_file.unlink(missing_ok=True)
         words = shlex.split(line.replace("@", str(self.root)))
         done = subprocess.run(
             [sys.executable, "-c", RUN, str(self.root), *words],
@@ -72,16 +72,18 @@ class Host:
             timeout=60,
             check=False,
         )
-        handed = json.loads(self.said.read_text()) if self.said.exists() else None
+        handed = (
+            json.loads(self.mdadm_args_file.read_text()) if self.mdadm_args_file.exists() else None
+        )
         return done.returncode, done.stderr, handed
 
 
 @pytest.fixture
-def host(tmp_path: Path) -> Host:
-    return Host(tmp_path)
+def host(tmp_path: Path) -> FakeHost:
+    return FakeHost(tmp_path)
 
 
-HANDED = [
+PASSED_TO_MDADM = [
     "--detail /dev/md127",
     "-D own",
     "-DY /dev/md/own --prefer=by-id",
@@ -101,8 +103,8 @@ HANDED = [
     "--detail-platform",
     "--udev-rules=f",
 ]
-HANDED_IF_ASKED = ["-A /dev/md9", "-A /dev/md5 -u 11111111:22222222:33333333:44444444"]
-KEPT = [
+PASSED_AFTER_ASKING_DAEMON = ["-A /dev/md9", "-A /dev/md5 -u 11111111:22222222:33333333:44444444"]
+NOT_PASSED_TO_MDADM = [
     ("--detail /dev/md/data", "no array"),
     ("/dev/md/data --fail x", "no array"),
     ("-C /dev/md9 -l1 -n1 -f @/plain", "no array"),
@@ -124,7 +126,7 @@ KEPT = [
     ("-IRs", "the daemon finds the members of its arrays by itself"),
     ("-D /dev/md127 --json", "no array"),
 ]
-NONE = {
+NO_ARRAY_REPLIES = {
     "arrays": ARRAYS._replace(arrays=()),
     **{
         verb: ["there is no array"]
@@ -133,10 +135,10 @@ NONE = {
 }
 
 
-def test_what_is_the_hosts_own_goes_to_mdadm_unchanged(host: Host) -> None:
+def test_commands_for_local_arrays_go_to_mdadm_unchanged(host: FakeHost) -> None:
     (host.root / "mdadm.conf").write_text("ARRAY /dev/md9 UUID=1\n")
-    with FakeDaemon(host.socket, answers(NONE)):
-        for line in (*HANDED, *HANDED_IF_ASKED):
+    with FakeDaemon(host.socket, canned_handler(NO_ARRAY_REPLIES)):
+        for line in (*PASSED_TO_MDADM, *PASSED_AFTER_ASKING_DAEMON):
             code, err, words = host.run(line)
             expected = shlex.split(line.replace("@", str(host.root)))
             assert (words, code) == (expected, 7), (line, code, err)
@@ -152,11 +154,11 @@ def test_what_is_the_hosts_own_goes_to_mdadm_unchanged(host: Host) -> None:
     ],
 )
 def test_misc_mode_takes_each_device_by_itself(
-    host: Host, line: str, handed: str, said: str
+    host: FakeHost, line: str, handed: str, said: str
 ) -> None:
     """The exit codes of the devices are combined with a bitwise OR, as in mdadm."""
-    refused = {**NONE, "action": ["there is no array"]}
-    with FakeDaemon(host.socket, answers(refused)) as daemon:
+    refused = {**NO_ARRAY_REPLIES, "action": ["there is no array"]}
+    with FakeDaemon(host.socket, canned_handler(refused)) as daemon:
         code, err, words = host.run(line)
     assert (words, code) == (handed.replace("@", str(host.root)).split(), 7)
     assert said in err
@@ -164,19 +166,22 @@ def test_misc_mode_takes_each_device_by_itself(
     assert len(asked) == (1 if said else 0)
 
 
-def test_what_is_the_clusters_or_may_be_does_not(host: Host) -> None:
-    with FakeDaemon(host.socket, answers(NONE)):
-        for line, said in KEPT:
+def test_commands_for_possible_cluster_arrays_do_not_go_to_mdadm(host: FakeHost) -> None:
+    with FakeDaemon(host.socket, canned_handler(NO_ARRAY_REPLIES)):
+        for line, said in NOT_PASSED_TO_MDADM:
             code, err, words = host.run(line)
             assert words is None, line
             assert code in (1, 2), (line, err)
             assert said in err, (line, err)
 
 
-def test_an_array_that_the_daemon_knows_by_that_name_is_the_clusters(host: Host) -> None:
+def test_an_array_that_the_daemon_knows_by_that_name_is_the_clusters(host: FakeHost) -> None:
     """`/dev/md127` could mean either the local or the cluster array, so that path is refused."""
-    known = {**NONE, "arrays": ARRAYS._replace(arrays=(ARRAYS.arrays[0]._replace(name="127"),))}
-    with FakeDaemon(host.socket, answers(known)):
+    known = {
+        **NO_ARRAY_REPLIES,
+        "arrays": ARRAYS._replace(arrays=(ARRAYS.arrays[0]._replace(name="127"),)),
+    }
+    with FakeDaemon(host.socket, canned_handler(known)):
         (host.root / "dev/md/127").symlink_to("../md127")
         assert host.run("-S /dev/md/127") == (1, "mdcadm: there is no array\n", None)
         for line in ("-S /dev/md127", "/dev/md127 --fail x", "-A /dev/md127"):
@@ -187,9 +192,9 @@ def test_an_array_that_the_daemon_knows_by_that_name_is_the_clusters(host: Host)
             ) and "; use /dev/md/127 for the cluster array, or mdadm for the local one" in err
 
 
-def test_no_array_is_made_where_the_host_has_its_own(host: Host) -> None:
+def test_create_refuses_the_name_of_a_local_array(host: FakeHost) -> None:
     """A script that ran `mkfs` after the creation would overwrite the local array."""
-    with FakeDaemon(host.socket, answers(NONE)) as daemon:
+    with FakeDaemon(host.socket, canned_handler(NO_ARRAY_REPLIES)) as daemon:
         for name in ("/dev/md8", "/dev/md/own"):
             code, err, words = host.run(f"-C {name} -l1 -n1 -f @/plain")
             assert (code, words) == (1, None) and f"{name} is in use by the local" in err
@@ -198,23 +203,23 @@ def test_no_array_is_made_where_the_host_has_its_own(host: Host) -> None:
         assert "no array" in host.run("-C /dev/md8 -l1 -n1 -f @/plain")[1]
 
 
-def test_a_line_of_mdadms_configuration_may_name_an_array_of_the_cluster(host: Host) -> None:
+def test_a_line_of_mdadms_configuration_may_name_an_array_of_the_cluster(host: FakeHost) -> None:
     (host.root / "mdadm.conf").write_text(f"ARRAY /dev/md9 UUID={ARRAYS.arrays[0].uuid}\n")
-    with FakeDaemon(host.socket, answers({**NONE, "arrays": ARRAYS})):
+    with FakeDaemon(host.socket, canned_handler({**NO_ARRAY_REPLIES, "arrays": ARRAYS})):
         code, err, words = host.run("-A /dev/md9")
     assert (code, words) == (1, None) and "there is no array" in err
 
 
-def test_without_a_daemon_only_what_is_certain_is_handed_over(host: Host) -> None:
-    for line in HANDED:
+def test_without_a_daemon_only_clearly_local_commands_go_to_mdadm(host: FakeHost) -> None:
+    for line in PASSED_TO_MDADM:
         assert host.run(line)[2] is not None, line
-    for line in (*HANDED_IF_ASKED, *(line for line, _ in KEPT)):
+    for line in (*PASSED_AFTER_ASKING_DAEMON, *(line for line, _ in NOT_PASSED_TO_MDADM)):
         code, _, words = host.run(line)
         assert code in (1, 2) and words is None, line
     assert host.run("-D /dev/md8")[2] is not None  # `--detail` writes nothing, so it is safe.
 
 
-def test_no_mdadm_and_one_that_is_mdcadm_are_told(host: Host) -> None:
+def test_a_missing_mdadm_and_a_loop_back_to_mdcadm_are_reported(host: FakeHost) -> None:
     code, err, _ = host.run("-D /dev/md127", MDCADM_MDADM="/none/mdadm")
     assert (code, err.count("\n")) == (1, 1)
     assert "/none/mdadm cannot be run: No such file" in err
@@ -246,6 +251,6 @@ array UUID=2 metadata=1.2
             mdadmconf.read_arrays(path)
 
 
-def test_a_device_that_is_not_there_is_nobodys() -> None:
-    assert handover.could_be_ours("/none") == ""
-    assert "it may belong to the cluster" in handover.could_be_ours("/dev/null")
+def test_a_missing_device_cannot_belong_to_the_cluster() -> None:
+    assert passthrough.why_may_be_clustered("/none") == ""
+    assert "it may belong to the cluster" in passthrough.why_may_be_clustered("/dev/null")

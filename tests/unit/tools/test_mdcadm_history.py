@@ -11,8 +11,8 @@ from mdcluster.control.history import HistoryData, HistoryEntry
 from mdcluster.control.protocol import Request
 from mdcluster.control.server import ReplySink
 from mdcluster.tools import mdcadm
-from mdcluster.tools.actions import proposal
-from tests.unit.control.fake import FakeDaemon, answers
+from mdcluster.tools.commands.changes import new_proposal_id
+from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.usefixtures("utc")
@@ -43,7 +43,7 @@ async def paged(request: Request, sink: ReplySink) -> None:
 @pytest.fixture
 def run(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Run]:
     path = tmp_path / "control.sock"
-    with FakeDaemon(path, answers({"history": paged})):
+    with FakeDaemon(path, canned_handler({"history": paged})):
 
         def call(*words: str) -> tuple[int, str, str]:
             code = mdcadm.main(["--history", *words, f"--socket={path}"])
@@ -64,7 +64,7 @@ def test_of_one_array(run: Run, name: str) -> None:
     assert out.splitlines()[1:] == TEXT.splitlines()[2:3]
 
 
-def test_a_document(run: Run) -> None:
+def test_json_output(run: Run) -> None:
     code, out, _ = run("--json")
     document = json.loads(out)
     assert code == 0
@@ -72,28 +72,28 @@ def test_a_document(run: Run) -> None:
     assert document["dropped"] == 4 and len(document["entries"]) == len(ENTRIES)
 
 
-def test_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_empty_history(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "control.sock"
-    with FakeDaemon(path, answers({"history": HistoryData((), 0, 0)})):
+    with FakeDaemon(path, canned_handler({"history": HistoryData((), 0, 0)})):
         assert mdcadm.main(["--history", f"--socket={path}"]) == 0
     assert capsys.readouterr().out == "no events recorded\n"
 
 
-def test_a_daemon_that_tells_the_same_page_for_ever_ends_it(
+def test_paging_ends_if_the_daemon_repeats_a_page(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "control.sock"
-    with FakeDaemon(path, answers({"history": HistoryData(ENTRIES[:1], 5, 8)})) as daemon:
+    with FakeDaemon(path, canned_handler({"history": HistoryData(ENTRIES[:1], 5, 8)})) as daemon:
         assert mdcadm.main(["--history", f"--socket={path}"]) == 0
     assert capsys.readouterr().out.count("new writer") == 1
     assert len(daemon.requests) < 100
 
 
-def test_a_proposal_says_who_asks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_proposal_id_names_the_user_and_host(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pwd.getpwuid", lambda _: SimpleNamespace(pw_name="x/y @" + "z" * 100))
-    who, _, rest = proposal().partition("/")
+    who, _, rest = new_proposal_id().partition("/")
     user, _, host = who.partition("@")
     assert user == "x_y__" + "z" * 27 and host
     assert len(rest) == 36
     monkeypatch.undo()
-    assert proposal().partition("@")[0]
+    assert new_proposal_id().partition("@")[0]

@@ -14,15 +14,15 @@ from typing import Any
 import pytest
 
 from mdcluster.tools import mdcadm
-from mdcluster.tools.live import messenger
+from mdcluster.tools.live import delivery
 from mdcluster.tools.live.alerts import Alert
-from tests.unit.control.fake import FakeDaemon, answers
+from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import MDSTAT, STATUS
 
 ARRAYS = MDSTAT._replace(
     arrays=tuple(a._replace(name=a.device[3:], uuid=a.device) for a in MDSTAT.arrays)
 )
-HERE = STATUS._replace(writer=STATUS.node)
+WRITER_STATUS = STATUS._replace(writer=STATUS.node)
 LIMIT_S = 60
 
 
@@ -33,7 +33,7 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def daemon(path: Path) -> Iterator[FakeDaemon]:
-    with FakeDaemon(path, answers({"status": HERE, "mdstat": ARRAYS})) as made:
+    with FakeDaemon(path, canned_handler({"status": WRITER_STATUS, "mdstat": ARRAYS})) as made:
         yield made
 
 
@@ -74,8 +74,8 @@ def test_lines_and_json(path: Path, capsys: pytest.CaptureFixture[str]) -> None:
 def test_mail(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     kept = tmp_path / "mail"
     sendmail = script(tmp_path / "sendmail", f"cat >> {kept}")
-    ways = messenger.Ways(mail="root", sendmail=(str(sendmail), "-t"))
-    monkeypatch.setattr("mdcluster.tools.live.monitor.Ways", lambda *a: ways)
+    ways = delivery.AlertChannels(mail="root", sendmail=(str(sendmail), "-t"))
+    monkeypatch.setattr("mdcluster.tools.live.monitor.AlertChannels", lambda *a: ways)
     assert call(path, "--monitor", "--oneshot", "data", "-m", "root") == 0
     head, _, body = kept.read_text().partition("\n\n")
     assert head.splitlines() == [
@@ -87,11 +87,11 @@ def test_mail(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
     assert body.index("md_data : active raid1") < body.index("md_logs : active raid10")
 
 
-def test_elsewhere_nothing_is_sent_but_the_test(path: Path, tmp_path: Path) -> None:
+def test_a_follower_sends_only_the_test_message(path: Path, tmp_path: Path) -> None:
     log = tmp_path / "log"
     program = script(tmp_path / "told", f'echo "$1" >> {log}')
     status = STATUS._replace(writer="b", node="a")
-    with FakeDaemon(path, answers({"status": status, "mdstat": ARRAYS})):
+    with FakeDaemon(path, canned_handler({"status": status, "mdstat": ARRAYS})):
         assert call(path, "--monitor", "-1", "data", "-t", "-p", str(program)) == 0
         assert log.read_text() == "TestMessage\n"
         assert call(path, "--monitor", "-1", "data", "-p", str(program), "--everywhere") == 0
@@ -111,7 +111,7 @@ def test_a_program_that_is_not_there_or_hangs(
     conf.write_bytes(b"PROGRAM /bin/tr\0ue\n")
     assert mdcadm.main(["-F", "-1", "data", f"--config={conf}", f"--socket={path}"]) == 0
     assert "null byte" in capsys.readouterr().err
-    monkeypatch.setattr(messenger, "PROGRAM_MAX_S", 0.1)
+    monkeypatch.setattr(delivery, "PROGRAM_TIMEOUT_S", 0.1)
     slow = script(tmp_path / "slow", "exec sleep 60")
     assert call(path, "-F", "-1", "data", "-p", str(slow)) == 0
     assert "was killed: it took longer than" in capsys.readouterr().err
@@ -131,7 +131,7 @@ def test_refusals(path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         assert text in capsys.readouterr().err, line
 
 
-def test_it_goes_on_in_the_background_until_it_is_ended(daemon: FakeDaemon, path: Path) -> None:
+def test_daemonise_runs_until_sigterm(daemon: FakeDaemon, path: Path) -> None:
     pid_file = path.parent / "pid"
     log = path.parent / "log"
     os.mkfifo(log)
@@ -151,7 +151,7 @@ def test_it_goes_on_in_the_background_until_it_is_ended(daemon: FakeDaemon, path
 
 def test_messages() -> None:
     def text(*parts: Any) -> str:
-        line: str = messenger.message(Alert(*parts))
+        line: str = delivery.message(Alert(*parts))
         return line
 
     assert text("Fail", "/dev/md/d", "/dev/sdb") == (

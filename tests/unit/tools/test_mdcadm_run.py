@@ -15,20 +15,27 @@ from typing import Any
 
 import pytest
 
-from mdcluster.control.arrays import ArrayWord, MemberWord, Started, Waited, Waiting
+from mdcluster.control.arrays import (
+    ArrayStateName,
+    MemberStateName,
+    StartResult,
+    WaitInfo,
+    WaitResult,
+)
+from mdcluster.control.json_records import to_json
 from mdcluster.control.protocol import Request
 from mdcluster.control.server import ReplySink
-from mdcluster.control.shape import plain
 from mdcluster.control.status import WhyData
-from mdcluster.errors import IF_OVERWRITTEN
-from mdcluster.tools import mdcadm, progress
+from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
+from mdcluster.tools import mdcadm
 from mdcluster.tools.cli import grammar
 from mdcluster.tools.cli.checks import check
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.options import Mode
 from mdcluster.tools.cli.table import OPTIONS
 from mdcluster.tools.output import Output
-from tests.unit.control.fake import FakeDaemon, answers
+from mdcluster.tools.render import progress
+from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS, DETAIL, MDSTAT, STATUS, SYNC
 from tests.unit.tools import schemas
 
@@ -52,10 +59,10 @@ def run(path: Path, capsys: pytest.CaptureFixture[str]) -> Run:
     return call
 
 
-async def waits(request: Request, sink: ReplySink) -> None:
+async def handle_wait(request: Request, sink: ReplySink) -> None:
     sink.waiting("", SYNC)
     sink.waiting("", SYNC._replace(position_sectors=SYNC.end_sectors))
-    sink.done("", Waited(True))
+    sink.done("", WaitResult(True))
 
 
 async def slow_stop(request: Request, sink: ReplySink) -> None:
@@ -64,7 +71,7 @@ async def slow_stop(request: Request, sink: ReplySink) -> None:
     sink.done("stopped on a, b, c")
 
 
-async def managed(request: Request, sink: ReplySink) -> None:
+async def handle_manage(request: Request, sink: ReplySink) -> None:
     """Report each step as done, but refuse the request at the first device named "used"."""
     steps = request.args["steps"]
     for count, step in enumerate(steps):
@@ -75,19 +82,19 @@ async def managed(request: Request, sink: ReplySink) -> None:
     sink.done("", {"done": steps})
 
 
-GOOD: dict[str, Any] = {
-    "manage": managed,
+DEFAULT_REPLIES: dict[str, Any] = {
+    "manage": handle_manage,
     "status": STATUS,
     "arrays": ARRAYS,
     "detail": DETAIL,
     "mdstat": MDSTAT,
     "why": WhyData(()),
-    "create": Started("data", ("a", "b"), 2, 2),
-    "assemble": Started("old", ("a",), 1, 2, 1, 1),
-    "adopt": Started("data", ("a", "b"), 2, 2),
+    "create": StartResult("data", ("a", "b"), 2, 2),
+    "assemble": StartResult("old", ("a",), 1, 2, 1, 1),
+    "adopt": StartResult("data", ("a", "b"), 2, 2),
     "release": None,
     "stop": slow_stop,
-    "wait": waits,
+    "wait": handle_wait,
 }
 OLD_STARTED = (
     "mdcadm: /dev/md/old has been started with 1 drive (out of 2), 1 rebuilding and 1 spare.\n"
@@ -224,12 +231,12 @@ def test_usage_errors_exit_2(run: Run) -> None:
 def test_changes_and_their_messages(
     run: Run, path: Path, line: str, code: int, out: str, err: str
 ) -> None:
-    with FakeDaemon(path, answers(GOOD)):
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
         assert run(line) == (code, out, err)
 
 
 def test_stop_scan_stops_what_is_active_with_a_proposal_each(run: Run, path: Path) -> None:
-    with FakeDaemon(path, answers(GOOD)) as daemon:
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)) as daemon:
         code, _, _ = run("-Ss -v")
         run("-S data")
     assert code == 0
@@ -238,7 +245,7 @@ def test_stop_scan_stops_what_is_active_with_a_proposal_each(run: Run, path: Pat
     assert stops[0]["proposal"] != stops[1]["proposal"]
 
 
-def test_stop_scan_goes_on_behind_one_that_is_in_use(run: Run, path: Path) -> None:
+def test_stop_scan_continues_after_a_busy_array(run: Run, path: Path) -> None:
     """mdadm's `stop_scan` behaves the same way."""
 
     async def stop(request: Request, sink: ReplySink) -> None:
@@ -248,7 +255,7 @@ def test_stop_scan_goes_on_behind_one_that_is_in_use(run: Run, path: Path) -> No
             sink.done("")
 
     both = ARRAYS._replace(arrays=tuple(a._replace(active=True) for a in ARRAYS.arrays))
-    with FakeDaemon(path, answers(GOOD | {"arrays": both, "stop": stop})):
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES | {"arrays": both, "stop": stop})):
         code, _, said = run("--stop --scan")
     assert (code, said) == (1, "mdcadm: it is in use\nmdcadm: stopped /dev/md/old\n")
 
@@ -257,7 +264,7 @@ def test_fence_ack_promises_no_more_than_the_daemon(run: Run, path: Path) -> Non
     async def vouched(request: Request, sink: ReplySink) -> None:
         sink.done("b is taken as dead, unless the writer still hears it")
 
-    with FakeDaemon(path, answers(GOOD | {"fence_ack": vouched})):
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES | {"fence_ack": vouched})):
         said = "mdcadm: b is taken as dead, unless the writer still hears it.\n"
         assert run("--fence-ack b") == run("--fence-ack b -v") == (0, "", said)
         assert (
@@ -265,9 +272,12 @@ def test_fence_ack_promises_no_more_than_the_daemon(run: Run, path: Path) -> Non
         )
 
 
-def test_assemble_tells_that_the_array_runs_elsewhere_only(run: Run, path: Path) -> None:
+def test_assemble_reports_nodes_that_do_not_run_the_array_yet(run: Run, path: Path) -> None:
     with FakeDaemon(
-        path, answers(GOOD | {"assemble": Started("old", ("b",), 2, 2, pending=("a", "c"))})
+        path,
+        canned_handler(
+            DEFAULT_REPLIES | {"assemble": StartResult("old", ("b",), 2, 2, pending=("a", "c"))}
+        ),
     ):
         assert run("-A old") == (
             0,
@@ -289,16 +299,16 @@ def test_assemble_scan_with_a_configuration_file(run: Run, path: Path, tmp_path:
         ("ARRAY /dev/md/data", []),
     ):
         conf.write_text(f"{text}\n")
-        with FakeDaemon(path, answers(GOOD)) as daemon:
+        with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)) as daemon:
             code, _, err = run(f"-As -c {conf}")
         started = [one.args["array"] for one in daemon.requests if one.verb == "assemble"]
         assert (code, started) == (1 if found is None else 0, found or []), (text, err)
-    with FakeDaemon(path, answers(GOOD)):
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
         assert run("-As -c /none")[0] == 1
 
 
 def test_adopt_is_one_request_for_all_its_devices(run: Run, path: Path) -> None:
-    with FakeDaemon(path, answers(GOOD)) as daemon:
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)) as daemon:
         run("--adopt --name=new -f /dev/x /dev/y")
         run("--release data old -f")
     first, *rest = [request.args for request in daemon.requests]
@@ -321,7 +331,7 @@ def test_adopt_is_one_request_for_all_its_devices(run: Run, path: Path) -> None:
         (f"data --fail {ARRAYS.arrays[0].uuid}", [ARRAYS.arrays[0].uuid]),
     ],
 )
-def test_the_daemon_is_given_devices_from_the_root(
+def test_the_daemon_is_given_absolute_device_paths(
     run: Run, path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str, asked: str
 ) -> None:
     """The daemon has another working directory. `--fail` and `--remove` also take kernel names."""
@@ -331,7 +341,7 @@ def test_the_daemon_is_given_devices_from_the_root(
         (here / name).touch()
     (here / "link").symlink_to("d1")
     monkeypatch.chdir(here)
-    with FakeDaemon(path, answers(GOOD)) as daemon:
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)) as daemon:
         assert run(line)[0] == 0
     args = [request.args for request in daemon.requests if "proposal" in request.args]
     found = [one for each in args for one in each.get("devices", ())]
@@ -340,8 +350,8 @@ def test_the_daemon_is_given_devices_from_the_root(
     assert found == [one.format(here=here) for one in asked]
 
 
-def test_a_refusal_ends_manage_mode_and_is_told(run: Run, path: Path) -> None:
-    with FakeDaemon(path, answers(GOOD)) as daemon:
+def test_a_refusal_ends_manage_mode_and_is_reported(run: Run, path: Path) -> None:
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)) as daemon:
         code, out, err = run("data -f a -r used -a b --json")
     assert code == 1
     assert err.splitlines() == [
@@ -366,35 +376,35 @@ def test_a_refusal_ends_manage_mode_and_is_told(run: Run, path: Path) -> None:
         ("--reload", {}),
     ],
 )
-def test_a_refusal_names_what_it_is_about_as_success_does(
+def test_a_json_refusal_names_its_subject(
     run: Run, path: Path, line: str, subject: dict[str, str]
 ) -> None:
     async def no(request: Request, sink: ReplySink) -> None:
         sink.refused("no")
 
     verbs = ("transfer", "adopt", "release", "erase", "reload")
-    with FakeDaemon(path, answers(GOOD | dict.fromkeys(verbs, no))):
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES | dict.fromkeys(verbs, no))):
         (result,) = json.loads(run(f"{line} --json")[1])["results"]
     told = {key: result[key] for key in result if key not in ("action", "state", "text", "code")}
     assert (result["state"], told) == ("refused", subject)
 
 
-def test_why_of_an_array_tells_of_what_every_array_waits_for(path: Path, run: Run) -> None:
+def test_why_of_an_array_includes_cluster_wide_waits(path: Path, run: Run) -> None:
     told = (
-        Waiting("cluster", "no quorum", 0, "writer"),
-        Waiting("data", "b misses d1", 0, "member"),
-        Waiting("old", "paused", 0, "paused"),
+        WaitInfo("cluster", "no quorum", 0, "writer"),
+        WaitInfo("data", "b misses d1", 0, "member"),
+        WaitInfo("old", "paused", 0, "paused"),
     )
-    with FakeDaemon(path, answers({**GOOD, "why": WhyData(told)})):
+    with FakeDaemon(path, canned_handler({**DEFAULT_REPLIES, "why": WhyData(told)})):
         seen = json.loads(run("--why old --json")[1])["waiting"]
     assert [wait["subject"] for wait in seen] == ["cluster", "old"]
 
 
 def test_all_reports_are_json_too(run: Run, path: Path) -> None:
-    with FakeDaemon(path, answers(GOOD)):
-        assert json.loads(run("-D data --json")[1]) == {"arrays": [plain(DETAIL)]}
-        assert json.loads(run("--cluster --json")[1]) == plain(STATUS)
-        assert json.loads(run("--mdstat --json")[1]) == plain(MDSTAT)
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
+        assert json.loads(run("-D data --json")[1]) == {"arrays": [to_json(DETAIL)]}
+        assert json.loads(run("--cluster --json")[1]) == to_json(STATUS)
+        assert json.loads(run("--mdstat --json")[1]) == to_json(MDSTAT)
         assert json.loads(run("--why --json")[1]) == {
             "waiting": [],
             "node": "",
@@ -413,7 +423,7 @@ def test_all_reports_are_json_too(run: Run, path: Path) -> None:
 
 
 def test_detail_and_its_exit_codes(run: Run, path: Path) -> None:
-    with FakeDaemon(path, answers(GOOD)):
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
         assert run("-D data")[0] == 0
         assert run("-D data")[1].startswith("/dev/md/data:\n")
         assert run("-D /dev/md5")[1].startswith("/dev/md5:\n")  # Scripts expect the name they gave.
@@ -423,23 +433,23 @@ def test_detail_and_its_exit_codes(run: Run, path: Path) -> None:
         assert "   devices=" in run("-Db -v data")[1]
         assert "   devices=" not in run("-Db -v data --no-devices")[1]
         assert run("-DY data")[1].startswith("MD_LEVEL=raid1\n")
-    whole = tuple(one._replace(state=MemberWord.IN_SYNC) for one in DETAIL.members[:2])
-    fine = {"detail": DETAIL._replace(members=whole, state=ArrayWord.CLEAN)}
-    with FakeDaemon(path, answers(fine)):
+    whole = tuple(one._replace(state=MemberStateName.IN_SYNC) for one in DETAIL.members[:2])
+    fine = {"detail": DETAIL._replace(members=whole, state=ArrayStateName.CLEAN)}
+    with FakeDaemon(path, canned_handler(fine)):
         assert run("-Dt data")[0] == 0
-    down = {"detail": DETAIL._replace(members=whole, state=ArrayWord.INACTIVE)}
-    with FakeDaemon(path, answers(down)):
+    down = {"detail": DETAIL._replace(members=whole, state=ArrayStateName.INACTIVE)}
+    with FakeDaemon(path, canned_handler(down)):
         assert run("-Dt data")[0] == 2
-    with FakeDaemon(path, answers({"detail": ["no array is called data"]})):
+    with FakeDaemon(path, canned_handler({"detail": ["no array is called data"]})):
         assert run("-D data") == (1, "", "mdcadm: no array is called data\n")
         assert run("-Dt data")[0] == 4
 
 
-async def in_use(request: Request, sink: ReplySink) -> None:
+async def refuse_unless_run(request: Request, sink: ReplySink) -> None:
     if request.args["run"]:
         sink.done("")
     else:
-        sink.refused(f"/dev/sdb appears to contain swap space; {IF_OVERWRITTEN}")
+        sink.refused(f"/dev/sdb appears to contain swap space; {OVERWRITE_HINT}")
 
 
 @pytest.mark.parametrize(
@@ -455,23 +465,23 @@ def test_create_asks_before_it_overwrites_something(
 ) -> None:
     """Many guides use `yes | mdadm --create ...`, so the answer may come from a pipe."""
     monkeypatch.setattr(sys, "stdin", io.StringIO(said))
-    with FakeDaemon(path, answers({"create": in_use})):
+    with FakeDaemon(path, canned_handler({"create": refuse_unless_run})):
         found, out, err = run("-C data -l1 -n2 /dev/sdb /dev/sdc")
     assert (found, out) == (code, "")
     assert err.startswith("mdcadm: /dev/sdb appears to contain swap space\nContinue creating")
     assert err.splitlines()[-1].endswith(last)
 
 
-def test_create_says_what_is_in_the_way_where_nobody_can_answer(
+def test_create_explains_its_refusal_if_stdin_is_empty(
     run: Run, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO(""))
     create, reason = "-C data -l1 -n2 /dev/sdb /dev/sdc", "/dev/sdb appears to contain swap space"
-    with FakeDaemon(path, answers({"create": in_use})):
-        told = f"mdcadm: {reason}\nContinue creating array? \nmdcadm: no answer; {IF_OVERWRITTEN}\n"
+    with FakeDaemon(path, canned_handler({"create": refuse_unless_run})):
+        told = f"mdcadm: {reason}\nContinue creating array? \nmdcadm: no answer; {OVERWRITE_HINT}\n"
         assert run(create) == (1, "", told)
         results = json.loads(run(f"{create} --json")[1])["results"]
-        assert results[0]["text"] == f"{reason}; {IF_OVERWRITTEN}"
+        assert results[0]["text"] == f"{reason}; {OVERWRITE_HINT}"
 
 
 def test_create_asks_before_it_reads_the_answer(
@@ -485,16 +495,16 @@ def test_create_asks_before_it_reads_the_answer(
         return "y\n"
 
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: False, readline=typed))
-    with FakeDaemon(path, answers({"create": in_use})):
+    with FakeDaemon(path, canned_handler({"create": refuse_unless_run})):
         assert run("-C data -l1 -n2 /dev/sdb /dev/sdc")[0] == 0
     reason = "mdcadm: /dev/sdb appears to contain swap space"
     assert seen == [f"{reason}\nContinue creating array? "]
 
 
 @pytest.mark.parametrize("closed", ["2>&-", ">&-", "<&-"])
-def test_closed_streams_lead_nowhere(path: Path, closed: str) -> None:
+def test_closed_standard_streams_are_tolerated(path: Path, closed: str) -> None:
     """Old shutdown scripts close the standard streams, and the command must still succeed."""
-    with FakeDaemon(path, answers({"stop": slow_stop, **GOOD})):
+    with FakeDaemon(path, canned_handler({"stop": slow_stop, **DEFAULT_REPLIES})):
         for words in ("--stop data old", "--detail data"):
             line = f"{sys.executable} -m mdcluster.tools.mdcadm {words} --socket={path} {closed}"
             done = subprocess.run(
@@ -504,13 +514,13 @@ def test_closed_streams_lead_nowhere(path: Path, closed: str) -> None:
 
 
 def test_wait_in_a_pipe_prints_lines_and_exits_as_mdadm(run: Run, path: Path) -> None:
-    with FakeDaemon(path, answers(GOOD)):
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
         code, out, err = run("-W data")
     assert (code, out) == (0, "")
     assert [line.split("%")[0].split()[-1] for line in err.splitlines()] == ["12.6", "=100.0"]
-    with FakeDaemon(path, answers({"wait": Waited(False)})):
+    with FakeDaemon(path, canned_handler({"wait": WaitResult(False)})):
         assert run("-W data") == (1, "", "")
-    with FakeDaemon(path, answers({"wait": ["no array is called data"]})):
+    with FakeDaemon(path, canned_handler({"wait": ["no array is called data"]})):
         assert run("-W data")[0] == 2
 
 
@@ -520,13 +530,13 @@ def test_wait_on_a_terminal_shows_a_bar(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True, raising=False)
     shown = progress.make_progress("/dev/md/data", Output(sys.stdout, sys.stderr))
     try:
-        assert isinstance(shown, progress.Bar)
+        assert isinstance(shown, progress.BarProgress)
         shown.show(None, "for node c")
         shown.show(SYNC, "")
     finally:
         shown.close()
     quiet = progress.make_progress("x", Output(sys.stdout, sys.stderr, quiet=True))
-    assert isinstance(quiet, progress.Lines)
+    assert isinstance(quiet, progress.LineProgress)
 
 
 def test_examine_needs_no_daemon(run: Run, tmp_path: Path) -> None:
@@ -578,7 +588,7 @@ def test_help_of_a_mode_has_its_options_alone_and_examples_that_are_understood(
         assert (f"  {word}" in head) == (mode is Mode.MISC and word != "--create"), word
     assert examples
     for line in examples.splitlines():
-        command = grammar.read(shlex.split(line)[1:])
+        command = grammar.parse_unchecked(shlex.split(line)[1:])
         assert isinstance(command, Command) and command.mode is mode
         if mode not in (Mode.BUILD, Mode.INCREMENTAL):
             check(command)
@@ -586,7 +596,7 @@ def test_help_of_a_mode_has_its_options_alone_and_examples_that_are_understood(
             assert "is not supported for cluster arrays" in head
 
 
-def test_a_full_disk_is_one_line() -> None:
+def test_a_full_stdout_gives_one_error_line() -> None:
     with open("/dev/full", "w") as full:
         done = subprocess.run(
             [sys.executable, "-m", "mdcluster.tools.mdcadm", "--help"],
@@ -600,7 +610,7 @@ def test_a_full_disk_is_one_line() -> None:
     assert done.stderr == "mdcadm: cannot print: No space left on device\n"
 
 
-LEAN = """
+IMPORT_CHECK_SCRIPT = """
 import sys
 from mdcluster.tools.mdcadm import main
 code = main(sys.argv[1:])
@@ -611,9 +621,9 @@ sys.exit(f"imported: {sorted(bad)}" if bad else code)
 
 def test_detail_imports_little(path: Path) -> None:
     """`--detail` must finish within 100 ms, which leaves no time for importing large libraries."""
-    with FakeDaemon(path, answers(GOOD)):
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
         done = subprocess.run(
-            [sys.executable, "-c", LEAN, "--detail", "data"],
+            [sys.executable, "-c", IMPORT_CHECK_SCRIPT, "--detail", "data"],
             env={**os.environ, "MDCLUSTER_SOCKET": str(path)},
             capture_output=True,
             text=True,
@@ -625,14 +635,14 @@ def test_detail_imports_little(path: Path) -> None:
 
 
 def test_changes_import_little():
-    script = "import sys, mdcluster.tools.actions; print(*sys.modules)"
+    script = "import sys, mdcluster.tools.commands.changes; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True, timeout=30).split()
     slow = {
         "uuid",
         "asyncio",
         "dataclasses",
         "mdcluster.control.status",
-        "mdcluster.tools.assembly",
+        "mdcluster.tools.commands.assembly",
     }
     assert not slow & set(loaded)
 
@@ -640,10 +650,12 @@ def test_changes_import_little():
 def test_the_executable_fails_a_member_without_the_modules_of_reports(path: Path) -> None:
     script = "import sys; from mdcluster.tools.launch import mdcadm; print(mdcadm(), *sys.modules)"
     command = [sys.executable, "-c", script, f"--socket={path}", "data", "--fail", "/dev/sdb"]
-    with FakeDaemon(path, answers(GOOD)):
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
         code, *loaded = subprocess.check_output(command, text=True, timeout=30).split()
     assert code == "0"
-    assert not {"socket", "mdcluster.control.arrays", "mdcluster.tools.reports"} & set(loaded)
+    assert not {"socket", "mdcluster.control.arrays", "mdcluster.tools.commands.reports"} & set(
+        loaded
+    )
 
 
 def test_a_drill_of_the_writer_waits_for_the_witness_to_follow_the_transfer(run: Run, path: Path):
@@ -659,7 +671,9 @@ def test_a_drill_of_the_writer_waits_for_the_witness_to_follow_the_transfer(run:
         else:
             sink.done("b was fenced after 1 s")
 
-    with FakeDaemon(path, answers({"status": status, "transfer": None, "fence_drill": drill})):
+    with FakeDaemon(
+        path, canned_handler({"status": status, "transfer": None, "fence_drill": drill})
+    ):
         code, _, said = run("--fence-drill b")
     assert (code, alive) == (0, []), said
 
@@ -676,7 +690,7 @@ def test_a_drill_of_the_writer_waits_for_the_witness_to_follow_the_transfer(run:
 def test_fence_asks_on_a_terminal(run, path, monkeypatch, option, terminal, answer, code, asks):
     monkeypatch.setattr(os, "isatty", lambda fd: terminal and fd == 0)
     monkeypatch.setattr(sys, "stdin", io.StringIO(answer))
-    with FakeDaemon(path, answers(GOOD)):
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
         got, _, err = run(f"{option} b")
     assert (got, "Is b powered off?" in err) == (code, asks)
     assert ("b is declared fenced" in err) == (code == 0)
@@ -688,7 +702,9 @@ def test_a_report_without_a_daemon(run, tmp_path, monkeypatch):
         "[fence.agent]\ncommand = '/bin/true'\noptions.password = 'swordfish'\n"
     )
     monkeypatch.setattr("mdcluster.config.settings.SETTINGS_FILE", tmp_path / "toml")
-    monkeypatch.setattr("mdcluster.daemon.bundle._run", lambda command: ["it said swordfish"])
+    monkeypatch.setattr(
+        "mdcluster.daemon.checks.bundle._run", lambda command: ["it said swordfish"]
+    )
     code, _, err = run(f"--report {tmp_path}/report.tar.gz")
     assert code == 1 and "run --report on another node too" in err
     with tarfile.open(tmp_path / "report.tar.gz") as tar:

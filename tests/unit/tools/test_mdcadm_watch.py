@@ -13,31 +13,38 @@ from typing import Any
 import pytest
 from rich.text import Text
 
-from mdcluster.control.arrays import Health, MdstatData, MemberWord, SyncInfo, SyncState, Waiting
+from mdcluster.control.arrays import (
+    Health,
+    MdstatData,
+    MemberStateName,
+    SyncInfo,
+    SyncState,
+    WaitInfo,
+)
 from mdcluster.control.history import HistoryData, HistoryEntry
 from mdcluster.control.protocol import EventLine, Request
 from mdcluster.control.server import ReplySink
-from mdcluster.control.status import NodeInfo, NodeRole, Quorum
+from mdcluster.control.status import NodeInfo, NodeRole, QuorumInfo
 from mdcluster.tools.live import watch
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.live.screen import Screen
 from mdcluster.tools.live.watch_view import (
-    Scene,
-    allot,
-    cut,
+    WatchState,
+    allocate_lines,
     event_text,
+    fit_blocks,
+    layout_screen,
     progress,
     snapshot,
-    window,
 )
 from tests.terminal import Terminal
-from tests.unit.control.fake import FakeDaemon, answers
+from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS, MDSTAT, STATUS, SYNC
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.usefixtures("utc")
-CALM = STATUS._replace(waiting=())
-NAMED = tuple(
+STATUS_WITHOUT_WAITS = STATUS._replace(waiting=())
+NAMED_ARRAYS = tuple(
     array._replace(name=name)
     for array, name in zip(MDSTAT.arrays, ("data", "logs", "old"), strict=True)
 )
@@ -50,11 +57,11 @@ EVENTS = (
         "writer_changed", {"time": "2023-11-14T22:10:00.5Z", "on": "a", "node": "b", "term": 3}
     ),
 )
-SCENE = Scene(STATUS, NAMED, {"data": 3, "logs": 1}, EVENTS, "", 1_700_000_000.0)
+SCENE = WatchState(STATUS, NAMED_ARRAYS, {"data": 3, "logs": 1}, EVENTS, "", 1_700_000_000.0)
 
 
-def shown(scene: Scene, width: int, height: int) -> str:
-    lines = window(scene, width, height)
+def render_window(scene: WatchState, width: int, height: int) -> str:
+    lines = layout_screen(scene, width, height)
     assert len(lines) <= height
     assert all(line.cell_len <= width for line in lines)
     return "\n".join(line.plain.rstrip() for line in lines)
@@ -97,12 +104,14 @@ Waiting: 1
 
 
 def test_members_with_errors_come_first_then_the_slowest():
-    members = (m._replace(uuid=m.path[-3:]) for m in NAMED[1].members)
-    arrays = (NAMED[1]._replace(name="logs", members=tuple(members)),)
+    members = (m._replace(uuid=m.path[-3:]) for m in NAMED_ARRAYS[1].members)
+    arrays = (NAMED_ARRAYS[1]._replace(name="logs", members=tuple(members)),)
     a, b, c = (member.uuid for member in arrays[0].members[:3])
     found = [(a, "a", 1.0, 0), (a, "b", None, 0), (b, "a", 250.0, 0), (c, "a", 2.0, 3)]
     scene = SCENE._replace(arrays=arrays, latencies=tuple(Latency(*one) for one in found))
-    assert shown(scene, 100, 40).partition("Member latency by node\n")[2].splitlines()[:3] == [
+    assert render_window(scene, 100, 40).partition("Member latency by node\n")[2].splitlines()[
+        :3
+    ] == [
         f"  logs {c}: a 2.0 ms (3 errors)",
         f"  logs {b}: a 250.0 ms",
         f"  logs {a}: a 1.0 ms, b idle",
@@ -110,46 +119,55 @@ def test_members_with_errors_come_first_then_the_slowest():
 
 
 def test_a_wide_window_has_room_for_all() -> None:
-    assert shown(SCENE, 100, 40) == WIDE
+    assert render_window(SCENE, 100, 40) == WIDE
     lines = WIDE.replace("                    q:quit", "").splitlines()
     assert snapshot(SCENE).splitlines() == [line.rstrip() for line in lines]
 
 
 def test_a_small_window_counts_what_it_has_no_room_for() -> None:
-    assert shown(SCENE, 40, 10) == SMALL
-    assert shown(SCENE, 60, 1).startswith("blue at 22:13")
-    assert shown(SCENE, 1, 3) == "b"
-    many = SCENE._replace(arrays=tuple(NAMED[0]._replace(name=f"d{n:02}") for n in range(64)))
-    lines = shown(many, 80, 24).splitlines()
+    assert render_window(SCENE, 40, 10) == SMALL
+    assert render_window(SCENE, 60, 1).startswith("blue at 22:13")
+    assert render_window(SCENE, 1, 3) == "b"
+    many = SCENE._replace(
+        arrays=tuple(NAMED_ARRAYS[0]._replace(name=f"d{n:02}") for n in range(64))
+    )
+    lines = render_window(many, 80, 24).splitlines()
     assert 22 <= len(lines) <= 24  # Lines may stay unused, because an array is never cut in half.
     assert lines[lines.index("Arrays: 64") + 1].startswith("  /dev/md/d00  raid1")
     assert f"  ... {64 - sum('/dev/md/d' in line for line in lines)} more" in lines
     assert "Waiting: 1" in lines and lines[-1].startswith("  22:10:00")
 
 
-def test_a_hundred_nodes_and_no_room_leave_the_header() -> None:
+def test_the_header_stays_when_the_nodes_do_not_fit() -> None:
     crowd = STATUS._replace(
         nodes=tuple(NodeInfo(f"n{n}", str(n), NodeRole.VOTER, n > 2) for n in range(32)),
-        quorum=Quorum(32, 17, 16),
+        quorum=QuorumInfo(32, 17, 16),
         writer="",
     )
     scene = SCENE._replace(status=crowd, problem="no daemon listens")
-    lines = shown(scene, 80, 24).splitlines()
+    lines = render_window(scene, 80, 24).splitlines()
     assert "no writer, term 3, NO QUORUM: 16 of 32 voters" in lines[0]
     assert lines[1] == "RECONNECTING: no daemon listens"
     assert lines[3].split() == ["n0", "voter", "silent"]
     for height in range(1, 60):
         for width in (1, 7, 39, 80):
-            shown(scene, width, height)
+            render_window(scene, width, height)
 
 
 def test_an_empty_cluster_and_a_daemon_not_heard_yet() -> None:
-    assert shown(Scene(None, (), {}, (), "no daemon", 0.0), 30, 24) == "RECONNECTING: no daemon"
-    assert shown(Scene(CALM, (), {}, (), "", 0.0), 80, 24).splitlines()[-1].startswith("  a*")
+    assert (
+        render_window(WatchState(None, (), {}, (), "no daemon", 0.0), 30, 24)
+        == "RECONNECTING: no daemon"
+    )
+    assert (
+        render_window(WatchState(STATUS_WITHOUT_WAITS, (), {}, (), "", 0.0), 80, 24)
+        .splitlines()[-1]
+        .startswith("  a*")
+    )
 
 
 def test_names_from_disks_do_not_reach_the_terminal() -> None:
-    evil = NAMED[0]._replace(name="x\x1b[2J\n", members=())
+    evil = NAMED_ARRAYS[0]._replace(name="x\x1b[2J\n", members=())
     event = EventLine("committed", {"time": "?", "array": "\x1b]0;x\x07"})
     text = snapshot(SCENE._replace(arrays=(evil,), events=(event,)))
     assert "\x1b" not in text and "\x07" not in text
@@ -157,14 +175,14 @@ def test_names_from_disks_do_not_reach_the_terminal() -> None:
 
 
 def test_allot_and_cut() -> None:
-    assert allot([(3, 2, 2), (9, 2, 4), (1, 1, 2)], 20) == [3, 9, 1]
-    assert allot([(9, 2, 2), (9, 2, 4), (9, 2, 1)], 12) == [4, 6, 2]
+    assert allocate_lines([(3, 2, 2), (9, 2, 4), (1, 1, 2)], 20) == [3, 9, 1]
+    assert allocate_lines([(9, 2, 2), (9, 2, 4), (9, 2, 1)], 12) == [4, 6, 2]
     blocks = [[Text("a"), Text("b")], [Text("c")], [Text("d")]]
-    assert [line.plain for line in cut(blocks, 4)] == ["a", "b", "c", "d"]
-    assert [line.plain for line in cut(blocks, 3)] == ["a", "b", "  ... 2 more"]
-    assert [line.plain for line in cut(blocks, 2)] == ["a", "  ... 2 more"]
-    assert [line.plain for line in cut(blocks[:1], 1)] == ["  ..."]
-    assert cut(blocks, 0) == []
+    assert [line.plain for line in fit_blocks(blocks, 4)] == ["a", "b", "c", "d"]
+    assert [line.plain for line in fit_blocks(blocks, 3)] == ["a", "b", "  ... 2 more"]
+    assert [line.plain for line in fit_blocks(blocks, 2)] == ["a", "  ... 2 more"]
+    assert [line.plain for line in fit_blocks(blocks[:1], 1)] == ["  ..."]
+    assert fit_blocks(blocks, 0) == []
 
 
 def test_progress() -> None:
@@ -182,151 +200,156 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "control.sock"
 
 
-class World:
+class DaemonReplies:
     """The fake daemon's replies, which a test may change while the daemon runs."""
 
     def __init__(self) -> None:
         self.answers: dict[str, Any] = {
             "member_io": ["an older daemon does not know this verb"],
-            "status": CALM,
-            "mdstat": MdstatData(NAMED),
+            "status": STATUS_WITHOUT_WAITS,
+            "mdstat": MdstatData(NAMED_ARRAYS),
             "arrays": ARRAYS,
         }
 
     def daemon(self, path: Path) -> FakeDaemon:
-        return FakeDaemon(path, answers(self.answers))
+        return FakeDaemon(path, canned_handler(self.answers))
 
 
-def watching(path: Path, *words: str) -> list[str]:
+def watch_command(path: Path, *words: str) -> list[str]:
     return [sys.executable, "-m", "mdcluster.tools.mdcadm", "--watch", *words, f"--socket={path}"]
 
 
 @pytest.mark.parametrize(("key", "code"), [(b"q", 0), (b"\x03", 130)])
-def test_a_key_ends_it_and_the_terminal_is_as_before(path: Path, key: bytes, code: int) -> None:
-    with World().daemon(path), Terminal(watching(path)) as terminal:
-        screen = terminal.until(lambda text: "my disk.img" in text)
+def test_a_key_ends_the_watch_and_restores_the_terminal(path: Path, key: bytes, code: int) -> None:
+    with DaemonReplies().daemon(path), Terminal(watch_command(path)) as terminal:
+        screen = terminal.until_screen(lambda text: "my disk.img" in text)
         assert screen.splitlines()[1] == "Nodes: 2 of 3 alive"
-        assert terminal.attributes() != terminal.mode
+        assert terminal.attributes() != terminal.initial_attributes
         terminal.press(b"\x1a?")  # Ctrl-Z and unknown keys must not suspend or end the watch.
         terminal.press(key)
-        assert terminal.end() == code
-        assert terminal.attributes() == terminal.mode
-        assert terminal.sent.count(b"\x1b[?1049h") == terminal.sent.count(b"\x1b[?1049l") == 1
-        assert terminal.sent.rindex(b"\x1b[?25h") > terminal.sent.rindex(b"\x1b[?25l")
-        assert terminal.sent.endswith(b"\x1b[?1049l") or b"\x1b[?1049l" in terminal.sent[-20:]
+        assert terminal.wait_exit() == code
+        assert terminal.attributes() == terminal.initial_attributes
+        assert terminal.output.count(b"\x1b[?1049h") == terminal.output.count(b"\x1b[?1049l") == 1
+        assert terminal.output.rindex(b"\x1b[?25h") > terminal.output.rindex(b"\x1b[?25l")
+        assert terminal.output.endswith(b"\x1b[?1049l") or b"\x1b[?1049l" in terminal.output[-20:]
 
 
 def test_a_signal_restores_the_terminal_too(path: Path) -> None:
-    with World().daemon(path), Terminal(watching(path)) as terminal:
-        terminal.until(lambda text: "my disk.img" in text)
+    with DaemonReplies().daemon(path), Terminal(watch_command(path)) as terminal:
+        terminal.until_screen(lambda text: "my disk.img" in text)
         os.kill(terminal.pid, signal.SIGTERM)
-        terminal.end()
-        assert terminal.attributes() == terminal.mode
-        assert b"\x1b[?1049l" in terminal.sent
+        terminal.wait_exit()
+        assert terminal.attributes() == terminal.initial_attributes
+        assert b"\x1b[?1049l" in terminal.output
 
 
-def test_a_terminal_that_hangs_up_ends_it_without_a_word(path: Path, tmp_path: Path) -> None:
+def test_a_hangup_ends_the_watch_silently(path: Path, tmp_path: Path) -> None:
     said = tmp_path / "said"
-    command = ["sh", "-c", f'exec "$@" 2>{said}', "sh", *watching(path)]
-    with World().daemon(path), Terminal(command) as terminal:
-        terminal.until(lambda text: "my disk.img" in text)
+    command = ["sh", "-c", f'exec "$@" 2>{said}', "sh", *watch_command(path)]
+    with DaemonReplies().daemon(path), Terminal(command) as terminal:
+        terminal.until_screen(lambda text: "my disk.img" in text)
         terminal.hang_up()
-        assert terminal.end() in (0, 1)
+        assert terminal.wait_exit() in (0, 1)
     assert said.read_text() == ""
 
 
 def test_only_what_changed_is_sent(path: Path) -> None:
-    world = World()
-    with world.daemon(path) as daemon, Terminal(watching(path)) as terminal:
-        terminal.until(lambda text: "12.6%" in text)
-        before = len(terminal.sent)
+    world = DaemonReplies()
+    with world.daemon(path) as daemon, Terminal(watch_command(path)) as terminal:
+        terminal.until_screen(lambda text: "12.6%" in text)
+        before = len(terminal.output)
         sync = SYNC._replace(position_sectors=SYNC.end_sectors // 2)
-        world.answers["mdstat"] = MdstatData((NAMED[0]._replace(sync=sync), *NAMED[1:]))
+        world.answers["mdstat"] = MdstatData(
+            (NAMED_ARRAYS[0]._replace(sync=sync), *NAMED_ARRAYS[1:])
+        )
         daemon.publish("sync_moved", array="data")
-        terminal.until(lambda text: "50.0%" in text)
-        told = re.split(rb"\x1b\[(\d+);1H", terminal.sent[before:])
+        terminal.until_screen(lambda text: "50.0%" in text)
+        told = re.split(rb"\x1b\[(\d+);1H", terminal.output[before:])
         lines = dict(zip(told[1::2], told[2::2], strict=True))
         lines.pop(b"1", None)  # The header shows the time, so it changes when a minute begins.
         (line,) = lines.values()
         assert b"recover" in line and len(line) < 100
         terminal.press(b"q")
-        assert terminal.end() == 0
+        assert terminal.wait_exit() == 0
 
 
-def test_it_begins_with_what_happened_before(path: Path) -> None:
-    world = World()
+def test_the_watch_starts_with_recent_history(path: Path) -> None:
+    world = DaemonReplies()
     entry = HistoryEntry(
         7, "2026-01-31T12:00:00Z", "a", "changed", 3, "r", by="x@a", text="paused: no"
     )
     world.answers["history"] = HistoryData((entry,), 7, 7)
-    with world.daemon(path) as daemon, Terminal(watching(path)) as terminal:
-        screen = terminal.until(lambda text: "changed r" in text)
+    with world.daemon(path) as daemon, Terminal(watch_command(path)) as terminal:
+        screen = terminal.until_screen(lambda text: "changed r" in text)
         assert "  12:00:00 a changed r: paused: no (requested by x@a)" in screen
         asked = [one.args["after"] for one in daemon.requests if one.verb == "history"]
         assert asked[1:] == [0]
         terminal.press(b"q")
-        assert terminal.end() == 0
+        assert terminal.wait_exit() == 0
 
 
 def test_a_window_that_becomes_smaller_is_drawn_anew(path: Path) -> None:
-    with World().daemon(path) as daemon, Terminal(watching(path)) as terminal:
-        terminal.until(lambda text: "my disk.img" in text)
+    with DaemonReplies().daemon(path) as daemon, Terminal(watch_command(path)) as terminal:
+        terminal.until_screen(lambda text: "my disk.img" in text)
         terminal.resize(40, 8)
         daemon.publish("node_up", node="c")
-        screen = terminal.until(lambda text: "... 2 more" in text)
+        screen = terminal.until_screen(lambda text: "... 2 more" in text)
         assert max(map(len, screen.splitlines())) <= 40
         terminal.press(b"q")
-        assert terminal.end() == 0
+        assert terminal.wait_exit() == 0
 
 
 def test_a_restart_of_the_daemon_is_shown_and_survived(path: Path) -> None:
-    world = World()
+    world = DaemonReplies()
     with world.daemon(path):
-        terminal = Terminal(watching(path))
-        terminal.until(lambda text: "my disk.img" in text)
+        terminal = Terminal(watch_command(path))
+        terminal.until_screen(lambda text: "my disk.img" in text)
     with terminal:
-        screen = terminal.until(lambda text: "RECONNECTING: " in text)
+        screen = terminal.until_screen(lambda text: "RECONNECTING: " in text)
         assert "my disk.img" in screen
         with world.daemon(path):
-            screen = terminal.until(lambda text: "RECONNECTING" not in text)
-            screen = terminal.until(lambda text: "stream resumed" in text)
+            screen = terminal.until_screen(lambda text: "RECONNECTING" not in text)
+            screen = terminal.until_screen(lambda text: "stream resumed" in text)
             terminal.press(b"q")
-            assert terminal.end() == 0
+            assert terminal.wait_exit() == 0
 
 
-def test_a_daemon_that_does_not_answer_is_told_and_left(path: Path) -> None:
-    world = World()
+def test_a_silent_daemon_is_reported_and_reconnected(path: Path) -> None:
+    world = DaemonReplies()
 
     async def never(request: Request, sink: ReplySink) -> None:
         await asyncio.Event().wait()
 
     world.answers["mdstat"] = never
-    with world.daemon(path), Terminal(watching(path)) as terminal:
-        screen = terminal.until(lambda text: "RECONNECTING" in text)
+    with world.daemon(path), Terminal(watch_command(path)) as terminal:
+        screen = terminal.until_screen(lambda text: "RECONNECTING" in text)
         assert "Nodes: 2 of 3 alive" in screen
         assert "has been silent for 2 s" in " ".join(screen.split())
-        world.answers["mdstat"] = MdstatData(NAMED)
-        terminal.until(lambda text: "my disk.img" in text and "RECONNECTING" not in text)
+        world.answers["mdstat"] = MdstatData(NAMED_ARRAYS)
+        terminal.until_screen(lambda text: "my disk.img" in text and "RECONNECTING" not in text)
         terminal.press(b"q")
-        assert terminal.end() == 0
+        assert terminal.wait_exit() == 0
 
 
 def test_colours_only_where_they_are_wanted(path: Path) -> None:
     red = re.compile(rb"\x1b\[[\d;]*3[1-6][\d;]*m")
     for env, coloured in (({}, True), ({"NO_COLOR": "1"}, False)):
-        with World().daemon(path), Terminal(watching(path), env=env) as terminal:
-            terminal.until(lambda text: "my disk.img" in text)
+        with DaemonReplies().daemon(path), Terminal(watch_command(path), env=env) as terminal:
+            terminal.until_screen(lambda text: "my disk.img" in text)
             terminal.press(b"q")
-            assert terminal.end() == 0
-            assert bool(red.search(terminal.sent)) is coloured, env
+            assert terminal.wait_exit() == 0
+            assert bool(red.search(terminal.output)) is coloured, env
 
 
 def test_a_dumb_terminal_gets_plain_lines(path: Path) -> None:
-    with World().daemon(path), Terminal(watching(path), env={"TERM": "dumb"}) as terminal:
-        terminal.until_sent(b"my disk.img[0] in sync")
+    with (
+        DaemonReplies().daemon(path),
+        Terminal(watch_command(path), env={"TERM": "dumb"}) as terminal,
+    ):
+        terminal.until_output(b"my disk.img[0] in sync")
         terminal.press(b"\x03")
-        assert terminal.end() == 130
-        assert b"\x1b" not in terminal.sent
+        assert terminal.wait_exit() == 130
+        assert b"\x1b" not in terminal.output
 
 
 def test_the_last_column_is_not_wiped(tmp_path: Path) -> None:
@@ -341,10 +364,10 @@ def test_the_last_column_is_not_wiped(tmp_path: Path) -> None:
 # --- output to a pipe ----------------------------------------------------------------------------
 
 
-class Reader:
+class WatchProcess:
     def __init__(self, path: Path, *words: str) -> None:
         self.process = subprocess.Popen(
-            watching(path, *words), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+            watch_command(path, *words), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         )
         assert self.process.stdout is not None
         self.out = self.process.stdout
@@ -363,13 +386,15 @@ class Reader:
 
 
 def test_a_pipe_gets_a_snapshot_for_each_change(path: Path) -> None:
-    world = World()
+    world = DaemonReplies()
     with world.daemon(path) as daemon:
-        reader = Reader(path)
+        reader = WatchProcess(path)
         assert "Arrays: 3" in reader.block()
-        world.answers["status"] = CALM._replace(lease_ms_left=1)  # This must print no snapshot.
+        world.answers["status"] = STATUS_WITHOUT_WAITS._replace(
+            lease_ms_left=1
+        )  # This must print no snapshot.
         daemon.publish("sync_moved", array="data")
-        world.answers["status"] = CALM._replace(writer="a", term=4)
+        world.answers["status"] = STATUS_WITHOUT_WAITS._replace(writer="a", term=4)
         daemon.publish("writer_changed", node="a", term=4)
         blocks = [reader.block()]
         while "writer a, term 4" not in blocks[-1][0]:
@@ -379,9 +404,9 @@ def test_a_pipe_gets_a_snapshot_for_each_change(path: Path) -> None:
 
 
 def test_json_lines_fit_the_schema(path: Path) -> None:
-    world = World()
+    world = DaemonReplies()
     with world.daemon(path) as daemon:
-        reader = Reader(path, "--json")
+        reader = WatchProcess(path, "--json")
         first = json.loads(reader.out.readline())
         assert first["cluster"]["writer"] == "b" and len(first["arrays"]) == 3
         world.answers["mdstat"] = MdstatData(())
@@ -398,15 +423,17 @@ def test_json_lines_fit_the_schema(path: Path) -> None:
     assert reader.end() == (130, "")
 
 
-def test_no_daemon_at_the_beginning_ends_it(path: Path) -> None:
-    done = subprocess.run(watching(path), capture_output=True, text=True, timeout=20, check=False)
+def test_the_watch_fails_without_a_daemon(path: Path) -> None:
+    done = subprocess.run(
+        watch_command(path), capture_output=True, text=True, timeout=20, check=False
+    )
     assert done.returncode == 1 and "no daemon listens" in done.stderr
     assert done.stderr.count("\n") == 1
 
 
-def test_it_ends_when_nobody_reads(path: Path) -> None:
-    with World().daemon(path):
-        reader = Reader(path)
+def test_a_closed_pipe_ends_the_watch(path: Path) -> None:
+    with DaemonReplies().daemon(path):
+        reader = WatchProcess(path)
         reader.block()
         reader.out.close()
         assert reader.process.wait(20) == 0
@@ -415,32 +442,35 @@ def test_it_ends_when_nobody_reads(path: Path) -> None:
 # --- deciding whether the display has changed ----------------------------------------------------
 
 
-def test_clocks_are_no_change_and_a_percent_is() -> None:
+def test_progress_counts_as_a_change_but_elapsed_time_does_not() -> None:
     waiting = STATUS.waiting[0]
     later = STATUS._replace(lease_ms_left=9, waiting=(waiting._replace(since_ms=9900),))
-    assert watch.told(SCENE._replace(status=later, now_s=0)) == watch.told(SCENE)
+    assert watch.change_key(SCENE._replace(status=later, now_s=0)) == watch.change_key(SCENE)
     other = STATUS._replace(waiting=(waiting._replace(reason="something else"),))
-    assert watch.told(SCENE._replace(status=other)) != watch.told(SCENE)
-    brief = STATUS._replace(waiting=(waiting, Waiting("array logs", "a quorum", 200)))
-    assert watch.told(SCENE._replace(status=brief)) == watch.told(SCENE)
-    assert shown(SCENE._replace(status=brief), 80, 40) == shown(SCENE, 80, 40)
+    assert watch.change_key(SCENE._replace(status=other)) != watch.change_key(SCENE)
+    brief = STATUS._replace(waiting=(waiting, WaitInfo("array logs", "a quorum", 200)))
+    assert watch.change_key(SCENE._replace(status=brief)) == watch.change_key(SCENE)
+    assert render_window(SCENE._replace(status=brief), 80, 40) == render_window(SCENE, 80, 40)
     first, second = (
         SCENE._replace(status=STATUS._replace(waiting=(waiting._replace(reason=f"at {n}"),)))
         for n in (1, 20)
     )
-    assert watch.told(first) == watch.told(second)
+    assert watch.change_key(first) == watch.change_key(second)
     for sectors, same in ((1, True), (SYNC.end_sectors // 100 + 1, False)):
         moved = SYNC._replace(position_sectors=SYNC.position_sectors + sectors, speed_kib=1)
-        arrays = (NAMED[0]._replace(sync=moved), *NAMED[1:])
-        assert (watch.told(SCENE._replace(arrays=arrays)) == watch.told(SCENE)) is same
+        arrays = (NAMED_ARRAYS[0]._replace(sync=moved), *NAMED_ARRAYS[1:])
+        assert (watch.change_key(SCENE._replace(arrays=arrays)) == watch.change_key(SCENE)) is same
 
 
 @pytest.mark.parametrize("health", [Health.DEGRADED, Health.BLOCKED])
 def test_an_array_with_all_its_members_shows_its_rating(health):
     in_sync = tuple(
-        m._replace(state=MemberWord.IN_SYNC, role=n) for n, m in enumerate(NAMED[0].members)
+        m._replace(state=MemberStateName.IN_SYNC, role=n)
+        for n, m in enumerate(NAMED_ARRAYS[0].members)
     )
-    array = NAMED[0]._replace(members=in_sync, health=health)
-    problem = Waiting("data", "requests fail", 0, "requests")
-    text = snapshot(SCENE._replace(arrays=(array,), status=CALM._replace(problems=(problem,))))
+    array = NAMED_ARRAYS[0]._replace(members=in_sync, health=health)
+    problem = WaitInfo("data", "requests fail", 0, "requests")
+    text = snapshot(
+        SCENE._replace(arrays=(array,), status=STATUS_WITHOUT_WAITS._replace(problems=(problem,)))
+    )
     assert f"on 3 nodes  {health}" in text and "Problems: 1\n  data: requests fail" in text

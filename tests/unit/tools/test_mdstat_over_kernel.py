@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from mdcluster.control.arrays import ArrayWord, SyncState
-from mdcluster.control.mdstat import mdstat
+from mdcluster.control.arrays import ArrayStateName, SyncState
+from mdcluster.control.mdstat_text import mdstat
 from tests.unit.control.samples import MDSTAT
 
 HEAD = "Personalities : [raid6] [raid5] [raid4] [raid1] "
@@ -15,11 +15,11 @@ md0 : active raid5 sdd1[3] sdc1[1] sdb1[0]
       [==>..................]  check = 12.6% (131072/1046528) finish=0.1min speed=131072K/sec
       bitmap: 0/1 pages [0KB], 65536KB chunk
 """
-OURS = """\
+CLUSTER_ARRAY = """\
 md_data : active raid1 sdf[1] sde[0]
       1046528 blocks super external:mdcluster [2/2] [UU]
       """
-NAMESAKE = OURS.replace("external:mdcluster", "1.2")
+PLAIN_WITH_SAME_NAME = CLUSTER_ARRAY.replace("external:mdcluster", "1.2")
 TAIL = "unused devices: sdz[0](S)"
 
 
@@ -27,21 +27,23 @@ def kernel(*blocks: str) -> str:
     return "\n".join([HEAD, *blocks, TAIL, ""])
 
 
-def test_what_is_not_the_clusters_is_shown_through_as_it_is() -> None:
+def test_local_arrays_are_shown_unchanged() -> None:
     (array,) = (a for a in MDSTAT.arrays if a.device == "md_data")
-    text = mdstat([array._replace(level=10)], kernel(PLAIN, OURS))
+    text = mdstat([array._replace(level=10)], kernel(PLAIN, CLUSTER_ARRAY))
     assert text.startswith(f"{HEAD}[raid10] \n{PLAIN}")
     assert text.endswith(f"\n{TAIL}\n")
     (ours,) = re.findall(r"^md_data : .*\n.*", text, re.MULTILINE)
     assert "super 1.2" in ours, "as the cluster knows it"
 
 
-@pytest.mark.parametrize("other", [NAMESAKE, OURS.replace("md_data", "md_other")])
-def test_only_what_the_kernel_runs_for_the_cluster_is_left_out(other: str) -> None:
+@pytest.mark.parametrize(
+    "other", [PLAIN_WITH_SAME_NAME, CLUSTER_ARRAY.replace("md_data", "md_other")]
+)
+def test_only_the_kernels_entries_for_cluster_arrays_are_omitted(other: str) -> None:
     assert other in mdstat(MDSTAT.arrays, kernel(other))
 
 
-def test_without_arrays_of_the_cluster_it_is_the_kernels_own() -> None:
+def test_without_cluster_arrays_the_text_is_the_kernels() -> None:
     assert mdstat((), kernel(PLAIN)) == kernel(PLAIN)
 
 
@@ -79,8 +81,8 @@ def test_an_exporter_understands_all_of_it() -> None:
     assert data.sync is not None
     still = data._replace(device="md_still", sync=None)
     waits = data._replace(device="md_waits", sync=data.sync._replace(state=SyncState.PENDING))
-    off = data._replace(device="md_off", sync=None, state=ArrayWord.INACTIVE)
-    text = mdstat((data, still, waits, off), kernel(PLAIN, OURS))
+    off = data._replace(device="md_off", sync=None, state=ArrayStateName.INACTIVE)
+    text = mdstat((data, still, waits, off), kernel(PLAIN, CLUSTER_ARRAY))
     assert seen_by_an_exporter(text + "\n" * 4096) == {
         "md0": "check",
         "md_data": "recovery",

@@ -4,32 +4,34 @@ import subprocess
 
 import pytest
 
-from mdcluster.tools import detail, mdadmconf, mdcadm
-from tests import foreign, plain
-from tests.real_mdadm import MDADM, compares, same
+from mdcluster.tools import mdcadm
+from mdcluster.tools.mdadm import mdadmconf
+from mdcluster.tools.render import detail
+from tests import foreign_images, plain_images
+from tests.real_mdadm import MDADM, assert_same_output, needs_mdadm
 from tests.unit.control import samples
 
 
 @pytest.fixture
 def disks(tmp_path, monkeypatch):
     monkeypatch.setenv("MDCADM_MDADM", MDADM or "")
-    array = plain.plain_array(tmp_path)
+    array = plain_images.plain_array(tmp_path)
     return [
-        foreign.md_090(tmp_path / "v090"),
+        foreign_images.md_090(tmp_path / "v090"),
         array.paths[0],
-        foreign.md_10(tmp_path / "v10", array.superblocks[0]),
-        foreign.ddf(tmp_path / "ddf"),
-        foreign.image(tmp_path / "empty"),
+        foreign_images.md_10(tmp_path / "v10", array.superblocks[0]),
+        foreign_images.ddf(tmp_path / "ddf"),
+        foreign_images.image(tmp_path / "empty"),
     ]
 
 
-@compares
+@needs_mdadm
 @pytest.mark.parametrize("options", ["-E", "-EY", "-Eb", "-Ebv", "-E -e0.90"])
 def test_other_metadata_is_printed_as_by_mdadm(disks, options, capsys):
-    assert "90909090" in same(capsys, *options.split(), *disks)
+    assert "90909090" in assert_same_output(capsys, *options.split(), *disks)
 
 
-@compares
+@needs_mdadm
 def test_scan_by_a_directory_of_config_files(disks, tmp_path, capsys):
     folder = tmp_path / "conf.d"
     folder.mkdir()
@@ -37,7 +39,7 @@ def test_scan_by_a_directory_of_config_files(disks, tmp_path, capsys):
     (folder / "b.conf").write_text(f"DEVICE {disks[3]}\n")
     for ignored in (".c.conf", "c.conf.bak"):
         (folder / ignored).write_text(f"DEVICE {disks[2]}\n")
-    out = same(capsys, "-Es", "-c", str(folder))
+    out = assert_same_output(capsys, "-Es", "-c", str(folder))
     assert out.count("ARRAY") == 3 and "metadata=ddf" in out
 
 
@@ -62,16 +64,19 @@ def test_the_default_file_has_a_directory_and_may_be_utf16(tmp_path, monkeypatch
         mdadmconf.read_arrays(None)
 
 
-@compares
+@needs_mdadm
 @pytest.mark.parametrize(
     "name", ["h:a$(touch M)", "my disk (1).img", "a'b\"`touch M`;~", "données"]
 )
 def test_exported_values_stay_text(name, tmp_path, capsys, monkeypatch):
     monkeypatch.setenv("MDCADM_MDADM", MDADM)
-    array = plain.plain_array(tmp_path, name=name)
+    array = plain_images.plain_array(tmp_path, name=name)
     members = (samples.DETAIL.members[0]._replace(path=f"/srv/{name}"),)
     texts = [detail.export_text(samples.DETAIL._replace(name=name, set_name=name, members=members))]
-    for path in (array.paths[0], foreign.md_10(tmp_path / "v10", array.superblocks[0], name)):
+    for path in (
+        array.paths[0],
+        foreign_images.md_10(tmp_path / "v10", array.superblocks[0], name),
+    ):
         assert mdcadm.main(["-EY", path]) == 0
         texts.append(capsys.readouterr().out)
     for text in texts:

@@ -17,7 +17,7 @@ from mdcluster.config.clusterips import parse_cluster_file
 from mdcluster.tools import pages
 from mdcluster.tools.cli import grammar
 from mdcluster.tools.cli.command import Command
-from mdcluster.tools.cli.options import Kind
+from mdcluster.tools.cli.options import OptionKind
 from mdcluster.tools.cli.table import OPTIONS
 
 ROOT = Path(__file__).parents[3]
@@ -25,7 +25,7 @@ FILES = pages.files()
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_what_is_committed_is_what_is_made(name: str) -> None:
+def test_generated_files_are_up_to_date(name: str) -> None:
     path = ROOT / name
     assert path.exists() and path.read_text() == FILES[name], f"{name} is stale: make generated"
 
@@ -57,7 +57,7 @@ def test_the_examples_of_the_manual_page_are_commands() -> None:
 PAGES = sorted((ROOT / "docs/man").iterdir())
 
 
-def shown(page: Path) -> str:
+def rendered(page: Path) -> str:
     """Return the page as `man` renders it, at a width that avoids line wrapping."""
     done = subprocess.run(
         ["man", "--warnings", "-l", str(page)],
@@ -72,12 +72,12 @@ def shown(page: Path) -> str:
 
 
 def example(page: Path) -> str:
-    return textwrap.dedent(shown(page).partition("EXAMPLES\n")[2].partition("SEE ALSO")[0])
+    return textwrap.dedent(rendered(page).partition("EXAMPLES\n")[2].partition("SEE ALSO")[0])
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_manual_pages_are_clean_and_installed(page: Path) -> None:
-    text = shown(page)
+    text = rendered(page)
     assert all(f"\n{title}" in text for title in ("NAME", "DESCRIPTION", "EXAMPLES", "SEE ALSO"))
     folder = f"man{page.suffix[1:]}"
     installed = dict(hostfiles.files(Path("/"))).values()
@@ -94,7 +94,7 @@ def test_manual_pages_have_every_option(program: str) -> None:
         timeout=60,
         check=True,
     )
-    text = shown(ROOT / f"docs/man/{program}.8")
+    text = rendered(ROOT / f"docs/man/{program}.8")
     options = set(re.findall(r"--[a-z-]+", done.stdout))
     assert len(options) > 1
     assert not [option for option in options if option not in text]
@@ -106,7 +106,7 @@ def test_manual_pages_have_every_option(program: str) -> None:
 
 def test_the_page_of_the_settings_has_every_key_with_its_default() -> None:
     page = ROOT / "docs/man/mdcluster.toml.5"
-    text = shown(page)
+    text = rendered(page)
     for section, keys in settings._SECTIONS.items():
         part = text.partition(f"\n[{section}]\n")[2].partition("\n[")[0]
         found = dict(re.findall(r"^       (\w+) = (.*)$", part, re.MULTILINE))
@@ -118,7 +118,7 @@ def test_the_page_of_the_settings_has_every_key_with_its_default() -> None:
     assert settings.parse_settings(example(page)).cluster_name == "lab"
 
 
-def test_the_example_of_clusterips_is_one() -> None:
+def test_the_clusterips_example_parses() -> None:
     text = example(ROOT / "docs/man/clusterips.5").replace("key=...", "")  # These are placeholders.
     nodes = parse_cluster_file(text).nodes
     assert [node.name for node in nodes] == ["alpha", "beta", "gamma", "delta"]
@@ -146,7 +146,7 @@ def test_bash_completes_options_and_their_values() -> None:
     assert complete("mdcadm -C x --level ") == ["raid1", "raid10"]
     assert complete("mdcadm --action=c") == ["check"]
     assert "--write-journal" not in complete("mdcadm --w")
-    modes = {f"--{o.name}" for o in OPTIONS.values() if o.kind is Kind.MODE}
+    modes = {f"--{o.name}" for o in OPTIONS.values() if o.kind is OptionKind.MODE}
     assert "--create" in modes & set(complete("mdcadm --"))
 
 

@@ -5,7 +5,7 @@ import tomllib
 import pytest
 
 from mdcluster.config.settings import parse_settings
-from mdcluster.control.provision import Disk, SetupError
+from mdcluster.control.provision import DiskInfo, SetupError
 from mdcluster.tools.cli import grammar
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.setup import choices, files, request
@@ -51,7 +51,7 @@ def test_host_options():
 def test_options_become_settings():
     line = "--sites=e=/dev/a*,w=/dev/b,e=/dev/c --setup a b --witness=http://x:1,http://y:1"
     command = grammar.parse([*line.split(), "--fence-agent=fence_apc,ip=p=q", "--name=prod"])
-    settings = parse_settings(files.with_settings("", request.requested_settings(command.given)))
+    settings = parse_settings(files.with_settings("", request.requested_settings(command.options)))
     assert settings.sites.devices == (("e", ("/dev/a*", "/dev/c")), ("w", ("/dev/b",)))
     assert settings.quorum.etcd == ("http://x:1", "http://y:1") and settings.cluster_name == "prod"
     assert str(settings.fence.agent.command) == "/usr/sbin/fence_apc"
@@ -79,7 +79,7 @@ def test_an_address_is_not_guessed(own):
 
 def test_shared_disks():
     def disk(serial, path="", **changes):
-        return Disk(path or f"/dev/disk/by-id/{serial}", serial, 1, reservable=True)._replace(
+        return DiskInfo(path or f"/dev/disk/by-id/{serial}", serial, 1, reservable=True)._replace(
             **changes
         )
 
@@ -87,7 +87,7 @@ def test_shared_disks():
     one = [*both, disk("local"), disk("used"), disk("paths"), disk("small")]
     other = [*both, disk("used", contents="xfs"), *[disk("paths")] * 2, disk("small", size_bytes=2)]
     assert [
-        (x.path[-4:], x.reservable, x.obstacle) for x in choices.shared_disks([one, other])
+        (x.path[-4:], x.reservable, x.unusable_reason) for x in choices.shared_disks([one, other])
     ] == [
         ("good", True, ""),
         ("/sdb", False, ""),

@@ -13,14 +13,14 @@ from tests.vm.lab.kernels import Kernel
 @pytest.fixture
 def kernel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Kernel:
     monkeypatch.setenv("MDCLUSTER_VM_CACHE", str(tmp_path))
-    monkeypatch.delenv(module.CHOICE, raising=False)
+    monkeypatch.delenv(module.ACCELERATOR_ENV, raising=False)
     monkeypatch.setattr(module, "KVM", tmp_path / "kvm")
     (tmp_path / "kvm").touch()
     return Kernel("6.1", tmp_path / "linux-image-6.1.0-1-amd64")
 
 
 @pytest.mark.parametrize("boots", [True, False])
-def test_kvm_is_taken_if_a_guest_boots_with_it_and_asked_once(
+def test_kvm_is_probed_once_and_used_if_a_guest_boots(
     kernel: Kernel, monkeypatch: pytest.MonkeyPatch, boots: bool
 ) -> None:
     asked: list[Kernel] = []
@@ -42,8 +42,8 @@ def test_without_kvm_nothing_is_probed(kernel: Kernel, tmp_path: Path) -> None:
 
 
 def test_the_environment_decides(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv(module.CHOICE, "kvm")
+    monkeypatch.setenv(module.ACCELERATOR_ENV, "kvm")
     assert accelerator(kernel) == "kvm"
-    monkeypatch.setenv(module.CHOICE, "fast")
+    monkeypatch.setenv(module.ACCELERATOR_ENV, "fast")
     with pytest.raises(LabError, match="must be kvm, tcg or uml"):
         accelerator(kernel)

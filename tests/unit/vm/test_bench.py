@@ -6,17 +6,17 @@ from hypothesis import strategies as st
 
 from tests.bench.figures import Figure
 from tests.vm.bench import chunks, compare, gate, idle, machine, resync, takeover
-from tests.vm.bench.__main__ import FAMILIES, chosen, compared
+from tests.vm.bench.__main__ import FAMILIES, selected_comparisons, selected_families
 from tests.vm.bench.clocks import Sample, clock_of
 from tests.vm.bench.rounds import (
-    Document,
     RoundsError,
-    joined,
+    SavedRun,
+    format_number,
+    median_row,
+    merge_documents,
     numbers,
     parse,
     ratios,
-    shown,
-    typical,
 )
 
 SPAN = st.integers(0, 10**9)
@@ -35,23 +35,32 @@ def test_a_clock_is_known_within_its_error(
     assert abs(clock.on_host_ns(7 + ahead) - 7) <= clock.error_ns
 
 
-def test_figures_are_chosen_by_how_they_begin() -> None:
-    assert chosen(["takeover", "idle"]) == ["takeover-agent", "takeover-watchdog", "idle"]
-    assert chosen([]) == list(FAMILIES)
-    assert chosen(["nothing"]) == []
-    assert chosen(["fail", "idle"]) == ["compare", "idle"]
-    assert compared(["fail", "idle"]) == ["fail"]
-    assert compared(["compare"]) == compared([]) == list(compare.FIGURES)
+def test_figures_are_chosen_by_prefix() -> None:
+    assert selected_families(["takeover", "idle"]) == [
+        "takeover-agent",
+        "takeover-watchdog",
+        "idle",
+    ]
+    assert selected_families([]) == list(FAMILIES)
+    assert selected_families(["nothing"]) == []
+    assert selected_families(["fail", "idle"]) == ["compare", "idle"]
+    assert selected_comparisons(["fail", "idle"]) == ["fail"]
+    assert selected_comparisons(["compare"]) == selected_comparisons([]) == list(compare.FIGURES)
 
 
-def test_a_line_tells_the_median_between_least_and_greatest() -> None:
-    figure = typical("part", "what", [30.0, 1.25, 2.0], "ms", 15.0, note="so")
+def test_a_line_shows_the_median_and_the_range() -> None:
+    figure = median_row("part", "what", [30.0, 1.25, 2.0], "ms", 15.0, note="so")
     assert (figure.value, figure.verdict) == (2.0, "met")
     assert figure.note == "1.25 to 30, n=3; so"
 
 
 def test_numbers_keep_three_digits() -> None:
-    assert [shown(v) for v in (0.01234, 1.0, 99.96, 1234.5)] == ["0.0123", "1", "100", "1234"]
+    assert [format_number(v) for v in (0.01234, 1.0, 99.96, 1234.5)] == [
+        "0.0123",
+        "1",
+        "100",
+        "1234",
+    ]
 
 
 def test_ratios_are_of_the_same_round() -> None:
@@ -67,25 +76,25 @@ def test_a_round_that_lacks_a_number_spoils_a_ratio() -> None:
 
 
 def test_saved_rounds_come_back() -> None:
-    document = Document({"date": "2026-01-31"}, {"idle": [{"rss_mib": 40.0, "by": [1.0]}]})
+    document = SavedRun({"date": "2026-01-31"}, {"idle": [{"rss_mib": 40.0, "by": [1.0]}]})
     assert parse(document.text([])) == document
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[]", '{"facts": {}, "rounds": {"idle": [1]}}'])
-def test_anything_else_is_refused(text: str) -> None:
+def test_invalid_saved_rounds_are_refused(text: str) -> None:
     with pytest.raises(RoundsError, match="no rounds of this bench"):
         parse(text)
 
 
 def test_runs_are_joined() -> None:
-    one = Document({"date": "today", "took": "1 s"}, {"idle": [{"rss_mib": 1.0}]})
-    two = Document({"date": "today", "took": "2 s"}, {"idle": [{"rss_mib": 2.0}], "machine": []})
-    both = joined([one, two])
+    one = SavedRun({"date": "today", "took": "1 s"}, {"idle": [{"rss_mib": 1.0}]})
+    two = SavedRun({"date": "today", "took": "2 s"}, {"idle": [{"rss_mib": 2.0}], "machine": []})
+    both = merge_documents([one, two])
     assert both.facts == {"date": "today", "took": "1 s; 2 s"}
     assert both.rounds == {"idle": [{"rss_mib": 1.0}, {"rss_mib": 2.0}], "machine": []}
 
 
-def test_tables_hold_what_was_measured_against_the_aims() -> None:
+def test_tables_compare_measurements_with_targets() -> None:
     loops = {"host_python_ms": 2.0, "guest_python_ms": 20.0}
     loops |= {"host_calls_ms": 1.0, "guest_calls_ms": 5.0}
     assert [figure.value for figure in machine.table([loops])] == [10.0, 5.0, 2.0]
@@ -115,7 +124,7 @@ def test_ratios_to_a_peer_have_aims(key, peer, ours, verdict):
     assert verdicts(table) == {f"against {peer}": (ours / 100, verdict)}
 
 
-def test_gates_are_held_against_the_same_round_without_them():
+def test_error_gates_are_compared_with_the_same_round_without_them():
     one = {f"{gate.WITHOUT}/{job}": 100.0 for job in gate.JOBS}
     one |= {f"{gate.WITH}/{job}": iops for job, iops in zip(gate.JOBS, (99, 95, 90), strict=True)}
     found = [(line.value, line.verdict) for line in gate.table([one]) if line.verdict]
@@ -142,7 +151,7 @@ def test_a_resync_is_timed_across_its_interruptions():
         resync.copy_span_s(LOG.replace("done", "interrupted"))
 
 
-def test_a_takeover_is_held_against_what_was_set_and_what_was_held() -> None:
+def test_a_takeover_is_compared_with_its_timeouts_and_suspended_range() -> None:
     one = {f"{kind}_s": 3.0 for kind in takeover.STEPS}
     one |= {"sync_moved_s": 6.6, "twice_kib": 64.0, "held_kib": 128.0}
     lines = {line.what: line for line in takeover.table(takeover.AGENT, [one])}

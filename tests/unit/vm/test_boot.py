@@ -11,7 +11,7 @@ from tests.vm.lab.boot import address_of, boot_env, mac_of
 from tests.vm.lab.cpio import Archive
 from tests.vm.lab.disks import Disk, make_image
 from tests.vm.lab.errors import LabError
-from tests.vm.lab.kernels import PACKAGE, Kernel, obtain
+from tests.vm.lab.kernels import PACKAGE_PATTERNS, Kernel, obtain
 from tests.vm.lab.qemu import Drive, Machine
 
 MACHINE = Machine(
@@ -80,7 +80,7 @@ def test_a_disk_of_its_own_is_not_shared() -> None:
     assert "share-rw" not in command
 
 
-def test_no_guest_has_a_way_out() -> None:
+def test_guests_are_isolated_from_the_host() -> None:
     """The guest's only network card leads to the lab's switch, and host files are read-only."""
     command = " ".join(MACHINE.command())
 
@@ -102,7 +102,7 @@ def test_no_guest_has_a_way_out() -> None:
     ],
 )
 def test_only_ordinary_signed_kernels_are_taken(series: str, name: str, fits: bool) -> None:
-    assert bool(PACKAGE[series].fullmatch(name)) == fits
+    assert bool(PACKAGE_PATTERNS[series].fullmatch(name)) == fits
 
 
 def test_the_newest_kernel_in_the_cache_is_taken(

@@ -1,6 +1,6 @@
 """Frame forwarding in the lab's virtual switch, including cut and delayed links."""
 
-from tests.vm.standalone.fabric import Count, Fabric
+from tests.vm.standalone.fabric import Fabric, TrafficCounters
 
 BROADCAST = b"\xff" * 6
 NAMES = ("node1", "node2", "node3")
@@ -77,11 +77,11 @@ def test_counts_are_kept_for_each_pair() -> None:
     fabric.cut_to = {"node2"}
     fabric.forward("node1", frame("node1", "node2"))
 
-    assert fabric.counts == {("node1", "node2"): Count(frames=1, octets=100, dropped=1)}
+    assert fabric.counts == {("node1", "node2"): TrafficCounters(frames=1, octets=100, dropped=1)}
     assert fabric.report() == [("node1", "node2", {"frames": 1, "octets": 100, "dropped": 1})]
 
 
-def test_a_delay_is_told_for_its_pair_alone() -> None:
+def test_a_delay_applies_only_to_its_pair() -> None:
     fabric = fabric_of_three()
     fabric.delays_s = {("node1", "node2"): 0.5}
 

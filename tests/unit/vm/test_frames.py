@@ -9,9 +9,9 @@ from tests.vm.standalone.frames import (
     FrameError,
     Message,
     Reader,
-    bytes_of,
+    from_base64,
     pack,
-    text_of,
+    to_base64,
 )
 
 messages = st.dictionaries(st.text(), st.integers() | st.text() | st.none(), max_size=4)
@@ -30,7 +30,7 @@ def test_a_stream_cut_anywhere_gives_the_same_messages(sent: list[Message], piec
 
 @given(st.binary(max_size=100))
 def test_bytes_survive_json(data: bytes) -> None:
-    assert bytes_of(text_of(data)) == data
+    assert from_base64(to_base64(data)) == data
 
 
 def test_too_long_a_message_is_refused_on_both_sides() -> None:
@@ -41,6 +41,6 @@ def test_too_long_a_message_is_refused_on_both_sides() -> None:
 
 
 @pytest.mark.parametrize("body", [b"nonsense", b"[1]", b"\xff\xff"])
-def test_what_is_no_message_is_refused(body: bytes) -> None:
+def test_an_invalid_body_is_refused(body: bytes) -> None:
     with pytest.raises(FrameError):
         list(Reader().feed(len(body).to_bytes(4, "big") + body))

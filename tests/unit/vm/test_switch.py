@@ -18,14 +18,14 @@ class Card:
 
     def __init__(self, network: Network, folder: Path, name: str) -> None:
         self.name = name
-        self._ours, self._switchs = folder / f"{name}.guest", folder / f"{name}.switch"
-        network.plug(name, ours=self._switchs, guests=self._ours)
+        self._guest_path, self._switch_path = folder / f"{name}.guest", folder / f"{name}.switch"
+        network.plug(name, ours=self._switch_path, guests=self._guest_path)
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        self._socket.bind(str(self._ours))
+        self._socket.bind(str(self._guest_path))
         self._socket.settimeout(LIMIT_S)
 
     def send(self, target: str | None, size: int = 60) -> None:
-        self._socket.sendto(frame(self.name, target, size), str(self._switchs))
+        self._socket.sendto(frame(self.name, target, size), str(self._switch_path))
 
     def receive(self) -> bytes:
         return self._socket.recv(1 << 16)
@@ -94,7 +94,7 @@ def test_cuts_and_delays_and_their_end(network: Network, cards: dict[str, Card])
     assert time.monotonic() - began_s >= 0.2
 
 
-def test_a_guest_that_takes_nothing_gets_a_queue_and_the_rest_is_dropped(
+def test_frames_to_a_stalled_guest_are_queued_then_dropped(
     network: Network, cards: dict[str, Card]
 ) -> None:
     for _ in range(700):

@@ -111,7 +111,7 @@ def changed(obj: Any, **fields: Any) -> Any:
     return dataclasses.replace(obj, **fields)
 
 
-def replaced(*path_and_value: Any) -> bytes:
+def encode_with_replaced(*path_and_value: Any) -> bytes:
     """Encode `REPLICATE` with one item replaced. The arguments are its indices, then its value."""
     *path, value = path_and_value
     raw = raw_of(REPLICATE)
@@ -125,21 +125,48 @@ def replaced(*path_and_value: Any) -> bytes:
 @pytest.mark.parametrize(
     ("data", "expected"),
     [
-        (replaced(3, 3, 3, 1, "x"), r"Replicate\.entry\.members\[3\]\.state: expected one of 'act"),
-        (replaced(3, 3, 2, 2, True), r"Replicate\.entry\.members\[2\]\.role: expected an integer"),
-        (replaced(3, 3, 0, [1]), r"Replicate\.entry\.members\[0\]: expected 4 fields, got 1"),
-        (replaced(3, 3, "no"), r"Replicate\.entry\.members: expected a sequence"),
-        (replaced(3, 2, 2), r"Replicate\.entry\.level: expected one of 1, 10, got 2"),
-        (replaced(3, 2, True), r"Replicate\.entry\.level: expected one of 1, 10, got True"),
-        (replaced(3, 0, "Bye"), r"Replicate\.entry: expected one of ArrayEntry, ClusterEntry, got"),
-        (replaced(3, []), r"Replicate\.entry: expected a class name"),
-        (replaced(2, [1, 2, 3]), r"Replicate\.at: expected exactly 2 items, got list of 3"),
-        (replaced(2, [1, None]), r"Replicate\.at\[1\]: expected an integer"),
-        (replaced(5, 1), r"Replicate\.mode: expected one of 'full', 7, None, True, got 1"),
-        (replaced(5, [1]), r"Replicate\.mode: expected one of"),
-        (replaced(1, 1.5), r"Replicate\.term: expected an integer of 64 bits, got float"),
-        (replaced(3, 1, "x" * 1025), r"message: invalid msgpack: .*1025"),
-        (replaced(0, "Nonsense"), r"message: expected one of Bye, .*got class 'Nonsense'"),
+        (
+            encode_with_replaced(3, 3, 3, 1, "x"),
+            r"Replicate\.entry\.members\[3\]\.state: expected one of 'act",
+        ),
+        (
+            encode_with_replaced(3, 3, 2, 2, True),
+            r"Replicate\.entry\.members\[2\]\.role: expected an integer",
+        ),
+        (
+            encode_with_replaced(3, 3, 0, [1]),
+            r"Replicate\.entry\.members\[0\]: expected 4 fields, got 1",
+        ),
+        (encode_with_replaced(3, 3, "no"), r"Replicate\.entry\.members: expected a sequence"),
+        (encode_with_replaced(3, 2, 2), r"Replicate\.entry\.level: expected one of 1, 10, got 2"),
+        (
+            encode_with_replaced(3, 2, True),
+            r"Replicate\.entry\.level: expected one of 1, 10, got True",
+        ),
+        (
+            encode_with_replaced(3, 0, "Bye"),
+            r"Replicate\.entry: expected one of ArrayEntry, ClusterEntry, got",
+        ),
+        (encode_with_replaced(3, []), r"Replicate\.entry: expected a class name"),
+        (
+            encode_with_replaced(2, [1, 2, 3]),
+            r"Replicate\.at: expected exactly 2 items, got list of 3",
+        ),
+        (encode_with_replaced(2, [1, None]), r"Replicate\.at\[1\]: expected an integer"),
+        (
+            encode_with_replaced(5, 1),
+            r"Replicate\.mode: expected one of 'full', 7, None, True, got 1",
+        ),
+        (encode_with_replaced(5, [1]), r"Replicate\.mode: expected one of"),
+        (
+            encode_with_replaced(1, 1.5),
+            r"Replicate\.term: expected an integer of 64 bits, got float",
+        ),
+        (encode_with_replaced(3, 1, "x" * 1025), r"message: invalid msgpack: .*1025"),
+        (
+            encode_with_replaced(0, "Nonsense"),
+            r"message: expected one of Bye, .*got class 'Nonsense'",
+        ),
         (msgpack.packb(["Bye", 1]), r"Bye: expected 0 fields, got 1"),
         (msgpack.packb(["Heartbeat", 1, 2, None]), r"Heartbeat: expected 4 fields, got 3"),
         (msgpack.packb(["Window", 5, 4]), r"Window: refused by Window: lo_sectors is beyond"),
@@ -154,7 +181,7 @@ def replaced(*path_and_value: Any) -> bytes:
         (b"\xdd\xff\xff\xff\xff", r"message: invalid msgpack"),
     ],
 )
-def test_refusal_names_the_place(data: bytes, expected: str) -> None:
+def test_a_refusal_names_the_field(data: bytes, expected: str) -> None:
     with pytest.raises(WireError, match=f"^{expected}"):
         CODEC.decode(data)
     assert issubclass(WireError, MdclusterError)
@@ -214,17 +241,17 @@ def test_decode_as() -> None:
 
 
 @dataclass(frozen=True)
-class Endless:
-    inner: "tuple[Endless, ...]"
+class Recursive:
+    inner: "tuple[Recursive, ...]"
 
 
 @dataclass
-class Thawed:
+class NotFrozen:
     x: int
 
 
 @dataclass(frozen=True)
-class Floating:
+class WithFloat:
     x: float
 
 
@@ -234,28 +261,28 @@ class Mixed:
 
 
 @dataclass(frozen=True)
-class Dangling:
+class UnresolvableHint:
     x: "NotThere"  # type: ignore[name-defined]  # noqa: F821
 
 
 @dataclass(frozen=True)
-class Derived:
+class NonInitField:
     x: int = dataclasses.field(init=False, default=1)
 
 
 @pytest.mark.parametrize(
     ("cls", "expected"),
     [
-        (Endless, "Endless: contains itself"),
-        (Thawed, "Thawed: only frozen dataclasses"),
+        (Recursive, "Endless: contains itself"),
+        (NotFrozen, "Thawed: only frozen dataclasses"),
         (int, "int: only frozen dataclasses"),
-        (Floating, r"Floating\.x: type .*float.* has no form on the wire"),
+        (WithFloat, r"Floating\.x: type .*float.* has no form on the wire"),
         (Mixed, r"Mixed\.x: only dataclasses can be alternatives"),
-        (Dangling, "Dangling: a type hint cannot be resolved: .*NotThere"),
-        (Derived, "Derived: every field must be an argument"),
+        (UnresolvableHint, "Dangling: a type hint cannot be resolved: .*NotThere"),
+        (NonInitField, "Derived: every field must be an argument"),
     ],
 )
-def test_classes_that_cannot_travel(cls: type, expected: str) -> None:
+def test_classes_that_cannot_be_encoded(cls: type, expected: str) -> None:
     with pytest.raises(SchemaError, match=f"^{expected}"):
         Codec([cls])
 

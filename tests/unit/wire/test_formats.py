@@ -63,7 +63,9 @@ def fingerprint(roots: Iterable[type], level: int = 2) -> str:
     return hashlib.sha256("\n".join(sorted(lines.values())).encode()).hexdigest()[:12]
 
 
-ADVICE = "Declare new fields with added() and new classes with SINCE: mdcluster/core/features.py."
+ADVICE = (
+    "Declare new fields with added() and new classes with SINCE: mdcluster/core/model/features.py."
+)
 
 
 @pytest.mark.parametrize("level", PROTOCOLS)
@@ -89,7 +91,7 @@ FIELDS = {"lo": int, "hi": int | None, "state": s.MemberState}
         {**FIELDS, "more": tuple[s.Member, ...]},
     ],
 )
-def test_what_may_mean_something_else_has_another_fingerprint(other: dict[str, Any]) -> None:
+def test_any_schema_change_alters_the_fingerprint(other: dict[str, Any]) -> None:
     before, after = (
         fingerprint([dataclasses.make_dataclass("Sample", fields.items())])
         for fields in (FIELDS, other)

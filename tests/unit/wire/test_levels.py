@@ -6,7 +6,7 @@ from typing import ClassVar
 import msgpack
 import pytest
 
-from mdcluster.core.features import added, required_level
+from mdcluster.core.model.features import added, required_level
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import LevelError, SchemaError, WireError
 
@@ -25,11 +25,11 @@ class Outer:
 
 
 @dataclass(frozen=True)
-class Fresh:
+class Level3Message:
     SINCE: ClassVar[int] = 3
 
 
-CODECS = {level: Codec([Outer, Fresh], level=level) for level in (2, 3, 4)}
+CODECS = {level: Codec([Outer, Level3Message], level=level) for level in (2, 3, 4)}
 
 
 def test_defaults_give_the_bytes_of_the_old_record():
@@ -38,7 +38,8 @@ def test_defaults_give_the_bytes_of_the_old_record():
 
 
 @pytest.mark.parametrize(
-    ("value", "level"), [(Fresh(), 3), (Outer((Inner(1, True),)), 3), (Outer((), later=1), 4)]
+    ("value", "level"),
+    [(Level3Message(), 3), (Outer((Inner(1, True),)), 3), (Outer((), later=1), 4)],
 )
 def test_a_new_value_needs_its_level(value, level):
     assert required_level(value) == level

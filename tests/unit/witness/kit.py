@@ -4,24 +4,28 @@ import random
 from dataclasses import replace
 
 from mdcluster.core.effects import AccessWitness
-from mdcluster.core.model import CLUSTER_KEY, SMALL_ARRAYS_MAX, ClusterState, Entry, Stamp, Voter
-from mdcluster.core.quorum.records import Snapshot, WitnessRecord
+from mdcluster.core.model.cluster import ClusterState, Entry, Voter
+from mdcluster.core.model.ids import CLUSTER_KEY, SMALL_ARRAYS_MAX, CommitVersion
+from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
 from tests.unit.runtime import test_sizes as sizes
 
 
 def snapshot(term, seq=2):
     cluster = ClusterState("c", "test", (Voter("a", "a"), Voter("b", "b")))
-    return Snapshot(term, (Entry(CLUSTER_KEY, Stamp(term, seq), cluster),), ())
+    return WitnessSnapshot(term, (Entry(CLUSTER_KEY, CommitVersion(term, seq), cluster),), ())
 
 
 def largest_snapshot():
     rng = random.Random(1)
     entries = [
-        Entry(sizes.uuid(n), sizes.STAMP, sizes.array(n), sizes.RECENT)
+        Entry(sizes.uuid(n), sizes.VERSION, sizes.array(n), sizes.RECENT)
         for n in range(SMALL_ARRAYS_MAX)
     ]
-    noisy = (replace(e, recent=tuple(rng.randbytes(64).hex() for _ in e.recent)) for e in entries)
-    return Snapshot(1, tuple(noisy), ())
+    noisy = (
+        replace(e, recent_proposals=tuple(rng.randbytes(64).hex() for _ in e.recent_proposals))
+        for e in entries
+    )
+    return WitnessSnapshot(1, tuple(noisy), ())
 
 
 def write(client, node, term, commits=None):
@@ -37,7 +41,7 @@ def terms(accessed):
     return {record.node: record.term for record in accessed.records}
 
 
-def check_port(connect):
+def check_witness_contract(connect):
     """Check the contract that the core relies on. Each `connect()` simulates a daemon restart."""
     assert (read(connect()).records, read(connect()).snapshot) == ((), None)
     largest = largest_snapshot()

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from mdcluster.tools import mdcadm, mdcinspect
+from mdcluster.witness.client import WitnessClient, WitnessError
 from mdcluster.witness.disk import MIB, TABLE_OFFSET_BYTES, QuorumDisk
 from mdcluster.witness.initialize import initialize
-from mdcluster.witness.port import WitnessClient, WitnessError
 from tests.unit.tools.schemas import check
-from tests.unit.witness.kit import check_port, read, snapshot, terms, write
+from tests.unit.witness.kit import check_witness_contract, read, snapshot, terms, write
 
 FIXTURE = Path(__file__).parents[2] / "fixtures" / "quorum-disk-1.gz"
 FIRST_COPY = TABLE_OFFSET_BYTES + 8192
@@ -57,7 +57,7 @@ def before_write(client, number, act):
     client.backend._write = intercepted
 
 
-def tearing(path, number):
+def client_with_torn_write(path, number):
     def tear(offset, data):
         poke(path, offset, data[:30] + b"torn")
         raise WitnessError("power cut")
@@ -67,22 +67,22 @@ def tearing(path, number):
     return client
 
 
-def test_port(disk):
-    check_port(lambda: connect(disk))
+def test_the_witness_contract(disk):
+    check_witness_contract(lambda: connect(disk))
 
 
 @pytest.mark.parametrize(("number", "seq"), [(1, 2), (2, 2), (3, 4)])
 def test_a_torn_write_leaves_the_old_or_the_new_commits(disk, number, seq):
     write(connect(disk), "a", 1, snapshot(1))
     with pytest.raises(WitnessError, match="power cut"):
-        write(tearing(disk, number), "a", 1, snapshot(1, 4))
+        write(client_with_torn_write(disk, number), "a", 1, snapshot(1, 4))
     assert write(connect(disk), "b", 2).snapshot == snapshot(1, seq)
 
 
 @pytest.mark.parametrize("number", [1, 2, 3, 4])
 def test_a_torn_first_write_blocks_nobody(disk, number):
     with pytest.raises(WitnessError, match="power cut"):
-        write(tearing(disk, number), "a", 1)
+        write(client_with_torn_write(disk, number), "a", 1)
     write(connect(disk), "b", 2)
     assert terms(write(connect(disk), "a", 3)) == {"a": 3, "b": 2}
 

@@ -8,16 +8,16 @@ import pytest
 from tenacity import retry, stop_after_delay, wait_fixed
 
 from mdcluster.config.errors import SettingsError
-from mdcluster.config.quorum import Quorum
+from mdcluster.config.quorum import QuorumSettings
 from mdcluster.config.settings import parse_settings
 from mdcluster.witness import etcd_gateway
 from mdcluster.witness.backends import quorum_warnings
+from mdcluster.witness.client import WitnessClient, WitnessError
 from mdcluster.witness.etcd import EtcdWitness
-from mdcluster.witness.etcd_gateway import Gateway
-from mdcluster.witness.port import WitnessClient, WitnessError
-from tests.cluster.harness import LIMIT_S, free_ports
+from mdcluster.witness.etcd_gateway import EtcdGateway
+from tests.cluster.harness import TIMEOUT_S, free_ports
 from tests.etcd import Etcd, three_members
-from tests.unit.witness.kit import check_port, read, snapshot, terms, write
+from tests.unit.witness.kit import check_witness_contract, read, snapshot, terms, write
 
 pytestmark = pytest.mark.extended
 
@@ -29,13 +29,15 @@ def etcd(tmp_path):
 
 
 def connect(*urls, cluster="c"):
-    return WitnessClient(EtcdWitness(Quorum(etcd=urls, etcd_timeout_ms=20_000), cluster), cluster)
+    return WitnessClient(
+        EtcdWitness(QuorumSettings(etcd=urls, etcd_timeout_ms=20_000), cluster), cluster
+    )
 
 
-def test_port_for_two_clusters_behind_a_dead_endpoint(etcd):
+def test_the_witness_contract_with_two_clusters_and_a_dead_endpoint(etcd):
     write(connect(etcd.url, cluster="c2"), "a", 9, snapshot(9))
     dead = f"http://127.0.0.1:{free_ports(1)[0]}"
-    check_port(lambda: connect(dead, etcd.url))
+    check_witness_contract(lambda: connect(dead, etcd.url))
 
 
 def test_a_transaction_that_arrives_late_changes_nothing(etcd):
@@ -130,12 +132,14 @@ def test_a_frozen_endpoint_is_passed_over_with_the_same_token(etcd, tmp_path, mo
         etcd.ctl(*line.split())
     (tmp_path / "password").write_text("r")
     logins = []
-    log_in = Gateway._log_in
-    monkeypatch.setattr(Gateway, "_log_in", lambda self: logins.append(log_in(self)))
+    log_in = EtcdGateway._log_in
+    monkeypatch.setattr(EtcdGateway, "_log_in", lambda self: logins.append(log_in(self)))
     with socket.create_server(("127.0.0.1", 0)) as frozen:
         urls = etcd.url, f"http://127.0.0.1:{frozen.getsockname()[1]}"
-        settings = Quorum(etcd=urls, etcd_user="root", etcd_password_file=tmp_path / "password")
-        gateway, request = Gateway(settings), {"key": "aw=="}
+        settings = QuorumSettings(
+            etcd=urls, etcd_user="root", etcd_password_file=tmp_path / "password"
+        )
+        gateway, request = EtcdGateway(settings), {"key": "aw=="}
         gateway._timeout_s = 20
         gateway.post("kv/range", request)
         gateway._endpoint, gateway._timeout_s = 1, 0.1
@@ -151,9 +155,9 @@ def test_a_frozen_endpoint_is_passed_over_with_the_same_token(etcd, tmp_path, mo
 
 def test_a_change_of_etcds_leader_needs_no_login(tmp_path, monkeypatch):
     (tmp_path / "password").write_text("r")
-    log_in = Gateway._log_in
+    log_in = EtcdGateway._log_in
 
-    @retry(stop=stop_after_delay(LIMIT_S), wait=wait_fixed(0.05), reraise=True)
+    @retry(stop=stop_after_delay(TIMEOUT_S), wait=wait_fixed(0.05), reraise=True)
     def insist(call, *args):
         return call(*args)
 
@@ -161,7 +165,7 @@ def test_a_change_of_etcds_leader_needs_no_login(tmp_path, monkeypatch):
         (found,) = (
             m
             for m in members
-            if Gateway(Quorum(etcd=(m.url,))).metrics("etcd_server_is_leader") == [1]
+            if EtcdGateway(QuorumSettings(etcd=(m.url,))).metrics("etcd_server_is_leader") == [1]
         )
         return found
 
@@ -170,12 +174,12 @@ def test_a_change_of_etcds_leader_needs_no_login(tmp_path, monkeypatch):
             members[0].ctl(*line.split())
         first = insist(leader, members)
         urls = (first.url, *(member.url for member in members if member is not first))
-        gateway = Gateway(
-            Quorum(etcd=urls, etcd_user="root", etcd_password_file=tmp_path / "password")
+        gateway = EtcdGateway(
+            QuorumSettings(etcd=urls, etcd_user="root", etcd_password_file=tmp_path / "password")
         )
         insist(gateway.post, "kv/put", {"key": "aw==", "value": "dg=="})
         logins = []
-        monkeypatch.setattr(Gateway, "_log_in", lambda self: logins.append(log_in(self)))
+        monkeypatch.setattr(EtcdGateway, "_log_in", lambda self: logins.append(log_in(self)))
         first.kill()
         assert insist(gateway.post, "kv/range", {"key": "aw=="})["kvs"][0]["value"] == "dg=="
         assert not logins
@@ -183,7 +187,9 @@ def test_a_change_of_etcds_leader_needs_no_login(tmp_path, monkeypatch):
 
 def test_a_login_gets_the_time_that_it_has_needed(tmp_path, monkeypatch):
     (tmp_path / "password").write_text("r")
-    gateway = Gateway(Quorum(etcd=("http://e",), etcd_password_file=tmp_path / "password"))
+    gateway = EtcdGateway(
+        QuorumSettings(etcd=("http://e",), etcd_password_file=tmp_path / "password")
+    )
     clock, timeouts = [0.0], []
 
     def send(path, request, timeout_s):
@@ -201,7 +207,7 @@ def test_a_login_gets_the_time_that_it_has_needed(tmp_path, monkeypatch):
 
 def test_half_of_the_quota_draws_a_warning(tmp_path):
     with Etcd(tmp_path / "etcd", options=["--quota-backend-bytes=1000000"]) as etcd:
-        settings = Quorum(etcd=(etcd.url,), etcd_timeout_ms=20_000)
+        settings = QuorumSettings(etcd=(etcd.url,), etcd_timeout_ms=20_000)
         assert list(quorum_warnings(settings, 2)) == []
         for _ in range(6):
             etcd.ctl("put", "key", "x" * 100_000)

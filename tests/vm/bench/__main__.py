@@ -17,8 +17,8 @@ from types import FrameType
 from tests.bench.figures import Figure, show
 from tests.bench.figures import progress as on_terminal
 from tests.vm.bench import arrays, chunks, compare, gate, idle, machine, sites, takeover
-from tests.vm.bench.cluster import Run
-from tests.vm.bench.rounds import Document, Round, joined, parse
+from tests.vm.bench.cluster import RunOptions
+from tests.vm.bench.rounds import Round, SavedRun, merge_documents, parse
 from tests.vm.bench.stacks import CLUSTERED, PLAIN
 from tests.vm.lab.kernels import SERIES
 
@@ -32,7 +32,7 @@ Failures = list[str]
 class Family:
     """A group of benchmarks that are measured together in their own lab."""
 
-    measure: Callable[[Run], Iterator[Round]]
+    measure: Callable[[RunOptions], Iterator[Round]]
     table: Callable[[Sequence[Round]], list[Figure]]
 
 
@@ -46,7 +46,7 @@ FAMILIES = {
     },
     **{
         f"sites-{how}": Family(partial(sites.measure, how), partial(sites.table, how))
-        for how in sites.AIMS_S
+        for how in sites.TARGETS_S
     },
     "chunks": Family(chunks.measure, chunks.table),
     "idle": Family(idle.measure, idle.table),
@@ -65,9 +65,9 @@ def main() -> int:
     options = _parse()
     failures: Failures = []
     if options.from_:
-        document = joined([parse(path.read_text()) for path in options.from_])
+        document = merge_documents([parse(path.read_text()) for path in options.from_])
     else:
-        document = _measured(options, failures)
+        document = _measure_all(options, failures)
     on_terminal("")
     _print(document, as_json=options.json)
     for failure in failures:
@@ -75,7 +75,7 @@ def main() -> int:
     return 1 if failures else 0
 
 
-def _measured(options: argparse.Namespace, failures: Failures) -> Document:
+def _measure_all(options: argparse.Namespace, failures: Failures) -> SavedRun:
     began_s = time.monotonic()
     facts = {
         "date": datetime.now(UTC).date().isoformat(),
@@ -84,31 +84,33 @@ def _measured(options: argparse.Namespace, failures: Failures) -> Document:
         "machine": f"{_cpus()}, Linux {platform.release()}, Python {platform.python_version()}",
     }
     rounds: dict[str, list[Round]] = {}
-    run = Run(options.kernel, compared(options.figure), PEERS[options.peers], _progress)
+    run = RunOptions(
+        options.kernel, selected_comparisons(options.figure), PEERS[options.peers], _progress
+    )
     try:
         with _time_limit(options.limit_min * 60):
-            for name in chosen(options.figure):
+            for name in selected_families(options.figure):
                 rounds[name] = _family(name, run, options.rounds, failures)
     except TimeLimitError as error:
         failures.append(str(error))
     facts["took"] = f"{time.monotonic() - began_s:.0f} s"
-    return Document(facts, {name: found for name, found in rounds.items() if found})
+    return SavedRun(facts, {name: found for name, found in rounds.items() if found})
 
 
-def chosen(begins: Sequence[str]) -> list[str]:
+def selected_families(begins: Sequence[str]) -> list[str]:
     """Return the families whose names start with any prefix in `begins`, or all if it is empty."""
-    if begins and compared(begins):
+    if begins and selected_comparisons(begins):
         begins = [*begins, "compare"]
     return [name for name in FAMILIES if not begins or name.startswith(tuple(begins))]
 
 
-def compared(begins: Sequence[str]) -> list[str]:
+def selected_comparisons(begins: Sequence[str]) -> list[str]:
     """Return the benchmarks of the family `compare` that the prefixes in `begins` select."""
     whole = not begins or "compare".startswith(tuple(begins))
     return [name for name in compare.FIGURES if whole or name.startswith(tuple(begins))]
 
 
-def _family(name: str, run: Run, wanted: int, failures: Failures) -> list[Round]:
+def _family(name: str, run: RunOptions, wanted: int, failures: Failures) -> list[Round]:
     """Return a family's rounds. After an error, add to `failures` and return the rounds so far."""
     found: list[Round] = []
     source = FAMILIES[name].measure(run)
@@ -143,7 +145,7 @@ def _time_limit(limit_s: float) -> Iterator[None]:
         signal.signal(signal.SIGALRM, before)
 
 
-def _print(document: Document, *, as_json: bool) -> None:
+def _print(document: SavedRun, *, as_json: bool) -> None:
     figures = [
         figure
         for name, family in FAMILIES.items()
@@ -197,7 +199,7 @@ def _parse() -> argparse.Namespace:
     options = parser.parse_args()
     if options.rounds < 1 or options.limit_min < 1:
         parser.error("--rounds and --limit-min take numbers above 0")
-    if unknown := [name for name in options.figure if not chosen([name])]:
+    if unknown := [name for name in options.figure if not selected_families([name])]:
         parser.error(f"no figure begins with {unknown[0]!r}: {NAMES}")
     return options
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from mdcluster.control.arrays import Health
 from mdcluster.control.verbs import CreateArgs, Verb
 from tests.bench.figures import Figure
-from tests.vm.bench.cluster import MEMBERS, BenchCluster, Run
-from tests.vm.bench.rounds import Round, numbers, typical
+from tests.vm.bench.cluster import MEMBERS, BenchCluster, RunOptions
+from tests.vm.bench.rounds import Round, median_row, numbers
 from tests.vm.lab import Disk, Lab
 
 COUNTS = (1, 16, 128)
@@ -21,16 +21,16 @@ IDLE_S = 60
 LIMIT_S = 1800
 POLL_S = 10
 """A status request takes a guest half a second. Frequent polls would starve the failover of CPU."""
-LOOK = "awk '{{print $14 + $15, $20}}' /proc/{pid}/stat; cut -d' ' -f1 /proc/uptime"
+SAMPLE_COMMAND = "awk '{{print $14 + $15, $20}}' /proc/{pid}/stat; cut -d' ' -f1 /proc/uptime"
 """Prints a process's CPU time in 1/100 s, its thread count, and the guest's uptime in seconds."""
 
 
-def measure(run: Run) -> Iterator[Round]:
+def measure(run: RunOptions) -> Iterator[Round]:
     while True:
         yield _once(run)
 
 
-def _once(run: Run) -> Round:
+def _once(run: RunOptions) -> Round:
     disks = [Disk(disk, COUNTS[-1] * MEMBER_MIB) for disk in MEMBERS]
     with Lab(nodes=2, disks=disks, kernel=run.kernel, memory_mib=2048) as lab:
         made = BenchCluster(lab, "", driver='members = ["/dev/mapper/d?-*"]\n')
@@ -54,7 +54,9 @@ def _create(made: BenchCluster, number: int) -> None:
     )
     made.lab.each(lambda guest: guest.run(["dmsetup", "create", "--concise", tables]))
     paths = tuple(f"/dev/mapper/{disk}-{number}" for disk in MEMBERS)
-    args = CreateArgs(made.proposal(), f"r{number}", 1, 2, paths, assume_clean=True, run=True)
+    args = CreateArgs(
+        made.new_proposal_id(), f"r{number}", 1, 2, paths, assume_clean=True, run=True
+    )
     made.client("node1").call(Verb.CREATE, args)
 
 
@@ -63,7 +65,7 @@ def _idle(made: BenchCluster) -> dict[str, float]:
     made.close_clients()
 
     def look() -> list[float]:
-        text = made.lab[writer].run(LOOK.format(pid=made.daemons[writer].pid)).out
+        text = made.lab[writer].run(SAMPLE_COMMAND.format(pid=made.daemons[writer].pid)).out
         return [float(word) for word in text.split()]
 
     time.sleep(SETTLE_S)
@@ -93,12 +95,12 @@ def table(rounds: Sequence[Round]) -> list[Figure]:
     for count in COUNTS:
         part = f"idle writer of {count} array(s)"
         figures += [
-            typical(part, "CPU", numbers(rounds, f"{count}/percent"), "%"),
-            typical(part, "threads", numbers(rounds, f"{count}/threads"), ""),
+            median_row(part, "CPU", numbers(rounds, f"{count}/percent"), "%"),
+            median_row(part, "threads", numbers(rounds, f"{count}/threads"), ""),
         ]
     part = f"the writer of {COUNTS[-1]} arrays is killed"
     return [
         *figures,
-        typical(part, "elections", numbers(rounds, "elections"), "", 1),
-        typical(part, "until all are in sync", numbers(rounds, "settled_s"), "s"),
+        median_row(part, "elections", numbers(rounds, "elections"), "", 1),
+        median_row(part, "until all are in sync", numbers(rounds, "settled_s"), "s"),
     ]

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from tests.vm.lab import Guest
 
-ASKED = 15
+SAMPLE_COUNT = 15
 """How often a guest's clock is read. The fastest round trip gives the smallest error."""
 
 
@@ -38,12 +38,12 @@ def clock_of(samples: Iterable[Sample]) -> GuestClock:
     return GuestClock(best.guest_ns - middle_ns, (best.after_ns - best.before_ns + 1) // 2)
 
 
-def compare(guest: Guest) -> GuestClock:
+def measure_offset(guest: Guest) -> GuestClock:
     """Measure the guest's clock offset. Call this just before use, as emulated clocks drift."""
-    return clock_of(_ask(guest) for _ in range(ASKED))
+    return clock_of(_take_sample(guest) for _ in range(SAMPLE_COUNT))
 
 
-def _ask(guest: Guest) -> Sample:
+def _take_sample(guest: Guest) -> Sample:
     before_ns = time.monotonic_ns()
     guest_ns = guest.clock_ns()
     return Sample(before_ns, guest_ns, time.monotonic_ns())

@@ -14,20 +14,20 @@ from mdcluster.control.client import Client
 from mdcluster.control.protocol import SOCKET_PATH, EventLine
 from mdcluster.control.verbs import CreateArgs, ReleaseArgs, Verb
 from tests.cluster.images import fill_with_noise
-from tests.vm.cluster.harness import LIMIT_S, TooLongError, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster, WaitTimeoutError
 from tests.vm.lab import Disk, Guest, Lab
 
 INSIDE = Path(__file__).parent / "inside"
 ARRAY = "data"
 MEMBERS = ("d1", "d2")
-ROOM_MIB = 32
+METADATA_MIB = 32
 """Space on each disk for the superblock, the cluster area and the bitmaps."""
-PROGRAM_S = 60.0
+PROGRAM_TIMEOUT_S = 60.0
 SECTOR = 512
 
 
 @dataclass(frozen=True, slots=True)
-class Run:
+class RunOptions:
     """The options of one benchmark run."""
 
     kernel: str
@@ -40,9 +40,9 @@ class BenchCluster(VmCluster):
     """A cluster that runs the unmodified `mdclusterd`, with helpers for measurements."""
 
     command = ("mdclusterd",)
-    _contents = 0
+    _noise_seed = 0
 
-    def make(self, size_mib: int, *, clean: bool, chunk_sectors: int | None = None) -> None:
+    def create_array(self, size_mib: int, *, clean: bool, chunk_sectors: int | None = None) -> None:
         """Create a RAID1 on d1 and d2 and wait until all guests run it. `clean` skips the sync."""
         self.request_array(size_mib, clean=clean, chunk_sectors=chunk_sectors)
         self.until_running(ARRAY, *self.daemons)
@@ -51,7 +51,7 @@ class BenchCluster(VmCluster):
         self, size_mib: int, *, clean: bool, chunk_sectors: int | None = None
     ) -> None:
         args = CreateArgs(
-            self.proposal(),
+            self.new_proposal_id(),
             ARRAY,
             1,
             len(MEMBERS),
@@ -63,16 +63,16 @@ class BenchCluster(VmCluster):
         )
         self.client(self.writer()).call(Verb.CREATE, args)
 
-    def noise(self) -> None:
+    def randomize_disks(self) -> None:
         """Fill both disks with new data, so that every block of d1 differs from that of d2."""
-        self._contents += 1
+        self._noise_seed += 1
         for disk in MEMBERS:
-            fill_with_noise(self.image(disk), self._contents)
+            fill_with_noise(self.image(disk), self._noise_seed)
 
     def release(self) -> None:
         """Wait until the array is in sync, then remove it from the cluster with --release."""
         self.until_in_sync()
-        args = ReleaseArgs(self.proposal(), ARRAY, force=True)
+        args = ReleaseArgs(self.new_proposal_id(), ARRAY, force=True)
         self.client(self.writer()).call(Verb.RELEASE, args)
 
     def followers(self) -> list[str]:
@@ -86,7 +86,7 @@ class BenchCluster(VmCluster):
 
     # --- values from the guests' kernels ---------------------------------------------------
 
-    def held_bytes(self, name: str) -> int:
+    def suspended_bytes(self, name: str) -> int:
         """Return the size of the array's suspended range on this guest."""
         files = (f"/sys/block/md_{ARRAY}/md/suspend_{end}" for end in ("lo", "hi"))
         lo, hi = self.lab[name].run(f"cat {' '.join(files)}").lines
@@ -109,7 +109,7 @@ class BenchCluster(VmCluster):
 
 @contextmanager
 def cluster(
-    run: Run,
+    run: RunOptions,
     nodes: int,
     size_mib: int,
     *,
@@ -120,10 +120,10 @@ def cluster(
 
     The disks have different contents. `throttle` is QEMU's throttling option for them.
     """
-    disks = tuple(Disk(disk, size_mib + ROOM_MIB, throttle) for disk in MEMBERS)
+    disks = tuple(Disk(disk, size_mib + METADATA_MIB, throttle) for disk in MEMBERS)
     with Lab(nodes=nodes, disks=disks, kernel=run.kernel) as lab:
         made = BenchCluster(lab, "", watchdog_ms=watchdog_ms)
-        made.noise()
+        made.randomize_disks()
         made.start_all()
         yield made
 
@@ -132,7 +132,7 @@ def cluster(
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
+class ReceivedEvent:
     """A daemon's event. `at_s` is its time of arrival on the host's CLOCK_MONOTONIC."""
 
     node: str
@@ -141,14 +141,14 @@ class Heard:
     fields: dict[str, Any]
 
 
-class Ears:
+class EventListener:
     """A context manager that subscribes to these kinds of events on these guests."""
 
     def __init__(self, made: BenchCluster, names: Iterable[str], *kinds: str) -> None:
         paths = {name: made.lab[name].tunnel(SOCKET_PATH) for name in names}
         self._clients = {name: Client(path) for name, path in paths.items()}
         self._kinds = kinds
-        self.heard: list[Heard] = []
+        self.events: list[ReceivedEvent] = []
 
     def __enter__(self) -> Self:
         for client in self._clients.values():
@@ -164,39 +164,41 @@ class Ears:
         for client in self._clients.values():
             client.close()
 
-    def until(self, wanted: Callable[[Heard], bool], limit_s: float = LIMIT_S) -> Heard:
+    def until(
+        self, wanted: Callable[[ReceivedEvent], bool], limit_s: float = TIMEOUT_S
+    ) -> ReceivedEvent:
         """Return the first event that satisfies `wanted`, waiting for new events if necessary."""
         end_s = time.monotonic() + limit_s
         looked_at = 0
         while True:
-            for one in self.heard[looked_at:]:
+            for one in self.events[looked_at:]:
                 looked_at += 1
                 if wanted(one):
                     return one
             if time.monotonic() > end_s:
-                raise TooLongError(f"not heard within {limit_s} s; last: {self.heard[-2:]}")
+                raise WaitTimeoutError(f"not heard within {limit_s} s; last: {self.events[-2:]}")
             self._listen(end_s - time.monotonic())
 
     def _listen(self, limit_s: float) -> None:
         names = {client.fileno(): name for name, client in self._clients.items()}
         for number in select.select(list(names), [], [], max(limit_s, 0.0))[0]:
             name, at_s = names[number], time.monotonic()
-            lines = self._clients[name].take()
+            lines = self._clients[name].read_messages()
             events = [line for line in lines if isinstance(line, EventLine)]
-            self.heard += [Heard(name, line.event, at_s, line.fields) for line in events]
+            self.events += [ReceivedEvent(name, line.event, at_s, line.fields) for line in events]
 
 
 # --- programs in guests ----------------------------------------------------------------------
 
 
-def python(program: str, *words: str) -> list[str]:
+def program_command(program: str, *words: str) -> list[str]:
     """Return the command line that runs a program from `inside/`."""
     return ["python", "-I", "-S", str(INSIDE / f"{program}.py"), *words]
 
 
-def ask(guest: Guest, program: str, *words: str) -> dict[str, Any]:
+def run_program(guest: Guest, program: str, *words: str) -> dict[str, Any]:
     """Run a program from `inside/` and return its last line of output, parsed as JSON."""
-    result = guest.run(python(program, *words), timeout_s=PROGRAM_S)
+    result = guest.run(program_command(program, *words), timeout_s=PROGRAM_TIMEOUT_S)
     return dict(json.loads(result.lines[-1]))
 
 
@@ -206,18 +208,20 @@ class Watcher:
     def __init__(self, guest: Guest, attribute: str, word: str) -> None:
         self.guest = guest
         name = f"watch-{time.monotonic_ns()}"
-        self._process = guest.spawn(name, python("watch", attribute, word))
+        self._process = guest.spawn(name, program_command("watch", attribute, word))
         self._line(0)
 
     def at_ns(self) -> int:
-        """Return when the word appeared, on the guest's clock, or raise `TooLongError`."""
+        """Return when the word appeared, on the guest's clock, or raise `WaitTimeoutError`."""
         return int(self._line(1)["at_ns"])
 
     def _line(self, number: int) -> dict[str, Any]:
-        end_s = time.monotonic() + PROGRAM_S
+        end_s = time.monotonic() + PROGRAM_TIMEOUT_S
         while time.monotonic() < end_s:
             lines = self._process.output().splitlines()
             if len(lines) > number:
                 return dict(json.loads(lines[number]))
             time.sleep(0.1)
-        raise TooLongError(f"{self.guest.name}: the watcher tells nothing: {self._process.tail()}")
+        raise WaitTimeoutError(
+            f"{self.guest.name}: the watcher tells nothing: {self._process.tail()}"
+        )

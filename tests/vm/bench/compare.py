@@ -15,8 +15,8 @@ from pathlib import Path
 from mdcluster.errors import MdclusterError
 from tests.bench.figures import Figure
 from tests.vm.bench import fail, resync, writes
-from tests.vm.bench.cluster import MEMBERS, Run
-from tests.vm.bench.rounds import Round, shown
+from tests.vm.bench.cluster import MEMBERS, RunOptions
+from tests.vm.bench.rounds import Round, format_number
 from tests.vm.bench.stacks import CLUSTERED, OURS, PLAIN, ClusteredMd, Mdcluster, PlainMd, Stack
 from tests.vm.lab import Disk, Lab, LabError
 
@@ -48,7 +48,7 @@ FIGURES = {
 }
 
 
-def measure(run: Run) -> Iterator[Round]:
+def measure(run: RunOptions) -> Iterator[Round]:
     figures = [FIGURES[name] for name in run.figures]
     wanted = {OURS, *(peer for one in figures for peer in one.peers if peer in run.peers)}
     order = [name for name in (PLAIN, OURS, CLUSTERED) if name in wanted]
@@ -67,13 +67,15 @@ def measure(run: Run) -> Iterator[Round]:
                     running.start()
                 for figure in (one for one in figures if name in (OURS, *one.peers)):
                     values = _measure(figure, running, run).items()
-                    run.progress(f"{name}: " + " ".join(f"{k}={shown(v)}" for k, v in values))
+                    run.progress(
+                        f"{name}: " + " ".join(f"{k}={format_number(v)}" for k, v in values)
+                    )
                     found |= {f"{name}/{key}": value for key, value in values}
             yield found
             order.reverse()
 
 
-def _measure(figure: Comparison, stack: Stack, run: Run) -> dict[str, float]:
+def _measure(figure: Comparison, stack: Stack, run: RunOptions) -> dict[str, float]:
     try:
         return figure.measure(stack)
     except (AssertionError, LabError, MdclusterError):

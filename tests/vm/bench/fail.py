@@ -9,13 +9,13 @@ from statistics import median
 
 from tests.bench.figures import Figure
 from tests.vm.bench import clocks
-from tests.vm.bench.cluster import Watcher, ask
+from tests.vm.bench.cluster import Watcher, run_program
+from tests.vm.bench.comparison_rows import ComparisonRows
 from tests.vm.bench.rounds import Round
-from tests.vm.bench.sides import Sides
 from tests.vm.bench.stacks import CLUSTERED, DEVICE, SYSFS, Stack
 from tests.vm.lab import Guest
 
-AIM = 0.6
+TARGET_RATIO = 0.6
 SIZE_MIB = 128
 SAMPLES = 3
 FAILED = "/dev/mapper/d2"
@@ -34,8 +34,8 @@ def _sample(stack: Stack) -> dict[str, float]:
     stack.create(SIZE_MIB, clean=True)
     stack.wait_running()
     watchers = lab.each(_watch)
-    clock = [clocks.compare(guest) for guest in lab.guests]
-    command = ask(lab.guests[1], "timed", stack.tool, DEVICE, "--fail", FAILED)
+    clock = [clocks.measure_offset(guest) for guest in lab.guests]
+    command = run_program(lab.guests[1], "timed", stack.tool, DEVICE, "--fail", FAILED)
     faulty_ns = max(c.on_host_ns(w.at_ns()) for c, w in zip(clock, watchers, strict=True))
     stack.destroy()
     return {
@@ -55,9 +55,9 @@ def _watch(guest: Guest) -> Watcher:
 
 
 def table(rounds: Sequence[Round]) -> list[Figure]:
-    sides = Sides(rounds, "--fail")
+    sides = ComparisonRows(rounds, "--fail")
     return [
-        *sides.ratio("faulty_ms", CLUSTERED, AIM, "at_most"),
+        *sides.ratio("faulty_ms", CLUSTERED, TARGET_RATIO, "at_most"),
         *sides.values("faulty_ms", "until faulty on all guests", "ms"),
         *sides.values("fastest_ms", "the same, fastest sample", "ms"),
         *sides.values("exit_ms", "until the command exits", "ms"),

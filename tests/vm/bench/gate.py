@@ -3,12 +3,12 @@
 from collections.abc import Iterator, Sequence
 
 from tests.bench.figures import Figure
-from tests.vm.bench.cluster import MEMBERS, BenchCluster, Run, cluster
-from tests.vm.bench.rounds import Round, numbers, ratios, typical
+from tests.vm.bench.cluster import MEMBERS, BenchCluster, RunOptions, cluster
+from tests.vm.bench.rounds import Round, median_row, numbers, ratios
 from tests.vm.bench.writes import run_fio
 from tests.vm.cluster import gates
 
-AIM = 0.95
+TARGET_RATIO = 0.95
 SIZE_MIB = 1024
 BITMAP_CHUNK_SECTORS = 64 << 11
 """64 MiB, the default for large arrays."""
@@ -20,13 +20,13 @@ JOBS = {
 WITH, WITHOUT = "with gates", "without gates"
 
 
-def measure(run: Run) -> Iterator[Round]:
+def measure(run: RunOptions) -> Iterator[Round]:
     order = [WITH, WITHOUT]
     with cluster(run, 1, SIZE_MIB) as made:
         while True:
-            found = _turn(made, order[0])
+            found = _measure_side(made, order[0])
             _restart(made, order[1])
-            yield found | _turn(made, order[1])
+            yield found | _measure_side(made, order[1])
             order.reverse()
 
 
@@ -34,14 +34,14 @@ def _restart(made: BenchCluster, side: str) -> None:
     (guest,) = made.lab.guests
     made.close_clients()
     made.stop(guest.name)
-    made.forget()
+    made.forget_all()
     made.driver = "" if side == WITH else gates.NO_GATES
     made.start_all()
 
 
-def _turn(made: BenchCluster, side: str) -> dict[str, float]:
+def _measure_side(made: BenchCluster, side: str) -> dict[str, float]:
     (guest,) = made.lab.guests
-    made.make(SIZE_MIB, clean=True, chunk_sectors=BITMAP_CHUNK_SECTORS)
+    made.create_array(SIZE_MIB, clean=True, chunk_sectors=BITMAP_CHUNK_SECTORS)
     assert gates.is_gated(guest, MEMBERS) == (side == WITH), gates.md_devices(guest)
     jobs = " ".join(f"--name=job {options} --stonewall" for options in JOBS.values())
     results = run_fio(guest, f"--ramp_time=1 --runtime=20 {jobs}")
@@ -54,10 +54,12 @@ def table(rounds: Sequence[Round]) -> list[Figure]:
     for job in JOBS:
         found = ratios(rounds, f"{WITH}/{job}", of=f"{WITHOUT}/{job}")
         lines.append(
-            typical(job, "md with gates against md without", found, "ratio", AIM, "at_least")
+            median_row(
+                job, "md with gates against md without", found, "ratio", TARGET_RATIO, "at_least"
+            )
         )
         lines += [
-            typical(job, f"{side}: IOPS", numbers(rounds, f"{side}/{job}"), "/s")
+            median_row(job, f"{side}: IOPS", numbers(rounds, f"{side}/{job}"), "/s")
             for side in (WITH, WITHOUT)
         ]
     return lines

@@ -5,18 +5,18 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from tests import released
 from tests.bench.figures import Figure
-from tests.vm.bench.cluster import BenchCluster, Run, cluster
-from tests.vm.bench.rounds import Round, numbers, ratios, typical
+from tests.vm.bench.cluster import BenchCluster, RunOptions, cluster
+from tests.vm.bench.rounds import Round, median_row, numbers, ratios
 from tests.vm.lab import Guest
 
 NODES = 3
 SIZE_MIB = 12
-RSS_AIM_MIB = 45.0
-CPU_AIM = 1 / 3
+RSS_TARGET_MIB = 45.0
+CPU_TARGET_RATIO = 1 / 3
 BASELINE = "227e223"
 SETTLE_S = 10.0
 IDLE_S = 20.0
-LOOK = (
+SAMPLE_COMMAND = (
     "cat /proc/{pid}/task/*/schedstat | awk '{{s += $1}} END {{print s}}'; "
     "awk '/^VmRSS/ {{print $2}}' /proc/{pid}/status; "
     "cat /sys/class/net/eth0/statistics/tx_bytes; awk '{{print $1}}' /proc/uptime"
@@ -24,7 +24,7 @@ LOOK = (
 """Prints a process's CPU time in ns and RSS in KiB, then the guest's bytes sent and uptime in s."""
 
 
-def measure(run: Run) -> Iterator[Round]:
+def measure(run: RunOptions) -> Iterator[Round]:
     with cluster(run, NODES, SIZE_MIB) as made:
         old = {
             guest.name: released.install(guest.machine.folder / "baseline", BASELINE)
@@ -36,7 +36,7 @@ def measure(run: Run) -> Iterator[Round]:
             found = {}
             for side in order:
                 _start_anew(made, pythons[side])
-                made.make(SIZE_MIB, clean=True)
+                made.create_array(SIZE_MIB, clean=True)
                 found |= {side + key: value for key, value in _once(made).items()}
                 made.release()
             yield found
@@ -48,7 +48,7 @@ def _start_anew(made: BenchCluster, pythons: Mapping[str, Sequence[str]]) -> Non
     made.close_clients()
     made.lab.each(lambda guest: made.stop(guest.name))
     made.lab.each(lambda guest: guest.run("rm -rf /var/lib/mdcluster/*"))
-    made.forget()
+    made.forget_all()
     for name, python in pythons.items():
         made.command = (*python, "-m", "mdcluster.daemon.main")
         made.start(name)
@@ -58,9 +58,9 @@ def _once(made: BenchCluster) -> Round:
     writer = made.writer()
     made.close_clients()
     time.sleep(SETTLE_S)
-    before = made.lab.each(lambda guest: _look(made, guest))
+    before = made.lab.each(lambda guest: _sample(made, guest))
     time.sleep(IDLE_S)
-    after = made.lab.each(lambda guest: _look(made, guest))
+    after = made.lab.each(lambda guest: _sample(made, guest))
     found: dict[str, float] = {"rss_mib": max(look[1] for look in after) / 1024}
     for guest, old, new in zip(made.lab.guests, before, after, strict=True):
         who = "writer" if guest.name == writer else "follower"
@@ -72,19 +72,22 @@ def _once(made: BenchCluster) -> Round:
     return found
 
 
-def _look(made: BenchCluster, guest: Guest) -> list[float]:
-    return [float(line) for line in guest.run(LOOK.format(pid=made.daemons[guest.name].pid)).lines]
+def _sample(made: BenchCluster, guest: Guest) -> list[float]:
+    return [
+        float(line)
+        for line in guest.run(SAMPLE_COMMAND.format(pid=made.daemons[guest.name].pid)).lines
+    ]
 
 
 def table(rounds: Sequence[Round]) -> list[Figure]:
     part, over = f"idle, {NODES} guests", f"over {IDLE_S:g} s"
-    figures = [typical(part, "RSS, worst", numbers(rounds, "rss_mib"), "MiB", RSS_AIM_MIB)]
+    figures = [median_row(part, "RSS, worst", numbers(rounds, "rss_mib"), "MiB", RSS_TARGET_MIB)]
     for who in ("writer", "follower"):
         percent, sent = numbers(rounds, f"{who}_percent"), numbers(rounds, f"{who}_bytes_s")
         against = ratios(rounds, f"{who}_percent", of=f"{BASELINE}/{who}_percent")
         figures += [
-            typical(part, f"CPU of the {who}", percent, "%", note=over),
-            typical(part, f"the same against {BASELINE}", against, "ratio", CPU_AIM),
-            typical(part, f"sent by the {who}", sent, "B/s", note="Ethernet, all frames"),
+            median_row(part, f"CPU of the {who}", percent, "%", note=over),
+            median_row(part, f"the same against {BASELINE}", against, "ratio", CPU_TARGET_RATIO),
+            median_row(part, f"sent by the {who}", sent, "B/s", note="Ethernet, all frames"),
         ]
     return figures

@@ -6,18 +6,18 @@ import sys
 from collections.abc import Iterator, Sequence
 
 from tests.bench.figures import Figure
-from tests.vm.bench.cluster import Run, ask, python
-from tests.vm.bench.rounds import Round, numbers, ratios, typical
+from tests.vm.bench.cluster import RunOptions, program_command, run_program
+from tests.vm.bench.rounds import Round, median_row, numbers, ratios
 from tests.vm.lab import Lab
 
 LIMIT_S = 60
 
 
-def measure(run: Run) -> Iterator[Round]:
+def measure(run: RunOptions) -> Iterator[Round]:
     with Lab(nodes=1, kernel=run.kernel) as lab:
         while True:
             host = _on_host()
-            guest = ask(lab.guests[0], "loops")
+            guest = run_program(lab.guests[0], "loops")
             yield {
                 **{f"host_{key}": value for key, value in host.items()},
                 **{f"guest_{key}": value for key, value in guest.items()},
@@ -25,7 +25,7 @@ def measure(run: Run) -> Iterator[Round]:
 
 
 def _on_host() -> dict[str, float]:
-    command = [sys.executable, *python("loops")[1:]]
+    command = [sys.executable, *program_command("loops")[1:]]
     done = subprocess.run(command, capture_output=True, check=True, timeout=LIMIT_S)
     return dict(json.loads(done.stdout))
 
@@ -35,7 +35,7 @@ def table(rounds: Sequence[Round]) -> list[Figure]:
     of = {key: ratios(rounds, f"guest_{key}", f"host_{key}") for key in ("python_ms", "calls_ms")}
     host_ms = numbers(rounds, "host_python_ms")
     return [
-        typical(part, "Python loop, guest against host", of["python_ms"], "ratio"),
-        typical(part, "system calls, guest against host", of["calls_ms"], "ratio"),
-        typical(part, "Python loop on the host", host_ms, "ms"),
+        median_row(part, "Python loop, guest against host", of["python_ms"], "ratio"),
+        median_row(part, "system calls, guest against host", of["calls_ms"], "ratio"),
+        median_row(part, "Python loop on the host", host_ms, "ms"),
     ]

@@ -9,15 +9,15 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from tests.bench.figures import Figure
-from tests.vm.bench.cluster import Ears
+from tests.vm.bench.cluster import EventListener
+from tests.vm.bench.comparison_rows import ComparisonRows
 from tests.vm.bench.rounds import Round
-from tests.vm.bench.sides import Sides
 from tests.vm.bench.stacks import CLUSTERED, DEVICE, PLAIN, Mdcluster, Stack
-from tests.vm.cluster.harness import LIMIT_S
+from tests.vm.cluster.harness import TIMEOUT_S
 
 SIZE_MIB = 10240
-AIMS = {PLAIN: 0.9, CLUSTERED: 1.2}
-STAMP = r"\[ *(\d+\.\d+)\] "
+TARGET_RATIOS = {PLAIN: 0.9, CLUSTERED: 1.2}
+DMESG_TIME = r"\[ *(\d+\.\d+)\] "
 
 
 def measure(stack: Stack) -> dict[str, float]:
@@ -25,27 +25,29 @@ def measure(stack: Stack) -> dict[str, float]:
     first.run("dmesg --clear; date '+wall clock %s.%N' >/dev/kmsg")
     found = {}
     if isinstance(stack, Mdcluster):
-        found = _run_pass(stack)
+        found = _run_mdcluster_resync(stack)
     else:
         stack.create(SIZE_MIB, clean=False)
-        first.run(f"mdadm --wait {DEVICE}", timeout_s=LIMIT_S, check=False)
+        first.run(f"mdadm --wait {DEVICE}", timeout_s=TIMEOUT_S, check=False)
     began_s, ended_s = copy_span_s(first.run("dmesg").out)
     stack.destroy()
     return {"resync_mib_s": SIZE_MIB / (ended_s - began_s), **found}
 
 
-def _run_pass(stack: Mdcluster) -> dict[str, float]:
+def _run_mdcluster_resync(stack: Mdcluster) -> dict[str, float]:
     first = stack.lab.guests[0]
-    with Ears(stack.cluster, [first.name], "sync_started", "sync_moved", "sync_finished") as ears:
+    with EventListener(
+        stack.cluster, [first.name], "sync_started", "sync_moved", "sync_finished"
+    ) as ears:
         stack.create(SIZE_MIB, clean=False)
         ears.until(lambda one: one.kind == "sync_finished")
     began_s, ended_s = copy_span_s(first.run("dmesg").out)
     started_s, finished_s = (
         datetime.fromisoformat(one.fields["time"]).timestamp()
-        for one in (ears.heard[0], ears.heard[-1])
+        for one in (ears.events[0], ears.events[-1])
     )
     return {
-        "windows": sum(one.kind == "sync_moved" for one in ears.heard),
+        "windows": sum(one.kind == "sync_moved" for one in ears.events),
         "before_ms": 1000 * (began_s - started_s),
         "after_ms": 1000 * (finished_s - ended_s),
     }
@@ -53,19 +55,19 @@ def _run_pass(stack: Mdcluster) -> dict[str, float]:
 
 def copy_span_s(log: str) -> tuple[float, float]:
     """Return when md first started and last finished a resync, on the guest's wall clock."""
-    ((stamp, wall),) = re.findall(STAMP + r"wall clock (\S+)", log)
-    began = re.findall(STAMP + "md: resync of RAID array", log)
-    done = re.findall(STAMP + r"md: \S+: resync done", log)
+    ((version, wall),) = re.findall(DMESG_TIME + r"wall clock (\S+)", log)
+    began = re.findall(DMESG_TIME + "md: resync of RAID array", log)
+    done = re.findall(DMESG_TIME + r"md: \S+: resync done", log)
     assert began and done, f"no complete resync in the kernel's log: {log[-999:]}"
-    boot_s = float(wall) - float(stamp)
+    boot_s = float(wall) - float(version)
     return boot_s + float(began[0]), boot_s + float(done[-1])
 
 
 def table(rounds: Sequence[Round]) -> list[Figure]:
-    sides = Sides(rounds, f"resync of {SIZE_MIB} MiB")
+    sides = ComparisonRows(rounds, f"resync of {SIZE_MIB} MiB")
     return [
-        *sides.ratio("resync_mib_s", PLAIN, AIMS[PLAIN], "at_least"),
-        *sides.ratio("resync_mib_s", CLUSTERED, AIMS[CLUSTERED], "at_least"),
+        *sides.ratio("resync_mib_s", PLAIN, TARGET_RATIOS[PLAIN], "at_least"),
+        *sides.ratio("resync_mib_s", CLUSTERED, TARGET_RATIOS[CLUSTERED], "at_least"),
         *sides.values("resync_mib_s", "speed", "MiB/s"),
         *sides.values("windows", "windows", ""),
         *sides.values("before_ms", "before the first copy", "ms"),

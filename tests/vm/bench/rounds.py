@@ -28,7 +28,7 @@ def ratios(rounds: Sequence[Round], key: str, of: str) -> list[float]:
     return [one / other for one, other in pairs]
 
 
-def typical(
+def median_row(
     part: str,
     what: str,
     values: Sequence[float],
@@ -38,18 +38,18 @@ def typical(
     note: str = "",
 ) -> Figure:
     """Return a table row with the median, and with the minimum and maximum in its note."""
-    seen = f"{shown(min(values))} to {shown(max(values))}, n={len(values)}"
+    seen = f"{format_number(min(values))} to {format_number(max(values))}, n={len(values)}"
     words = "; ".join(word for word in (seen, note) if word)
     return Figure(part, what, median(values), unit, aim, sense, words)
 
 
-def shown(value: float) -> str:
+def format_number(value: float) -> str:
     """Format a value with three significant digits, or as an integer from 100 upwards."""
     return f"{value:.0f}" if abs(value) >= 100 else f"{value:.3g}"
 
 
 @dataclass(frozen=True, slots=True)
-class Document:
+class SavedRun:
     """The results of a run, which --json saves and --from prints again."""
 
     facts: dict[str, str]
@@ -61,18 +61,18 @@ class Document:
         return json.dumps({"facts": self.facts, "figures": lines, "rounds": self.rounds}, indent=2)
 
 
-def parse(text: str) -> Document:
-    """Parse the output of `Document.text`. Raise `RoundsError` for any other input."""
+def parse(text: str) -> SavedRun:
+    """Parse the output of `SavedRun.text`. Raise `RoundsError` for any other input."""
     try:
         found: Any = json.loads(text)
         facts, rounds = dict(found["facts"]), dict(found["rounds"])
         assert all(isinstance(one, dict) for rows in rounds.values() for one in rows)
     except (ValueError, KeyError, TypeError, AssertionError) as error:
         raise RoundsError(f"no rounds of this bench: {error!r}") from None
-    return Document({str(k): str(v) for k, v in facts.items()}, rounds)
+    return SavedRun({str(k): str(v) for k, v in facts.items()}, rounds)
 
 
-def joined(documents: Sequence[Document]) -> Document:
+def merge_documents(documents: Sequence[SavedRun]) -> SavedRun:
     """Merge the results of several runs. A fact that differs lists each of its values once."""
     facts: dict[str, str] = {}
     rounds: dict[str, list[Round]] = {}
@@ -82,4 +82,4 @@ def joined(documents: Sequence[Document]) -> Document:
                 facts[key] = "; ".join(filter(None, (facts.get(key, ""), fact)))
         for family, rows in document.rounds.items():
             rounds[family] = [*rounds.get(family, []), *rows]
-    return Document(facts, rounds)
+    return SavedRun(facts, rounds)

@@ -3,9 +3,9 @@
 import itertools
 import random
 
-from tests.vm.bench.rounds import numbers, typical
+from tests.vm.bench.rounds import median_row, numbers
 from tests.vm.cluster.site_loss import LAB, SitesProof
-from tests.vm.cluster.sites import Sites
+from tests.vm.cluster.sites import TwoSiteCluster
 from tests.vm.lab import Lab
 
 POWER, LINK, STORAGE = (
@@ -13,7 +13,7 @@ POWER, LINK, STORAGE = (
     "all links are cut",
     "the storage link is cut",
 )
-AIMS_S = {
+TARGETS_S = {
     "reservations": {POWER: 15, LINK: 15, STORAGE: 20},
     "watchdog": {POWER: 40, LINK: 40, STORAGE: 20},
 }
@@ -21,8 +21,8 @@ AIMS_S = {
 
 def measure(fencing, run):
     with Lab(kernel=run.kernel, **LAB) as lab:
-        proof = SitesProof(lab, Sites(lab, fencing, named=True), random.Random(0))
-        proof.ready()
+        proof = SitesProof(lab, TwoSiteCluster(lab, fencing, named=True), random.Random(0))
+        proof.ensure_ready()
         for winner, loser in itertools.cycle([proof.names, proof.names[::-1]]):
             proof.make_writer(loser)
             found = {POWER: proof.lose_site(winner, power=True)}
@@ -36,6 +36,6 @@ def measure(fencing, run):
 def table(fencing, rounds):
     part = f"two sites, {fencing}"
     return [
-        typical(part, f"longest write: {event}", numbers(rounds, event), "s", aim_s)
-        for event, aim_s in AIMS_S[fencing].items()
+        median_row(part, f"longest write: {event}", numbers(rounds, event), "s", aim_s)
+        for event, aim_s in TARGETS_S[fencing].items()
     ]

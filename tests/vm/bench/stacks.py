@@ -6,7 +6,7 @@ The first guest resyncs and the second one follows. Only one stack runs at a tim
 from typing import Protocol
 
 from mdcluster.control.verbs import NodeArgs, ReloadArgs, Verb
-from mdcluster.md.kernel.array import SPEED_KIB
+from mdcluster.md.kernel.array import UNTHROTTLED_SPEED_KIB
 from tests.vm.bench.cluster import ARRAY, MEMBERS, BenchCluster
 from tests.vm.cluster import md_cluster
 from tests.vm.lab import Lab
@@ -62,13 +62,13 @@ class Mdcluster:
     def start(self) -> None:
         cluster, first = self.cluster, self.lab.guests[0].name
         if (writer := cluster.start_all()) != first:
-            cluster.client(writer).call(Verb.TRANSFER, NodeArgs(cluster.proposal(), first))
-            cluster.writer(not_=writer)
+            cluster.client(writer).call(Verb.TRANSFER, NodeArgs(cluster.new_proposal_id(), first))
+            cluster.writer(other_than=writer)
 
     def stop(self) -> None:
         self.cluster.close_clients()
         self.lab.each(lambda guest: self.cluster.stop(guest.name))
-        self.cluster.forget()
+        self.cluster.forget_all()
 
     def create(self, size_mib: int, *, clean: bool, speed_kib: int = 0) -> None:
         self._limit(speed_kib)
@@ -92,7 +92,7 @@ class Mdcluster:
             )
             self.lab.each(
                 lambda guest: self.cluster.client(guest.name).call(
-                    Verb.RELOAD, ReloadArgs(self.cluster.proposal())
+                    Verb.RELOAD, ReloadArgs(self.cluster.new_proposal_id())
                 )
             )
 
@@ -115,7 +115,7 @@ class PlainMd:
         self._create(f"-l1 --size={size_mib}M --assume-clean")
         settle(self.lab)
         if not clean:
-            script = RESYNC.format(sysfs=SYSFS, speed_kib=speed_kib or SPEED_KIB)
+            script = RESYNC.format(sysfs=SYSFS, speed_kib=speed_kib or UNTHROTTLED_SPEED_KIB)
             self._hosts[0].run(["sh", "-ec", script])
 
     def _create(self, options: str) -> None:

@@ -5,18 +5,18 @@ from collections.abc import Sequence
 from typing import Any
 
 from tests.bench.figures import Figure
+from tests.vm.bench.comparison_rows import ComparisonRows
 from tests.vm.bench.rounds import Round
-from tests.vm.bench.sides import Sides
 from tests.vm.bench.stacks import CLUSTERED, DEVICE, DISKS, PLAIN, Stack
 from tests.vm.lab import Guest
 
 ARRAY_MIB = 100 << 10
 SPAN_MIB = 4 << 10
 DEPTHS = (1, 8)
-IOPS_AIM = 0.95
+IOPS_TARGET_RATIO = 0.95
 STALL_MIB = {10: 384, 40: 1536}
 """For each resync speed in MB/s, an array size whose resync lasts longer than the fio run."""
-STALL_AIM = 0.1
+STALL_TARGET_RATIO = 0.1
 FIO_LIMIT_S = 180.0
 """The timeout of one fio command, which may run several jobs of 20 s in a row."""
 FIO = (
@@ -44,8 +44,10 @@ def measure_iops(stack: Stack) -> dict[str, float]:
 def iops_table(rounds: Sequence[Round]) -> list[Figure]:
     lines = []
     for depth in DEPTHS:
-        sides, key = Sides(rounds, f"random writes, depth {depth}"), f"depth{depth}_iops"
-        lines += sides.ratio(key, PLAIN, IOPS_AIM, "at_least") + sides.values(key, "IOPS", "/s")
+        sides, key = ComparisonRows(rounds, f"random writes, depth {depth}"), f"depth{depth}_iops"
+        lines += sides.ratio(key, PLAIN, IOPS_TARGET_RATIO, "at_least") + sides.values(
+            key, "IOPS", "/s"
+        )
     return lines
 
 
@@ -78,9 +80,9 @@ def _read_mb(guest: Guest) -> tuple[float, float]:
 def stall_table(rounds: Sequence[Round]) -> list[Figure]:
     lines = []
     for speed in STALL_MIB:
-        sides = Sides(rounds, f"follower's writes, {speed} MB/s")
+        sides = ComparisonRows(rounds, f"follower's writes, {speed} MB/s")
         lines += [
-            *sides.ratio(f"at{speed}_longest_ms", CLUSTERED, STALL_AIM, "at_most"),
+            *sides.ratio(f"at{speed}_longest_ms", CLUSTERED, STALL_TARGET_RATIO, "at_most"),
             *sides.values(f"at{speed}_longest_ms", "longest write", "ms"),
             *sides.values(f"at{speed}_iops", "IOPS", "/s"),
             *sides.values(f"at{speed}_mb_s", "actual resync speed", "MB/s"),

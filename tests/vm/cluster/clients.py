@@ -7,7 +7,7 @@ version of a block must never read an older version. Each node keeps the newest 
 of every block, and saves this table to its own disk several times a second. The table therefore
 survives a power cut of this node or of the node that wrote the block.
 
-The program writes its `Tally` to the status file just as often, and prints it as its last line.
+The program writes its `ClientReport` to the status file just as often, and prints it as its last line.
 """
 
 import json
@@ -26,21 +26,21 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
-from tests.blocks import BLOCK_BYTES, ContentError, decode_block, encode_block, torn
+from tests.blocks import BLOCK_BYTES, ContentError, decode_block, encode_block, is_torn
 from tests.vm.cluster import aio
 
 PORT = 4711
-SAVE_S = 0.25
-END_S = 8.0
+SAVE_INTERVAL_S = 0.25
+STUCK_AFTER_S = 8.0
 """Time after SIGTERM until a request that is still pending is reported as stuck."""
 
 
 @dataclass(frozen=True, slots=True)
-class Orders:
+class ClientConfig:
     """The program's parameters, passed as JSON on the command line.
 
     `numbers` lists all blocks, and entry i belongs to node i % nodes. `known` is the file for the
-    acknowledged versions. `life` must rise with every run, because it is the high part of each
+    acknowledged versions. `incarnation` must rise with every run, because it is the high part of each
     version. `fua` selects asynchronous writes with forced unit access, as databases use.
     """
 
@@ -50,7 +50,7 @@ class Orders:
     numbers: list[int]
     known: str
     status: str
-    life: int
+    incarnation: int
     writers: int = 2
     pause_ms: int = 4
     read_only: bool = False
@@ -59,7 +59,7 @@ class Orders:
 
 
 @dataclass(slots=True)
-class Tally:
+class ClientReport:
     """Counters and failures so far. `errors` are I/O errors, and `problems` are wrong data."""
 
     writes: int = 0
@@ -75,72 +75,72 @@ class Tally:
 class Clients:
     """This node's threads: writers, a reader, and a receiver of announcements."""
 
-    def __init__(self, orders: Orders) -> None:
-        self._orders = orders
-        self._nodes = len(orders.peers)
-        self._known = array("Q", bytes(8 * len(orders.numbers)))
-        self._tally = Tally()
+    def __init__(self, config: ClientConfig) -> None:
+        self._config = config
+        self._nodes = len(config.peers)
+        self._acknowledged = array("Q", bytes(8 * len(config.numbers)))
+        self._report = ClientReport()
         self._end = threading.Event()
-        self._busy: dict[str, tuple[float, str]] = {}
+        self._pending: dict[str, tuple[float, str]] = {}
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        self._socket.bind((orders.peers[orders.node], PORT))
+        self._socket.bind((config.peers[config.node], PORT))
         self._load()
 
     def run(self) -> None:
         # A signal handler could deadlock on `_end`'s lock, so use `sigtimedwait` instead.
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-        works = [("hear", self._hear)]
-        if not self._orders.write_only:
+        works = [("hear", self._receive_announcements)]
+        if not self._config.write_only:
             works.append(("read", self._read))
-        if not self._orders.read_only:
-            works += [(f"write {n}", self._writer(n)) for n in range(self._orders.writers)]
+        if not self._config.read_only:
+            works += [(f"write {n}", self._writer(n)) for n in range(self._config.writers)]
         threads = [threading.Thread(target=work, name=name, daemon=True) for name, work in works]
         for thread in threads:
             thread.start()
-        while signal.sigtimedwait({signal.SIGTERM}, SAVE_S) is None:
+        while signal.sigtimedwait({signal.SIGTERM}, SAVE_INTERVAL_S) is None:
             self._save()
         self._end.set()
-        end_s = time.monotonic() + END_S
+        end_s = time.monotonic() + STUCK_AFTER_S
         for thread in threads[1:]:
             thread.join(max(end_s - time.monotonic(), 0))
-        self._tally.stuck = [what for _, what in list(self._busy.values())]
+        self._report.stuck = [what for _, what in list(self._pending.values())]
         self._save()
-        print(json.dumps(asdict(self._tally)), flush=True)
+        print(json.dumps(asdict(self._report)), flush=True)
         os._exit(0)  # A normal exit could wait for a thread that is stuck in the kernel.
 
     # --- acknowledged versions ---------------------------------------------------------------
 
     def _load(self) -> None:
         try:
-            data = Path(self._orders.known).read_bytes()
+            data = Path(self._config.known).read_bytes()
         except FileNotFoundError:
             return
-        if len(data) == 8 * len(self._known):
-            self._known = array("Q", data)
+        if len(data) == 8 * len(self._acknowledged):
+            self._acknowledged = array("Q", data)
 
     def _save(self) -> None:
         """Save the versions and the status. A partial save is safe, because versions only grow."""
-        file = os.open(self._orders.known, os.O_WRONLY | os.O_CREAT, 0o600)
-        os.pwrite(file, bytes(self._known), 0)
+        file = os.open(self._config.known, os.O_WRONLY | os.O_CREAT, 0o600)
+        os.pwrite(file, bytes(self._acknowledged), 0)
         os.fdatasync(file)
         os.close(file)
-        status = Path(self._orders.status)
+        status = Path(self._config.status)
         now_s = time.monotonic()
-        late = {what: round(now_s - since_s, 1) for since_s, what in list(self._busy.values())}
-        text = json.dumps({**asdict(self._tally), "busy": late})
+        late = {what: round(now_s - since_s, 1) for since_s, what in list(self._pending.values())}
+        text = json.dumps({**asdict(self._report), "busy": late})
         status.with_suffix(".new").write_text(text)
         status.with_suffix(".new").rename(status)
 
-    def _hear(self) -> None:
+    def _receive_announcements(self) -> None:
         while True:
             index, version = map(int, self._socket.recv(64).split())
-            if 0 <= index < len(self._known):
-                self._known[index] = max(self._known[index], version)
+            if 0 <= index < len(self._acknowledged):
+                self._acknowledged[index] = max(self._acknowledged[index], version)
 
-    def _tell(self, index: int, version: int) -> None:
+    def _announce(self, index: int, version: int) -> None:
         text = f"{index} {version}".encode()
-        for node, peer in enumerate(self._orders.peers):
-            if node != self._orders.node:
+        for node, peer in enumerate(self._config.peers):
+            if node != self._config.node:
                 try:
                     self._socket.sendto(text, (peer, PORT))
                 except OSError:  # A peer that misses an announcement only checks less strictly.
@@ -150,10 +150,10 @@ class Clients:
 
     def _writer(self, number: int) -> Callable[[], None]:
         def work() -> None:
-            orders = self._orders
+            orders = self._config
             mine = range(orders.node, len(orders.numbers), self._nodes)[number :: orders.writers]
-            rng = random.Random(f"{orders.life} {orders.node} {number}")
-            version = orders.life << 24
+            rng = random.Random(f"{orders.incarnation} {orders.node} {number}")
+            version = orders.incarnation << 24
             with mmap.mmap(-1, BLOCK_BYTES) as buffer:
                 file = os.open(orders.device, os.O_WRONLY | os.O_DIRECT)
                 write = aio.Context(1).write_fua if orders.fua else os.pwrite
@@ -163,36 +163,36 @@ class Clients:
                     buffer[:] = encode_block(orders.node, at, version)
                     began_s = self._begin(f"write of block {at}")
                     write(file, buffer, at * BLOCK_BYTES)
-                    self._known[index] = version
-                    self._tell(index, version)
-                    tally = self._tally
+                    self._acknowledged[index] = version
+                    self._announce(index, version)
+                    tally = self._report
                     tally.writes += 1
                     tally.longest_write_ms = max(tally.longest_write_ms, self._done(began_s))
                 os.close(file)
 
-        return lambda: self._guarded(work)
+        return lambda: self._run_and_record_errors(work)
 
     def _read(self) -> None:
         def work() -> None:
-            orders = self._orders
-            rng = random.Random(f"{orders.life} {orders.node} reads")
+            orders = self._config
+            rng = random.Random(f"{orders.incarnation} {orders.node} reads")
             with mmap.mmap(-1, BLOCK_BYTES) as buffer:
                 file = os.open(orders.device, os.O_RDONLY | os.O_DIRECT)
                 while not self._end.wait(orders.pause_ms / 1000):
                     self._read_one(file, buffer, rng.randrange(len(orders.numbers)))
                 os.close(file)
 
-        self._guarded(work)
+        self._run_and_record_errors(work)
 
     def _read_one(self, file: int, buffer: mmap.mmap, index: int) -> None:
         """Read and check a block. Retry a torn read, since it may have raced with a write."""
-        at, tally = self._orders.numbers[index], self._tally
+        at, tally = self._config.numbers[index], self._report
         for _ in range(20):
-            at_least = self._known[index]
+            at_least = self._acknowledged[index]
             began_s = self._begin(f"read of block {at}")
             os.preadv(file, [buffer], at * BLOCK_BYTES)
             tally.longest_read_ms = max(tally.longest_read_ms, self._done(began_s))
-            if not torn(buffer[:]):
+            if not is_torn(buffer[:]):
                 break
             tally.torn_reads += 1
         version = decode_block(buffer[:], index % self._nodes, at)
@@ -202,24 +202,24 @@ class Clients:
 
     def _begin(self, what: str) -> float:
         began_s = time.monotonic()
-        self._busy[threading.current_thread().name] = (began_s, what)
+        self._pending[threading.current_thread().name] = (began_s, what)
         return began_s
 
     def _done(self, began_s: float) -> int:
-        self._busy.pop(threading.current_thread().name, None)
+        self._pending.pop(threading.current_thread().name, None)
         return int((time.monotonic() - began_s) * 1000)
 
-    def _guarded(self, work: Callable[[], None]) -> None:
+    def _run_and_record_errors(self, work: Callable[[], None]) -> None:
         name = threading.current_thread().name
         try:
             work()
         except ContentError as error:
-            self._tally.problems.append(f"{name}: {error}"[:500])
+            self._report.problems.append(f"{name}: {error}"[:500])
         except OSError as error:
-            self._tally.errors.append(f"{name}: {error}"[:500])
+            self._report.errors.append(f"{name}: {error}"[:500])
         finally:
-            self._busy.pop(name, None)
+            self._pending.pop(name, None)
 
 
 if __name__ == "__main__":
-    Clients(Orders(**json.loads(sys.argv[1]))).run()
+    Clients(ClientConfig(**json.loads(sys.argv[1]))).run()

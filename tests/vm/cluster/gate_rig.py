@@ -56,7 +56,7 @@ class Batch:
         ]
 
 
-class GateRig:
+class ErrorGateRig:
     """A cluster that tests share. `begin` reuses it if the last test left it healthy."""
 
     def __init__(self, lab):
@@ -72,7 +72,7 @@ class GateRig:
         cluster = self.cluster
         if not self._healthy:
             self.lab.reset()
-            cluster.forget()
+            cluster.forget_all()
             self.gated = self.level = None
         self._healthy = False
         self._version += 1
@@ -80,9 +80,9 @@ class GateRig:
         if (gated, level) == (self.gated, self.level):
             return
         if self.level:
-            release = ReleaseArgs(cluster.proposal(), "data", force=True)
+            release = ReleaseArgs(cluster.new_proposal_id(), "data", force=True)
             cluster.client(self.guest.name).call(Verb.RELEASE, release)
-            cluster.until(lambda: not gates.existing(self.guest), "the gates are removed")
+            cluster.until(lambda: not gates.gate_names(self.guest), "the gates are removed")
         if gated != self.gated:
             if cluster.daemons:
                 assert cluster.stop(self.guest.name) == 0
@@ -129,7 +129,7 @@ class GateRig:
     def md_failed_a_member(self):
         return "(F)" in self.cluster.mdstat(self.guest.name)
 
-    def early(self):
+    def early_acknowledgements(self):
         """Count the acknowledged writes and flushes that the broken member has not carried out."""
         image = self.lab.image(self.member)
         writes = (len(b.missing_on(image)) for b in self.batches if b.operation == "write")

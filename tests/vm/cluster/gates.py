@@ -11,7 +11,7 @@ def md_devices(guest, array="data"):
     return sorted(guest.run(names, check=False).lines)  # `cat` fails if a member disappears.
 
 
-def existing(guest):
+def gate_names(guest):
     return [name for name in guest.run("dmsetup ls").out.split() if name.startswith(GATE_PREFIX)]
 
 

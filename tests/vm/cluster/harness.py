@@ -17,22 +17,22 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from mdcluster.control.arrays import ArrayDetail, MemberWord
+from mdcluster.control.arrays import ArrayDetail, MemberStateName
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
 from mdcluster.control.protocol import SOCKET_PATH
 from mdcluster.control.status import ClusterStatus, WhyData
-from mdcluster.control.verbs import ArrayArgs, MemberArgs, NoArgs, NodeArgs, StillArgs, Verb
+from mdcluster.control.verbs import ArrayArgs, ArrayModeArgs, MemberArgs, NoArgs, NodeArgs, Verb
 from mdcluster.core.timing import Timing
-from tests.agreement import agreed_writer
 from tests.vm.lab import Guest, GuestProcess, Lab, LabError
+from tests.writer_agreement import agreed_writer
 
-LIMIT_S = 150.0
+TIMEOUT_S = 150.0
 """Default timeout of every wait. An unloaded host needs about a tenth of it."""
 POLL_S = 0.2
 FENCE_AGENT = Path(__file__).parents[1] / "fence_lab"
-ANSWER_S = 30.0
-PATIENCE_S = 5.0
+REPLY_TIMEOUT_S = 30.0
+RECONNECT_S = 5.0
 """How long clients retry a lost connection. It is short because only tests restart daemons."""
 TIMING = {"device_timeout_ms": 10100}
 """The timeout of the lab's disks. All other timings are the shipped defaults."""
@@ -40,7 +40,7 @@ SLOW_RESYNC = "[resync]\nspeed_max_kib = 4096\nwindow_min_kib = 1024\nwindow_max
 """Settings under which a resync of 20 MiB lasts long enough to inject a fault."""
 
 
-class TooLongError(AssertionError):
+class WaitTimeoutError(AssertionError):
     """A wait has timed out."""
 
 
@@ -120,7 +120,7 @@ class VmCluster:
     def stop(self, name: str) -> int:
         """Send SIGTERM to the daemon, and return its exit code."""
         self.daemons[name].signal(signal.SIGTERM)
-        return self.daemons[name].wait(LIMIT_S)
+        return self.daemons[name].wait(TIMEOUT_S)
 
     def freeze(self, name: str) -> None:
         """Send SIGSTOP to the daemon. Its arrays keep running in the kernel."""
@@ -132,14 +132,14 @@ class VmCluster:
 
     def power_cut(self, name: str) -> None:
         self.lab[name].power_cut()
-        self.gone(name)
+        self.forget_node(name)
 
-    def gone(self, name: str) -> None:
+    def forget_node(self, name: str) -> None:
         """Forget the daemon and the client of a guest that has been powered off."""
         self.daemons.pop(name, None)
         self._clients.pop(name, None)
 
-    def come_back(self, *names: str) -> None:
+    def boot_and_start(self, *names: str) -> None:
         """Boot these guests in parallel, and start their daemons."""
         for name in names:
             self.lab[name].start()
@@ -147,11 +147,11 @@ class VmCluster:
             self.lab[name].wait_ready()
         self.start(*names)
 
-    def ended(self, name: str) -> bool:
+    def has_exited(self, name: str) -> bool:
         """Whether the daemon has exited or its guest is off."""
         return not self.lab[name].alive or self.daemons[name].poll() is not None
 
-    def forget(self) -> None:
+    def forget_all(self) -> None:
         """Forget all daemons and clients. Call this before or after a reset of the lab."""
         self.daemons.clear()
         self._clients.clear()
@@ -171,61 +171,65 @@ class VmCluster:
 
     # --- control requests --------------------------------------------------------------------
 
-    def proposal(self) -> str:
+    def new_proposal_id(self) -> str:
         return str(uuid.uuid4())
 
     def client(self, name: str) -> Client:
         if name not in self._clients:
             path = self.lab[name].tunnel(SOCKET_PATH)
-            self._clients[name] = Client(path, silence_s=ANSWER_S, patience_s=PATIENCE_S)
+            self._clients[name] = Client(
+                path, silence_timeout_s=REPLY_TIMEOUT_S, reconnect_timeout_s=RECONNECT_S
+            )
         return self._clients[name]
 
     def status(self, name: str) -> ClusterStatus:
-        return self.client(name).ask(Verb.STATUS, NoArgs(), ClusterStatus)
+        return self.client(name).query(Verb.STATUS, NoArgs(), ClusterStatus)
 
     def detail(self, array: str = "data", via: str = "") -> ArrayDetail:
         """Return the array's detail from the node `via`, by default the writer."""
-        return self.client(via or self.writer()).ask(Verb.DETAIL, ArrayArgs(array), ArrayDetail)
+        return self.client(via or self.writer()).query(Verb.DETAIL, ArrayArgs(array), ArrayDetail)
 
     def why(self, via: str = "") -> str:
         """Return the waits that `--why` reports on the node `via`, by default the writer."""
-        found = self.client(via or self.writer()).ask(Verb.WHY, NoArgs(), WhyData)
+        found = self.client(via or self.writer()).query(Verb.WHY, NoArgs(), WhyData)
         return "\n".join(f"{w.subject}: {w.reason} until {w.ends}" for w in found.waiting)
 
     def change(self, verb: Verb, device: str, array: str = "data", via: str = "") -> None:
         """Fail, remove, add or re-add a member. `device` is a disk's name, such as `d1`."""
-        args = MemberArgs(self.proposal(), array, f"/dev/mapper/{device}")
+        args = MemberArgs(self.new_proposal_id(), array, f"/dev/mapper/{device}")
         self.client(via or self.writer()).call(verb, args)
 
     def fence_ack(self, name: str, via: str = "") -> None:
         """Confirm manually that the node is fenced. The caller must be sure that it is off."""
-        args = NodeArgs(self.proposal(), name)
+        args = NodeArgs(self.new_proposal_id(), name)
         self.client(via or self.writer()).call(Verb.FENCE_ACK, args)
 
-    def writer(self, among: Iterable[str] = (), limit_s: float = LIMIT_S, not_: str = "") -> str:
-        """Wait until the live nodes (or `among`) agree on a leased writer other than `not_`."""
+    def writer(
+        self, among: Iterable[str] = (), limit_s: float = TIMEOUT_S, other_than: str = ""
+    ) -> str:
+        """Wait until the live nodes (or `among`) agree on a leased writer other than `other_than`."""
         wanted = list(among)
         found: list[str] = []
 
         def agreed() -> bool:
             names = wanted or [name for name in self.daemons if self.lab[name].alive]
             found[:] = [agreed_writer([self.status(name) for name in names])]
-            return found[0] not in ("", not_)
+            return found[0] not in ("", other_than)
 
-        which = f"among {wanted or 'all that live'}, not {not_ or 'nobody'}"
+        which = f"among {wanted or 'all that live'}, not {other_than or 'nobody'}"
         self.until(agreed, f"a writer {which}", limit_s)
         return found[0]
 
-    def until(self, reached: Callable[[], bool], what: str, limit_s: float = LIMIT_S) -> float:
+    def until(self, reached: Callable[[], bool], what: str, limit_s: float = TIMEOUT_S) -> float:
         """Poll until `reached` is true, and return the elapsed seconds."""
         began_s = time.monotonic()
-        while not self._quietly(reached):
+        while not self._false_if_unreachable(reached):
             if time.monotonic() > began_s + limit_s:
-                raise TooLongError(f"not within {limit_s} s: {what}\n{self.logs()}")
+                raise WaitTimeoutError(f"not within {limit_s} s: {what}\n{self.logs()}")
             time.sleep(POLL_S)
         return time.monotonic() - began_s
 
-    def _quietly(self, reached: Callable[[], bool]) -> bool:
+    def _false_if_unreachable(self, reached: Callable[[], bool]) -> bool:
         try:
             return reached()
         except RefusedError:
@@ -238,9 +242,9 @@ class VmCluster:
     def image(self, disk: str) -> Path:
         return self.lab.image(disk)
 
-    def still(self, verb: Verb, array: str = "data") -> None:
+    def set_pause(self, verb: Verb, array: str = "data") -> None:
         """Pause or resume the array's sync operations, depending on `verb`."""
-        self.client(self.writer()).call(verb, StillArgs(self.proposal(), array))
+        self.client(self.writer()).call(verb, ArrayModeArgs(self.new_proposal_id(), array))
 
     def create(
         self,
@@ -255,12 +259,12 @@ class VmCluster:
         guest = self.lab[via or self.writer()]
         paths = " ".join(f"/dev/mapper/{disk}" for disk in disks)
         line = f"mdcadm --create /dev/md/{array} --run -l{level} -n{len(disks)} {options} {paths}"
-        guest.run(line, timeout_s=LIMIT_S)
+        guest.run(line, timeout_s=TIMEOUT_S)
         if paused:
-            self.still(Verb.PAUSE, array)
+            self.set_pause(Verb.PAUSE, array)
         self.until_running(array, *self.daemons)
 
-    def until_running(self, array: str, *names: str, limit_s: float = LIMIT_S) -> None:
+    def until_running(self, array: str, *names: str, limit_s: float = TIMEOUT_S) -> None:
         """Wait until exactly these voters run the array, and each named guest has its device."""
         wanted = set(names) - self._spectators
 
@@ -272,18 +276,18 @@ class VmCluster:
 
         self.until(runs, f"{array} runs on {sorted(wanted)}", limit_s)
 
-    def until_in_sync(self, array: str = "data", limit_s: float = LIMIT_S) -> float:
+    def until_in_sync(self, array: str = "data", limit_s: float = TIMEOUT_S) -> float:
         """Wait until no sync runs or is due, and no bitmap slot is dirty. Return the seconds."""
 
         def settled() -> bool:
             now = self.detail(array)
             dirty = now.bitmap.slots_dirty if now.bitmap else 0
             states = [m.state for m in now.members]
-            return now.sync is None and not dirty and MemberWord.RECOVERING not in states
+            return now.sync is None and not dirty and MemberStateName.RECOVERING not in states
 
         return self.until(settled, f"{array} is in sync", limit_s)
 
-    def until_synced_to(self, sectors: int, array: str = "data", limit_s: float = LIMIT_S) -> int:
+    def until_synced_to(self, sectors: int, array: str = "data", limit_s: float = TIMEOUT_S) -> int:
         """Wait until the sync reaches `sectors`. Return its position, or the size if it ended."""
         found = [0]
 

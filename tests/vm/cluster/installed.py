@@ -33,7 +33,7 @@ for n in $(seq 2000); do seq $n $((n + 999)) >$1-$n; sync $1-$n .; echo $n; slee
 """
 
 
-def lab_with(size_mib, count=2):
+def installed_lab_args(size_mib, count=2):
     disks = (Disk(f"d{n}", size_mib) for n in range(1, count + 1))
     return {
         "nodes": 2,
@@ -43,7 +43,7 @@ def lab_with(size_mib, count=2):
     }
 
 
-class Hosts(VmCluster):
+class InstalledCluster(VmCluster):
     """A cluster whose daemons are run by systemd."""
 
     def __init__(self, lab, watchdog_ms=0):
@@ -107,7 +107,7 @@ class Hosts(VmCluster):
             load.progress()
         self.lab.each(lambda guest: guest.disks[disk].heal())
 
-    def cut_writer(self, *loads):
+    def power_cut_writer(self, *loads):
         """Cut the writer's power, and return the surviving guest."""
         writer = self.lab[self.writer()]
         self.each("sync -f /")
@@ -116,7 +116,7 @@ class Hosts(VmCluster):
         writer.power_cut()
         return self.other(writer)
 
-    def switch_on(self):
+    def power_on(self):
         """Power on the guests that are off. Another stack's fencing may have rebooted some."""
         self.lab.start()
         self.until_all_vote()
@@ -128,7 +128,7 @@ class Hosts(VmCluster):
 
     def shut_down(self):
         """Shut all hosts down at once. No host may be fenced, and the mirrors must be equal."""
-        self.lab.fence.mend()
+        self.lab.fence.reset()
         self.each("systemd-run sh -c 'sleep 1; systemctl poweroff'")
         self.lab.each(lambda guest: guest.wait_dead(LIMIT_S))
         assert not self.fenced()
@@ -141,10 +141,10 @@ class Hosts(VmCluster):
             assert_identical(pair)
 
     def fenced(self):
-        return {one.target for one in self.lab.fence.asked if one.action in ("off", "reboot")}
+        return {one.target for one in self.lab.fence.requests if one.action in ("off", "reboot")}
 
 
-class Files:
+class FileLoad:
     """A load that writes numbered files on a guest, and reports each file after its fsync."""
 
     _serial = itertools.count()

@@ -1,6 +1,6 @@
 """The kernel's iSCSI target in one guest, and a cluster on its LUNs that fences by reservations."""
 
-from tests.vm.cluster.harness import LIMIT_S, SLOW_RESYNC, VmCluster
+from tests.vm.cluster.harness import SLOW_RESYNC, TIMEOUT_S, VmCluster
 from tests.vm.lab import Guest, Lab
 
 IQN = "iqn.2026-01.test.lab"
@@ -49,13 +49,15 @@ class IscsiCluster(VmCluster):
         settings = f'{SLOW_RESYNC}[quorum]\ndisk = "/dev/mapper/quorum"\n'
         super().__init__(lab.without(self.target.name), settings)
         nodes = " ".join(guest.name for guest in self.lab.guests)
-        self.target.run(["sh", "-ec", EXPORT, nodes, *self.target.disks], timeout_s=LIMIT_S)
+        self.target.run(["sh", "-ec", EXPORT, nodes, *self.target.disks], timeout_s=TIMEOUT_S)
 
     def _fencing(self) -> str:
         return '[fence]\nreservations = ["/dev/mapper/d?"]\n'
 
     def log_in(self, guest: Guest) -> None:
-        guest.run(["sh", "-ec", LOG_IN, self.target.address, *self.target.disks], timeout_s=LIMIT_S)
+        guest.run(
+            ["sh", "-ec", LOG_IN, self.target.address, *self.target.disks], timeout_s=TIMEOUT_S
+        )
 
     def reconnect(self, guest: Guest) -> None:
         """Start iscsid, which restores dropped sessions and resends their commands."""

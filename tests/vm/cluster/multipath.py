@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from itertools import pairwise
 
 from tests.vm.cluster.gates import GATE_PREFIX
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.iscsi import CONFIG, IQN
 from tests.vm.lab import Guest, Lab
 
@@ -60,7 +60,7 @@ class MultipathCluster(VmCluster):
         self.target = lab.guests[-1]
         super().__init__(lab.without(self.target.name), settings)
         for disk, portals in PORTALS.items():
-            self.target.run(["sh", "-ec", EXPORT, disk, *portals], timeout_s=LIMIT_S)
+            self.target.run(["sh", "-ec", EXPORT, disk, *portals], timeout_s=TIMEOUT_S)
 
     def configure(self, guest: Guest, *, timing: Mapping[str, int] | None = None) -> None:
         super().configure(guest, timing=timing)
@@ -74,13 +74,13 @@ class MultipathCluster(VmCluster):
         guest.write_text("/etc/iscsi/iscsid.conf", ISCSID_CONF)
         guest.write_text("/etc/iscsi/initiatorname.iscsi", f"InitiatorName={IQN}:{guest.name}\n")
         modules = "iscsi_tcp sd_mod scsi_dh_alua dm_multipath dm_service_time"
-        guest.run(f"mkdir -p /run/lock/iscsi; modprobe -a {modules}", timeout_s=LIMIT_S)
+        guest.run(f"mkdir -p /run/lock/iscsi; modprobe -a {modules}", timeout_s=TIMEOUT_S)
         guest.spawn("iscsid", "exec iscsid --foreground")
         guest.spawn("multipathd", "exec multipathd -d >/run/multipathd.log 2>&1")
         discover = f"iscsiadm -m discovery -t sendtargets -p {PORTALS['d1'][0]}"
         self.until(lambda: guest.run(discover, check=False).ok, "discovery")
         guest.run(f"iscsiadm -m discovery -t sendtargets -p {PORTALS['d2'][0]}")
-        guest.run("iscsiadm -m node --login", timeout_s=LIMIT_S)
+        guest.run("iscsiadm -m node --login", timeout_s=TIMEOUT_S)
 
     def members(self, array: str = "data", via: str = "") -> dict[str, str]:
         """Return the states by multipath alias, even if the daemon uses `/dev/disk/by-id` links."""

@@ -37,7 +37,7 @@ class Ocfs2:
             timeout_s=LIMIT_S,
         )
 
-    def make(self, guest: Guest) -> range:
+    def mkfs(self, guest: Guest) -> range:
         """Create the file system, and return the array sectors that hold o2cb's heartbeats."""
         slots = len(self._lab.guests)
         guest.run(f"mkfs.ocfs2 -q -b 4K -C 4K -N {slots} -J size=4M {DEVICE}", timeout_s=LIMIT_S)

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from tests.vm.lab.boot import CHECKOUT
 
 LIMIT_S = 400
-IN_THE_LAB = {
+SUBSTITUTIONS = {
     "alpha": "node1",
     "beta": "node2",
     "10.0.0.": "10.77.0.",
@@ -17,10 +17,10 @@ IN_THE_LAB = {
     "qemu+ssh": "qemu+tcp",
 }
 """The only substitutions that the lab makes in the manual's code blocks."""
-_DIFFERS = "|".join(map(re.escape, IN_THE_LAB))
+_SUBSTITUTION_PATTERN = "|".join(map(re.escape, SUBSTITUTIONS))
 
 
-def blocks(page, heading):
+def code_blocks(page, heading):
     """Return (language, text after substitutions) for each code block under this heading."""
     (path,) = CHECKOUT.glob(page if page == "README.md" else f"docs/*/{page}")
     text = path.read_text()
@@ -29,15 +29,20 @@ def blocks(page, heading):
         if block[1]:
             inside = block[1] == heading
         elif inside:
-            found.append((block[2], re.sub(_DIFFERS, lambda word: IN_THE_LAB[word[0]], block[3])))
+            found.append(
+                (
+                    block[2],
+                    re.sub(_SUBSTITUTION_PATTERN, lambda word: SUBSTITUTIONS[word[0]], block[3]),
+                )
+            )
     assert found, f"{page} has no recipe under {heading}"
     return found
 
 
-def follow(lab, page, heading):
+def run_recipe(lab, page, heading):
     """Run the commands and write the files under this heading. Return the commands' output."""
     printed = []
-    for language, text in blocks(page, heading):
+    for language, text in code_blocks(page, heading):
         if language == "text":
             path = text.split()[1]
             for guest in lab.guests:

@@ -4,8 +4,8 @@ import time
 from typing import NamedTuple
 
 from mdcluster.control.verbs import NodeArgs, Verb
-from tests.blocks import spread
-from tests.vm.cluster.harness import LIMIT_S
+from tests.blocks import scattered_blocks
+from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.cluster.load import Load
 from tests.vm.cluster.proof import BLOCKS, Proof
 from tests.vm.cluster.sites import ATTACH, DISK_AT
@@ -22,21 +22,21 @@ HEALTHY = {"d1": "in_sync", "d2": "in_sync"}
 
 
 class Outcome(NamedTuple):
-    """`stall_s` is the survivor's longest write. `copied` is the amount written to the returning
+    """`stall_s` is the survivor's longest write. `written_fraction` is the amount written to the returning
     box as a fraction of the member's size, including the applications' writes."""
 
     stall_s: float
-    copied: float
+    written_fraction: float
 
 
 class SitesProof(Proof):
-    def _make(self, *, level=1, **_):
+    def _create_array(self, *, level=1, **_):
         """Create the array, of which the clients use a quarter. With small bitmap chunks, many
         writes are the first to their chunk."""
-        self._contents += 1
+        self._arrays_created += 1
         options = "--assume-clean --bitmap-chunk=64K"
         self.cluster.create("data", *HEALTHY, level=level, options=options)
-        self.blocks = spread(BLOCKS, self.cluster.detail().array_sectors // 32, 2, seed=1)
+        self.blocks = scattered_blocks(BLOCKS, self.cluster.detail().array_sectors // 32, 2, seed=1)
 
     def load(self):
         return Load(self.lab.guests, self.blocks, "/persist/known", pause_ms=150, fua=True)
@@ -46,11 +46,11 @@ class SitesProof(Proof):
         cluster = self.cluster
         self.lab.network.delay(*self.names, LATENCY_S, both_ways=True)
         if (writer := cluster.writer()) != name:
-            cluster.client(writer).call(Verb.TRANSFER, NodeArgs(cluster.proposal(), name))
-            cluster.writer(not_=writer)
+            cluster.client(writer).call(Verb.TRANSFER, NodeArgs(cluster.new_proposal_id(), name))
+            cluster.writer(other_than=writer)
         cluster.until_all_vote()
 
-    def until_whole(self):
+    def until_recovered(self):
         """Wait until the array has recovered on both nodes, without any administrator command."""
         cluster = self.cluster
         cluster.until_running("data", *self.names)
@@ -63,24 +63,24 @@ class SitesProof(Proof):
         cluster, lab, (loser,) = self.cluster, self.lab, self.others(winner)
         with self.load() as load:
             load.progress()
-            self.a_while(0, 3)
+            self.sleep_random(0, 3)
             if power:
                 cluster.power_cut(loser)
-                load.gone(loser)
+                load.forget_node(loser)
             else:
                 lab.network.split([winner], [loser])
             daemon = cluster.daemons.pop(loser, None)
-            stall_s = self._until_writes_go_on(load, winner)
+            stall_s = self._until_writes_resume(load, winner)
             if cluster.fencing == "watchdog":
                 assert loser in cluster.detail(via=winner).running, "it waited for late writes"
                 assert not lab[loser].alive, "the host is not reset"
-                load.gone(loser)
+                load.forget_node(loser)
             elif not power:
                 self._reconnect_fenced(load, loser, daemon)
         lab.network.heal()
         load.verify([lab.image(DISK_AT[winner])])
-        cluster.come_back(loser)
-        self.until_whole()
+        cluster.boot_and_start(loser)
+        self.until_recovered()
         assert self.verify(load)
         return Outcome(stall_s, cluster.written_sectors(loser) / cluster.detail().size_sectors)
 
@@ -89,25 +89,25 @@ class SitesProof(Proof):
         writes = load.status(loser)["writes"]
         self.lab.network.heal()
         self.cluster.until(lambda: '"event": "preempted"' in daemon.output(), "it notices")
-        load.excuse(loser)
+        load.allow_errors(loser)
         assert load.status(loser)["writes"] == writes
         self.cluster.power_cut(loser)
-        load.gone(loser)
+        load.forget_node(loser)
 
     def cut_storage_link(self, winner, *, for_s=0):
         cluster, (loser,) = self.cluster, self.others(winner)
         with self.load() as load:
             load.progress()
-            self.a_while(0, 3)
+            self.sleep_random(0, 3)
             cluster.storage_link(up=False)
-            stall_s = self._until_writes_go_on(load, winner)
+            stall_s = self._until_writes_resume(load, winner)
             writes, before = load.status(loser)["writes"], cluster.written_sectors(loser)
             load.progress(winner, writes=20)
             time.sleep(for_s)
             assert load.status(loser)["writes"] == writes, "the other side holds its I/O"
             cluster.storage_link(up=True)
             load.progress()
-            self.until_whole()
+            self.until_recovered()
             copied = cluster.written_sectors(loser) - before
         assert self.verify(load)
         return Outcome(stall_s, copied / cluster.detail().size_sectors)
@@ -128,19 +128,19 @@ class SitesProof(Proof):
         with self.load() as load:
             load.progress()
             cluster.power_cut(loser)
-            load.gone(loser)
+            load.forget_node(loser)
             restart_when("in_sync")
-            self._until_writes_go_on(load, winner)
+            self._until_writes_resume(load, winner)
             self.lab[loser].boot()
             cluster.export(self.lab[loser])
             restart_when("faulty")
             cluster.log_in(self.lab[loser])
             cluster.start(loser)
-            self.until_whole()
+            self.until_recovered()
             load.progress(winner)
         assert self.verify(load)
 
-    def avoided_by(self, name):
+    def write_mostly_disks(self, name):
         """Return the disks that md marks write-mostly on this node, and so does not read."""
         script = """
         for dev in /sys/block/md_data/md/dev-*; do
@@ -157,19 +157,19 @@ class SitesProof(Proof):
         with self.load() as load:
             load.progress()
             cluster.power_cut(loser)
-            load.gone(loser)
-            self._until_writes_go_on(load, survivor)
+            load.forget_node(loser)
+            self._until_writes_resume(load, survivor)
             term = cluster.status(survivor).term
             suspend = "dmsetup suspend --nolockfs --noflush quorum"
-            guest.run(f"{suspend}; sleep {seconds}; dmsetup resume quorum", timeout_s=LIMIT_S)
+            guest.run(f"{suspend}; sleep {seconds}; dmsetup resume quorum", timeout_s=TIMEOUT_S)
             load.progress(survivor)
             assert cluster.status(survivor).term == term
             assert cluster.events(survivor, "witness_lost")
-        cluster.come_back(loser)
-        self.until_whole()
+        cluster.boot_and_start(loser)
+        self.until_recovered()
         assert self.verify(load)
 
-    def _until_writes_go_on(self, load, winner):
+    def _until_writes_resume(self, load, winner):
         cluster, alone = self.cluster, [DISK_AT[winner]]
 
         def in_sync():

@@ -4,7 +4,7 @@ between the guests is the link between the sites. Both sites reach the quorum di
 from itertools import permutations
 
 from mdcluster.witness.initialize import initialize
-from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.iscsi import CONFIG, IQN
 
 DISK_AT = {"node1": "d1", "node2": "d2"}
@@ -59,7 +59,7 @@ dmsetup resume --noflush --nolockfs box
 """
 
 
-class Sites(VmCluster):
+class TwoSiteCluster(VmCluster):
     """`fencing` is "agent", "watchdog" or "reservations". `named` puts sites in the settings."""
 
     def __init__(self, lab, fencing="agent", *, named=False):
@@ -79,9 +79,11 @@ class Sites(VmCluster):
     def storage_link(self, *, up):
         """Cut or restore each host's route to the remote box. Other traffic is unaffected."""
         for name, other in permutations(DISK_AT):
-            self.lab[name].run(f"ip route {'del' if up else 'add'} blackhole {self._box(other)}")
+            self.lab[name].run(
+                f"ip route {'del' if up else 'add'} blackhole {self._box_address(other)}"
+            )
 
-    def _box(self, name):
+    def _box_address(self, name):
         network, _, host = self.lab[name].address.rpartition(".")
         return f"{network}.{int(host) + 100}"
 
@@ -103,7 +105,7 @@ class Sites(VmCluster):
             lambda: all(self.status(name).quorum.alive == 3 for name in DISK_AT), "three votes"
         )
 
-    def come_back(self, *names):
+    def boot_and_start(self, *names):
         for name in names:
             self.lab[name].boot()
             self.export(self.lab[name])
@@ -111,15 +113,15 @@ class Sites(VmCluster):
         self.start(*names)
 
     def export(self, guest):
-        words = DISK_AT[guest.name], self._box(guest.name)
-        guest.run(["sh", "-ec", EXPORT, *words], timeout_s=LIMIT_S)
+        words = DISK_AT[guest.name], self._box_address(guest.name)
+        guest.run(["sh", "-ec", EXPORT, *words], timeout_s=TIMEOUT_S)
 
     def log_in(self, guest):
         guest.write_text("/etc/iscsi/iscsid.conf", ISCSID_CONF)
         guest.write_text("/etc/iscsi/initiatorname.iscsi", f"InitiatorName={IQN}:{guest.name}\n")
         guest.spawn("iscsid", "exec iscsid --foreground")
         for name, disk in DISK_AT.items():
-            guest.run(["sh", "-ec", LOG_IN, disk, self._box(name)], timeout_s=LIMIT_S)
+            guest.run(["sh", "-ec", LOG_IN, disk, self._box_address(name)], timeout_s=TIMEOUT_S)
 
     def reaches(self, host, site):
         """Whether the host's session with the site's box is up. If it is down, I/O fails."""
@@ -136,4 +138,4 @@ class Sites(VmCluster):
     def outage(self, guest, seconds):
         """Make this guest's box fail every request for `seconds`."""
         sectors = guest.disks[DISK_AT[guest.name]].sectors
-        guest.run(["sh", "-ec", OUTAGE, str(seconds), str(sectors)], timeout_s=seconds + LIMIT_S)
+        guest.run(["sh", "-ec", OUTAGE, str(seconds), str(sectors)], timeout_s=seconds + TIMEOUT_S)

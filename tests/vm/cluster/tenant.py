@@ -3,11 +3,11 @@
 import time
 
 from tests.vm.cluster import iscsi
-from tests.vm.cluster.installed import Hosts, lab_with
+from tests.vm.cluster.installed import InstalledCluster, installed_lab_args
 from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.lab import Disk
 
-LAB = lab_with(48) | {"append": "systemd.journald.forward_to_console=1"}
+LAB = installed_lab_args(48) | {"append": "systemd.journald.forward_to_console=1"}
 LAB["disks"] += (Disk("d3", 1024), Disk("d4", 1024))
 LUNS = tuple(f"d{n}" for n in range(1, 9))
 ISCSI_LAB = LAB | {
@@ -70,7 +70,7 @@ WantedBy=mdclusterd.service
 """
 
 
-class Tenant(Hosts):
+class Tenant(InstalledCluster):
     def install(self):
         super().install()
         self.peer, self.host = self.lab.guests

@@ -4,13 +4,13 @@ import os
 
 import pytest
 
-from mdcluster.md.kernel import sentinel
+from mdcluster.md.kernel import poll_thread
 
 if "LAB_GUEST" not in os.environ:
     collect_ignore_glob = ["test_*.py"]
 
 
 @pytest.fixture(autouse=True)
-def only_notifications(monkeypatch):
+def no_periodic_poll(monkeypatch):
     """Disable the periodic poll of all arrays, which would hide a missing notification."""
-    monkeypatch.setattr(sentinel, "ARRAYS_PER_ROUND", 0)
+    monkeypatch.setattr(poll_thread, "ARRAYS_PER_ROUND", 0)

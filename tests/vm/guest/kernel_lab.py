@@ -14,34 +14,35 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from mdcluster.core.model import DeviceId, Doubt
+from mdcluster.core.model.changes import FailureKind
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.driver import KernelDriver
-from mdcluster.md.kernel.failure import GatePolicy
-from mdcluster.md.kernel.gates import Gates
-from mdcluster.metadata.slot import bits_of
-from tests.unit.md.port_lab import PortLab
-from tests.unit.md.port_suite import (
+from mdcluster.md.kernel.error_gates.gates import ErrorGates
+from mdcluster.md.kernel.error_gates.state import GatePolicy
+from mdcluster.metadata.bitmap_slot import strip_header
+from tests.unit.md.driver_lab import DriverLab
+from tests.unit.md.driver_suite import (
     ARRAY,
     DATA_OFFSET_SECTORS,
-    PATIENCE_S,
     SECTOR,
     SIZE_SECTORS,
     SLOT_SECTORS,
+    TIMEOUT_S,
 )
 
 T = TypeVar("T")
 DISKS = 9
-BAD = "/dev/mapper/bad"
+ERROR_DEVICE = "/dev/mapper/bad"
 SLOT_BYTES = 4096
 DISK_SECTORS = DATA_OFFSET_SECTORS + SIZE_SECTORS
-PORT_POLICY = None if os.environ.get("ERROR_GATE") == "off" else GatePolicy(0, queue=False)
+DEFAULT_GATE_POLICY = None if os.environ.get("ERROR_GATE") == "off" else GatePolicy(0, queue=False)
 """The shared driver tests expect failures at once, and I/O errors from a failing last copy."""
 
 
-def sh(*words: str, given: str | None = None) -> str:
-    """Run a command with `given` as its stdin, assert that it succeeds, and return its stdout."""
-    done = subprocess.run(words, input=given, capture_output=True, text=True, check=False)
+def sh(*words: str, stdin: str | None = None) -> str:
+    """Run a command with `stdin` as its stdin, assert that it succeeds, and return its stdout."""
+    done = subprocess.run(words, input=stdin, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{' '.join(words)}: {done.stderr}"
     return done.stdout.strip()
 
@@ -54,23 +55,23 @@ class Disks:
         self.notes = folder / "notes"
         self._broken: set[int] = set()
         self._loops: dict[int, str] = {}
-        self.others: dict[int, str] = {}
+        self.substitutes: dict[int, str] = {}
         """Paths of substitute disks by disk number. `clear` removes the substitutions."""
         sh("modprobe", "-a", "loop", "dm-delay")
-        sh("dmsetup", "create", "bad", given=f"0 {sectors} error")
+        sh("dmsetup", "create", "bad", stdin=f"0 {sectors} error")
         for number in range(count):
             image = folder / f"disk{number}"
             with image.open("wb") as file:
                 file.truncate(sectors * SECTOR)
             self._loops[number] = sh("losetup", "--find", "--show", str(image))
-            sh("dmsetup", "create", self.name(number), given=self._table(number, "linear"))
+            sh("dmsetup", "create", self.name(number), stdin=self._table(number, "linear"))
         sh("dmsetup", "mknodes")
 
     def name(self, number: int) -> str:
         return f"d{number}"
 
     def path(self, number: int) -> str:
-        return self.others.get(number) or f"/dev/mapper/{self.name(number)}"
+        return self.substitutes.get(number) or f"/dev/mapper/{self.name(number)}"
 
     def image(self, number: int) -> Path:
         return self._folder / f"disk{number}"
@@ -85,17 +86,20 @@ class Disks:
         rest = self._sectors - data
         lines = [f"0 {data} linear {loop} 0"]
         if kind == "dead":
-            lines = [f"0 {self._sectors} delay {BAD} 0 0"]
+            lines = [f"0 {self._sectors} delay {ERROR_DEVICE} 0 0"]
         elif kind == "bad_writes":
-            lines.append(f"{data} {rest} delay {loop} {data} 0 {BAD} 0 0")
+            lines.append(f"{data} {rest} delay {loop} {data} 0 {ERROR_DEVICE} 0 0")
         elif kind == "bad_data":  # Flushes still work, because each bitmap write includes a flush.
             well = f"{loop} {data} 0"
-            lines.append(f"{data} {rest} delay {well} {BAD} 0 0 {well}")
+            lines.append(f"{data} {rest} delay {well} {ERROR_DEVICE} 0 0 {well}")
         elif kind == "bad_reads":
-            lines.append(f"{data} {rest} delay {BAD} 0 0 {loop} {data} 0")
+            lines.append(f"{data} {rest} delay {ERROR_DEVICE} 0 0 {loop} {data} 0")
         elif kind == "bad_slot":
             lo, hi = SLOT_SECTORS[1:]
-            lines = [f"0 {lo} linear {loop} 0", f"{lo} {hi - lo} delay {BAD} 0 0 {loop} {lo} 0"]
+            lines = [
+                f"0 {lo} linear {loop} 0",
+                f"{lo} {hi - lo} delay {ERROR_DEVICE} 0 0 {loop} {lo} 0",
+            ]
             lines.append(f"{hi} {self._sectors - hi} linear {loop} {hi}")
         else:
             lines.append(f"{data} {rest} linear {loop} {data}")
@@ -106,27 +110,27 @@ class Disks:
         name = self.name(number)
         self._broken.add(number)
         sh("dmsetup", "suspend", "--noflush", "--nolockfs", name)
-        sh("dmsetup", "load", name, given=self._table(number, kind))
+        sh("dmsetup", "load", name, stdin=self._table(number, kind))
         sh("dmsetup", "resume", name)
 
     def hang(self, number: int) -> None:
-        """Make writes to the disk's data area hang until `give_up`, and then fail."""
+        """Make writes to the disk's data area hang until `fail_hung_writes`, and then fail."""
         sh("dmsetup", "suspend", "--noflush", "--nolockfs", "bad")
         self.set(number, "bad_data")
 
-    def give_up(self) -> None:
+    def fail_hung_writes(self) -> None:
         """Fail the hung writes, as the kernel does when a disk times out."""
         sh("dmsetup", "resume", "bad")
 
     def heal(self) -> None:
-        self.give_up()
+        self.fail_hung_writes()
         for number in sorted(self._broken):
             self.set(number, "linear")
         self._broken.clear()
 
     def clear(self) -> None:
         """Zero all images. The disks must be closed, so that no page cache keeps old data."""
-        self.others.clear()
+        self.substitutes.clear()
         for number in self._loops:
             with self.image(number).open("r+b") as file:
                 file.write(bytes(self._sectors * SECTOR))
@@ -145,7 +149,7 @@ class ScsiDisk:
     def __init__(self, sectors: int = DISK_SECTORS) -> None:
         sh("modprobe", "sd_mod")
         sh("modprobe", "scsi_debug", f"dev_size_mb={sectors * SECTOR // 2**20 + 1}")
-        found, end_s = list[Path](), time.monotonic() + PATIENCE_S
+        found, end_s = list[Path](), time.monotonic() + TIMEOUT_S
         while not found:
             assert time.monotonic() < end_s
             found = [*Path("/sys/bus/pseudo/drivers/scsi_debug").glob("adapter*/host*/*/*/block/*")]
@@ -175,37 +179,37 @@ class ScsiDisk:
         sh("modprobe", "--remove", "scsi_debug")
 
 
-class KernelLab(PortLab[KernelDriver]):
+class KernelLab(DriverLab[KernelDriver]):
     """The lab of the shared driver tests, with a `KernelDriver` on `disks`."""
 
-    holds_wait_for_failures = True
+    suspend_waits_for_failures = True
 
-    def __init__(self, disks: Disks, policy: GatePolicy | None = PORT_POLICY) -> None:
+    def __init__(self, disks: Disks, policy: GatePolicy | None = DEFAULT_GATE_POLICY) -> None:
         """A `policy` of None disables error gates."""
         super().__init__()
-        self.policy, self.gated = policy, policy is not None
+        self.policy, self.has_error_gates = policy, policy is not None
         self.disks = disks
         self._unblocking = set()
         self.driver = self.new_driver()
         self.driver.listen(self)
-        self._users = ThreadPoolExecutor(64)  # Each blocked write occupies a thread.
+        self._io_threads = ThreadPoolExecutor(64)  # Each blocked write occupies a thread.
 
     def new_driver(self, hold_deadline_ms: int = 60_000) -> KernelDriver:
         """Return a driver as a new daemon would create it, before it has inherited any array."""
         return KernelDriver(
             self.check_gate,
             write_deadline_ms=60_000,
-            hold_deadline_ms=hold_deadline_ms,
+            suspend_deadline_ms=hold_deadline_ms,
             notes_dir=self.disks.notes,
-            gates=self.policy and Gates(self.policy),
+            gates=self.policy and ErrorGates(self.policy),
         )
 
-    def member_failed(self, array, device, why, doubt=Doubt.NONE):
+    def member_failed(self, array, device, why, doubt=FailureKind.NONE):
         """Behind an error gate, a last copy's errors arrive one by one. The test unblocks the first
         error, and this method unblocks the later errors as the core would."""
         running = self.driver._arrays.get(ARRAY)
         member = running and running.array.table.members.get(device)
-        if self.gated and member and member.unblocks and not member.failed:
+        if self.has_error_gates and member and member.unblock_count and not member.failed:
             self._unblocking.add(asyncio.create_task(self._unblock_again(device)))
         super().member_failed(array, device, why, doubt)
 
@@ -219,7 +223,7 @@ class KernelLab(PortLab[KernelDriver]):
         await self._in_thread(self._write, offset_bytes, data)
 
     async def _in_thread(self, call: Callable[..., T], *args: Any) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._users, call, *args)
+        return await asyncio.get_running_loop().run_in_executor(self._io_threads, call, *args)
 
     def _write(self, offset_bytes: int, data: bytes) -> None:
         with mmap.mmap(-1, len(data)) as buffer:
@@ -251,7 +255,7 @@ class KernelLab(PortLab[KernelDriver]):
 
     def slot_of(self, device: DeviceId, slot: int = 0) -> bytes:
         found = self._get(device, SLOT_SECTORS[slot] * SECTOR, SLOT_BYTES)
-        return bits_of(found).ljust(SLOT_BYTES, b"\0")
+        return strip_header(found).ljust(SLOT_BYTES, b"\0")
 
     def break_writes(self, device: DeviceId) -> None:
         self.disks.set(_number(device), "bad_writes")
@@ -270,13 +274,13 @@ class KernelLab(PortLab[KernelDriver]):
         self.disks.heal()
         await asyncio.gather(*self._unblocking)
         if ARRAY in self.driver.arrays():
-            await self._release_all()
-            await asyncio.wait_for(self.driver.stop(ARRAY, force=True), PATIENCE_S)
+            await self._unblock_all()
+            await asyncio.wait_for(self.driver.stop(ARRAY, force=True), TIMEOUT_S)
         await self.driver.close()
-        self._users.shutdown()
+        self._io_threads.shutdown()
         self.disks.clear()
 
-    async def _release_all(self) -> None:
+    async def _unblock_all(self) -> None:
         await self.driver.stop_sync(ARRAY)
         for member in self.driver.status(ARRAY).members:
             if member.blocked or member.unacknowledged_errors:

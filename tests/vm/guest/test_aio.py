@@ -9,16 +9,16 @@ import uuid
 
 import pytest
 
-from mdcluster.core.model import Life
-from mdcluster.fence.process import look
+from mdcluster.core.model.ids import Incarnation
+from mdcluster.fence.process import confirm_by_lock
 from mdcluster.fence.provider import Confirmed
 from mdcluster.md import aio
-from mdcluster.md.buffers import aligned
-from mdcluster.md.member_io import IoSettings, LateWrites, MemberIo
-from tests.unit.md.port_suite import DATA_OFFSET_SECTORS, PATIENCE_S
+from mdcluster.md.buffers import as_aligned
+from mdcluster.md.member_io import IoSettings, MemberIo, TimedOutWrites
+from tests.unit.md.driver_suite import DATA_OFFSET_SECTORS, TIMEOUT_S
 from tests.vm.guest.kernel_lab import Disks
 
-LIFE = Life(str(uuid.UUID(int=1)), "boot")
+INCARNATION = Incarnation(str(uuid.UUID(int=1)), "boot")
 WRITER = f"""
 import os, sys
 from pathlib import Path
@@ -26,7 +26,7 @@ from mdcluster.core.model import Life
 from mdcluster.fence.process import ProcessLock
 from mdcluster.md import aio
 from mdcluster.md.buffers import aligned
-lock = ProcessLock.hold(Path(sys.argv[1]), {LIFE!r})
+lock = ProcessLock.hold(Path(sys.argv[1]), {INCARNATION!r})
 fd, data = os.open(sys.argv[2], os.O_RDWR | os.O_DIRECT), aligned(b"x" * 4096)
 transfers = [aio.Transfer(fd, True, at, data) for at in (0, {DATA_OFFSET_SECTORS * 512})]
 for _ in aio.Context().run(transfers):
@@ -51,16 +51,16 @@ def test_a_killed_daemon_counts_as_gone_only_when_its_writes_have_ended(disks, t
         assert writer.stdout.readline()  # The first write has completed, and the second hangs.
         writer.kill()
         time.sleep(2)
-        early = look(tmp_path, LIFE)
-        disks.give_up()
-        writer.wait(PATIENCE_S)
+        early = confirm_by_lock(tmp_path, INCARNATION)
+        disks.fail_hung_writes()
+        writer.wait(TIMEOUT_S)
     assert not isinstance(early, Confirmed)
-    assert isinstance(look(tmp_path, LIFE), Confirmed)
+    assert isinstance(confirm_by_lock(tmp_path, INCARNATION), Confirmed)
 
 
 async def test_an_error_fails_only_its_own_request(disks, monkeypatch):
     disks.set(0, "bad_data")
-    settings = IoSettings(10_000, LateWrites(), None, lambda: True)
+    settings = IoSettings(10_000, TimedOutWrites(), None, lambda: True)
     member = await MemberIo.open(disks.path(0), settings, read_only=False)
     results, run = [], aio.Context.run
 
@@ -70,7 +70,7 @@ async def test_an_error_fails_only_its_own_request(disks, monkeypatch):
             yield found
 
     monkeypatch.setattr(aio.Context, "run", recorded)
-    data, places = aligned(b"x" * 4096), (0, DATA_OFFSET_SECTORS) * 100
+    data, places = as_aligned(b"x" * 4096), (0, DATA_OFFSET_SECTORS) * 100
     writes = [member.start_write(at, data).future for at in places]
     errors = await asyncio.gather(*writes, return_exceptions=True)
     await member.close()

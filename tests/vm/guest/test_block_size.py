@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model import MemberState
-from tests.unit.md.port_suite import ARRAY, SLOT_SECTORS, array
+from mdcluster.core.model.array import MemberState
+from tests.unit.md.driver_suite import ARRAY, SLOT_SECTORS, array
 from tests.vm.guest.kernel_lab import DISK_SECTORS, Disks, KernelLab, sh
 
 

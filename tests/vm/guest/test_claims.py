@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.md.driver import DriverError
-from mdcluster.md.member_io import IoSettings, LateWrites, MemberIo
+from mdcluster.md.member_io import IoSettings, MemberIo, TimedOutWrites
 from tests.vm.guest.kernel_lab import Disks
 
 
@@ -21,25 +21,25 @@ def disk(tmp_path: Path) -> Iterator[str]:
 
 
 async def opened(path: str, *, alone: bool) -> MemberIo:
-    settings = IoSettings(10_000, LateWrites(), None, lambda: alone)
+    settings = IoSettings(10_000, TimedOutWrites(), None, lambda: alone)
     return await MemberIo.open(path, settings, read_only=False)
 
 
-def claim(path: str) -> None:
+def open_exclusively(path: str) -> None:
     """Open the device exclusively, as mkfs, mount and mdadm do, and close it again."""
     os.close(os.open(path, os.O_RDONLY | os.O_EXCL))
 
 
-async def test_a_member_in_use_is_claimed(disk: str) -> None:
-    claim(disk)
+async def test_a_member_in_use_is_locked_exclusively(disk: str) -> None:
+    open_exclusively(disk)
     member = await opened(disk, alone=True)
     with pytest.raises(OSError, match="busy"):
-        claim(disk)
+        open_exclusively(disk)
     await member.close()
-    claim(disk)
+    open_exclusively(disk)
 
 
-async def test_what_somebody_else_has_claimed_is_not_used(disk: str) -> None:
+async def test_a_device_locked_by_another_process_is_refused(disk: str) -> None:
     held = os.open(disk, os.O_RDONLY | os.O_EXCL)
     with pytest.raises(DriverError, match="mounted, or in use by an array"):
         await opened(disk, alone=True)

@@ -9,30 +9,30 @@ from unittest.mock import Mock
 
 import pytest
 
-from mdcluster.core.model import MemberState, SyncKind
+from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.failure import GatePolicy
-from mdcluster.md.kernel.gate_device import GateDevice
-from mdcluster.md.kernel.selftest_bench import BLOCK, write
-from mdcluster.members.look import candidates
-from tests.unit.md.port_suite import (
+from mdcluster.md.kernel.error_gates.device import GateDevice
+from mdcluster.md.kernel.error_gates.state import GatePolicy
+from mdcluster.md.kernel.selftest_fixtures import BLOCK, write
+from mdcluster.members.discovery.device_scan import candidate_paths
+from tests.unit.md.driver_suite import (
     ARRAY,
     DATA_OFFSET_SECTORS,
     SIZE_SECTORS,
     array,
+    fail_and_remove,
     member,
-    out_of_use,
-    until,
+    wait_until,
 )
 from tests.vm.guest.kernel_lab import Disks, KernelLab, ScsiDisk, sh
 
 DATA = b"x" * BLOCK
 OLD = b"o" * BLOCK
 RETRY_S = 2
-LOOK_S = 1.0
+OBSERVE_S = 1.0
 """How long a test waits to confirm that something does not happen."""
-PATIENT_S = 8
-PATIENT = pytest.mark.parametrize("lab", [PATIENT_S], indirect=True, ids=["patient"])
+LONG_RETRY_S = 8
+LONG_RETRY = pytest.mark.parametrize("lab", [LONG_RETRY_S], indirect=True, ids=["patient"])
 """A longer retry time, for outages that must end within that time even on a slow guest."""
 LEVELS = pytest.mark.parametrize("level", [1, 10])
 
@@ -73,7 +73,7 @@ def faulty_in_md():
     return sum("faulty" in p.read_text() for p in Path("/sys/block/md_data/md").glob("dev-*/state"))
 
 
-def without(state, number):
+def with_member_failed(state, number):
     failed = replace(state.members[number], state=MemberState.FAULTY)
     return replace(state, members=(*state.members[:number], failed, *state.members[number + 1 :]))
 
@@ -84,14 +84,14 @@ async def started(lab, state):
     return state
 
 
-async def waiting(call, wait_s=LOOK_S):
+async def assert_blocks(call, wait_s=OBSERVE_S):
     task = asyncio.create_task(call)
     await asyncio.wait([task], timeout=wait_s)
     assert not task.done()
     return task
 
 
-async def released(lab, number):
+async def unblock_member(lab, number):
     device = member(number).device
     await lab.driver.release_gates(ARRAY, [device])
     await lab.driver.unblock(ARRAY, device)
@@ -107,55 +107,55 @@ async def daemon_down(lab, state):
     lab.driver.listen(lab)
 
 
-async def resumed(lab):
+async def resume_writes(lab):
     await lab.driver.stop_sync(ARRAY)
     await lab.driver.activate(ARRAY)
     await lab.driver.hold(ARRAY, 0, 0)
 
 
-@PATIENT
+@LONG_RETRY
 @LEVELS
 async def test_a_short_outage_fails_nothing(lab, level):
     await started(lab, array(level))
     lab.disks.set(1, "dead")
-    writing = await waiting(lab.write(0, DATA), 0.3)
+    writing = await assert_blocks(lab.write(0, DATA), 0.3)
     lab.disks.heal()
     await writing
-    await until(lambda: not lab.driver.unreachable())
+    await wait_until(lambda: not lab.driver.unreachable())
     assert not lab.failures() and not faulty_in_md()
     assert lab.data_of(member(1).device)[:BLOCK] == DATA
 
 
-@PATIENT
+@LONG_RETRY
 async def test_an_outage_of_all_members_fails_none_and_parks_its_io(lab):
     """Even the member that returns last must not be failed."""
     await started(lab, array())
     for number in (0, 1):
         lab.disks.set(number, "dead")
-    writing = await waiting(lab.write(0, DATA), PATIENT_S + LOOK_S)
+    writing = await assert_blocks(lab.write(0, DATA), LONG_RETRY_S + OBSERVE_S)
     assert sh("dmsetup", "info", "-c", "--noheadings", "-o", "suspended").count("Suspended") == 2
     assert len(lab.driver.unreachable()) == 2
     lab.disks.set(0, "linear")
-    await asyncio.sleep(LOOK_S)
+    await asyncio.sleep(OBSERVE_S)
     lab.disks.set(1, "linear")
     await writing
-    await until(lambda: not lab.driver.unreachable())
+    await wait_until(lambda: not lab.driver.unreachable())
     assert not lab.failures() and not faulty_in_md()
 
 
 @pytest.mark.parametrize(("level", "disks", "number"), [(1, 2, 1), (10, 4, 3)])
-async def test_md_sees_nothing_of_a_failure_before_its_release(lab, level, disks, number):
+async def test_md_sees_no_failure_until_writes_are_unblocked(lab, level, disks, number):
     state = await started(lab, array(level, disks=disks))
     offset = 65536 * (level == 10)
     lab.disks.set(number, "dead")
-    writing = await waiting(lab.write(offset, DATA))
-    await lab.failure_of(member(number).device)
-    lab.driver.committed(without(state, number))
+    writing = await assert_blocks(lab.write(offset, DATA))
+    await lab.wait_for_failure(member(number).device)
+    lab.driver.committed(with_member_failed(state, number))
     await lab.driver.fail(ARRAY, member(number).device)
     lab.disks.heal()
-    await asyncio.sleep(LOOK_S)
+    await asyncio.sleep(OBSERVE_S)
     assert not writing.done() and not faulty_in_md()
-    await released(lab, number)
+    await unblock_member(lab, number)
     await writing
     assert await lab.read(offset, BLOCK) == DATA
     assert DATA not in lab.data_of(member(number).device)
@@ -163,16 +163,16 @@ async def test_md_sees_nothing_of_a_failure_before_its_release(lab, level, disks
 
 async def test_a_commit_ends_reads_of_a_healthy_member_before_it_is_applied(lab):
     state = await started(lab, array())
-    lab.driver.committed(without(state, 0))
+    lab.driver.committed(with_member_failed(state, 0))
     lab.put(member(1).device, 0, DATA)  # Another host writes after it has dropped member 0.
     reading = asyncio.create_task(lab.read(0, BLOCK))
-    await asyncio.sleep(LOOK_S)
+    await asyncio.sleep(OBSERVE_S)
     await lab.driver.fail(ARRAY, member(0).device)
-    await released(lab, 0)
+    await unblock_member(lab, 0)
     assert await reading == DATA
 
 
-async def test_a_held_read_does_not_cost_the_spare(lab):
+async def test_a_queued_read_does_not_fail_the_spare(lab):
     """raid1 would repair the failed read by writing to the spare, which would cost the spare."""
     await started(lab, array())
     failing, spare = member(1).device, member(2, MemberState.RECOVERING, role=1)
@@ -181,8 +181,8 @@ async def test_a_held_read_does_not_cost_the_spare(lab):
     await lab.driver.add(ARRAY, member(2, MemberState.SPARE, role=-1), lab.path(spare.device))
     await lab.driver.fail(ARRAY, failing)
     await lab.driver.add(ARRAY, spare, lab.path(spare.device))
-    reading = await waiting(lab.read(0, BLOCK))
-    await released(lab, 1)
+    reading = await assert_blocks(lab.read(0, BLOCK))
+    await unblock_member(lab, 1)
     assert await reading == OLD
     assert lab.data_of(spare.device)[:BLOCK] != OLD
     await lab.write(0, DATA)
@@ -192,9 +192,9 @@ async def test_a_held_read_does_not_cost_the_spare(lab):
 @LEVELS
 async def test_the_last_copy_is_waited_for(lab, level):
     await started(lab, array(level))
-    await out_of_use(lab, member(0).device)
+    await fail_and_remove(lab, member(0).device)
     lab.disks.set(1, "dead")
-    writing = await waiting(lab.write(1 << 19, DATA), 2 * RETRY_S)
+    writing = await assert_blocks(lab.write(1 << 19, DATA), 2 * RETRY_S)
     lab.disks.heal()
     await writing
     assert not lab.failures()
@@ -205,11 +205,11 @@ async def test_a_member_that_became_the_last_copy_is_waited_for(lab):
     state = await started(lab, array())
     lab.disks.set(1, "dead")
     writing = asyncio.create_task(lab.write(0, DATA))
-    await lab.failure_of(member(1).device)
-    lab.driver.committed(without(state, 0))
+    await lab.wait_for_failure(member(1).device)
+    lab.driver.committed(with_member_failed(state, 0))
     await lab.driver.fail(ARRAY, member(0).device)
-    await released(lab, 0)
-    await released(lab, 1)
+    await unblock_member(lab, 0)
+    await unblock_member(lab, 1)
     await asyncio.sleep(RETRY_S)
     assert not writing.done(), "only the failed member has it"
     lab.disks.heal()
@@ -219,7 +219,7 @@ async def test_a_member_that_became_the_last_copy_is_waited_for(lab):
 
 async def test_a_last_copy_that_answers_passes_its_errors_on(lab):
     await started(lab, array())
-    await out_of_use(lab, member(0).device)
+    await fail_and_remove(lab, member(0).device)
     lab.disks.set(1, "bad_reads")
     with pytest.raises(OSError):
         await lab.read(0, BLOCK)
@@ -232,12 +232,12 @@ async def test_a_last_copy_that_answers_passes_its_errors_on(lab):
 async def test_an_unreachable_last_copy_can_give_errors_instead(bench):
     lab = KernelLab(bench, GatePolicy(500, queue=False))
     await started(lab, array())
-    await out_of_use(lab, member(0).device)
+    await fail_and_remove(lab, member(0).device)
     lab.disks.set(1, "dead")
     with pytest.raises(OSError):
         await lab.read(BLOCK, BLOCK)
     lab.disks.heal()
-    await until(lambda: "queue_if_no_path" in sh("dmsetup", "table"))
+    await wait_until(lambda: "queue_if_no_path" in sh("dmsetup", "table"))
     assert await lab.read(0, BLOCK) == OLD
     await lab.close()
 
@@ -245,7 +245,10 @@ async def test_an_unreachable_last_copy_can_give_errors_instead(bench):
 async def test_a_node_without_a_lease_neither_reads_nor_writes(lab):
     await started(lab, array())
     await lab.driver.hold_all(ARRAY, True)
-    reading, writing = await waiting(lab.read(0, BLOCK)), await waiting(lab.write(BLOCK, DATA))
+    reading, writing = (
+        await assert_blocks(lab.read(0, BLOCK)),
+        await assert_blocks(lab.write(BLOCK, DATA)),
+    )
     await lab.driver.hold_all(ARRAY, False)
     assert await reading == OLD
     await writing
@@ -254,24 +257,24 @@ async def test_a_node_without_a_lease_neither_reads_nor_writes(lab):
 
 
 @pytest.mark.parametrize("outcome", ["returns", "failed"])
-async def test_a_gate_closes_without_a_daemon_and_the_next_one_goes_on(lab, outcome):
+async def test_a_gate_closes_without_a_daemon_and_the_next_daemon_takes_over(lab, outcome):
     state = await started(lab, array())
     async with daemon_down(lab, state):
         lab.disks.set(1, "dead")
-        writing = await waiting(asyncio.to_thread(write, "/dev/md_data", 1 << 19, DATA))
+        writing = await assert_blocks(asyncio.to_thread(write, "/dev/md_data", 1 << 19, DATA))
         lab.disks.heal()
         lab.new_driver = lambda: KernelLab.new_driver(lab, hold_deadline_ms=1000)
-    await asyncio.sleep(LOOK_S)
+    await asyncio.sleep(OBSERVE_S)
     assert not writing.done(), "only a commit tells whether the member may be used"
     if outcome == "failed":
-        lab.driver.committed(without(state, 1))
+        lab.driver.committed(with_member_failed(state, 1))
         await lab.driver.hasten(ARRAY, [member(1).device], free=True)
         await lab.driver.stop_sync(ARRAY)
         await lab.driver.fail(ARRAY, member(1).device)
-        await released(lab, 1)
+        await unblock_member(lab, 1)
     else:
         lab.driver.committed(state)
-    await resumed(lab)
+    await resume_writes(lab)
     await writing
     assert (DATA in lab.data_of(member(1).device)) == (outcome == "returns")
 
@@ -287,7 +290,7 @@ async def test_a_running_array_gets_its_gates_without_a_resync(lab, level, disks
         lab.policy = policy
     writing = asyncio.create_task(lab.write(0, DATA))
     lab.driver.committed(state)
-    await resumed(lab)
+    await resume_writes(lab)
     await writing
     assert gated_members() == disks
     assert all(m.in_sync for m in lab.driver.status(ARRAY).members) and not lab.failures()
@@ -302,10 +305,10 @@ async def test_no_write_misses_a_member_that_is_slow_to_get_its_gate(lab, monkey
         lab.policy = policy
     await lab.driver.hold(ARRAY, 0, 0)
     with monkeypatch.context() as broken:
-        broken.setattr(GateDevice, "arm", Mock(side_effect=DriverError("no memory")))
+        broken.setattr(GateDevice, "load_table", Mock(side_effect=DriverError("no memory")))
         activating = asyncio.create_task(lab.driver.activate(ARRAY))
-        await until(lambda: GateDevice.arm.call_count > 1)
-        writing = await waiting(lab.write(0, DATA))
+        await wait_until(lambda: GateDevice.load_table.call_count > 1)
+        writing = await assert_blocks(lab.write(0, DATA))
     await asyncio.gather(activating, writing)
     assert gated_members() == 2
     assert all(lab.data_of(member(n).device).startswith(DATA) for n in (0, 1))
@@ -317,12 +320,12 @@ async def test_an_array_that_is_left_in_an_outage_needs_no_reboot(lab, level):
     user = os.open("/dev/md_data", os.O_RDONLY)
     lab.disks.set(1, "dead")
     half_done = asyncio.create_task(lab.write(0, DATA))
-    await lab.failure_of(member(1).device)
-    stopping = await waiting(lab.driver.stop(ARRAY, force=True))
+    await lab.wait_for_failure(member(1).device)
+    stopping = await assert_blocks(lab.driver.stop(ARRAY, force=True))
     assert not half_done.done()
     lab.disks.heal()
     await half_done
-    if not lab.driver._arrays[ARRAY].array.stays_broken:
+    if not lab.driver._arrays[ARRAY].array.keeps_broken_flag:
         with pytest.raises(OSError):
             while True:  # Writes that succeed before I/O is cut off must reach both members.
                 await asyncio.to_thread(write, "/dev/md_data", BLOCK, DATA)
@@ -338,7 +341,7 @@ async def test_an_unused_array_stops_over_a_dead_member(lab):
     await lab.driver.stop(ARRAY)
 
 
-@PATIENT
+@LONG_RETRY
 @LEVELS
 async def test_a_resync_waits_out_an_outage(lab, level):
     await started(lab, array(level))
@@ -346,7 +349,7 @@ async def test_a_resync_waits_out_an_outage(lab, level):
     await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
     await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
     lab.disks.set(1, "dead")
-    copying = await waiting(lab.driver.limit_sync(ARRAY, SIZE_SECTORS), 0.3)
+    copying = await assert_blocks(lab.driver.limit_sync(ARRAY, SIZE_SECTORS), 0.3)
     lab.disks.heal()
     await copying
     assert lab.data_of(member(0).device) == lab.data_of(member(1).device)
@@ -355,17 +358,17 @@ async def test_a_resync_waits_out_an_outage(lab, level):
 @pytest.mark.parametrize("chunks", ["clean", "dirty"])
 async def test_write_protection_passes_the_gate(scsi, lab, chunks):
     """This is limit 1 of `docs/reference/KERNEL.md`. md still blocks failed data writes."""
-    lab.disks.others[1] = scsi.path
+    lab.disks.substitutes[1] = scsi.path
     await started(lab, array())
     if chunks == "dirty":
         await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
     Path("/sys/module/scsi_debug/parameters/wp").write_text("1")
     writes = [asyncio.create_task(lab.write(n << 16, DATA)) for n in range(1, 17)]
-    await lab.failure_of(member(1).device)
-    early, _ = await asyncio.wait(writes, timeout=LOOK_S)
+    await lab.wait_for_failure(member(1).device)
+    early, _ = await asyncio.wait(writes, timeout=OBSERVE_S)
     print(f"figure: write protection, {chunks} chunks: {len(early)} of 16 acknowledged early")
     await lab.driver.fail(ARRAY, member(1).device)
-    await released(lab, 1)
+    await unblock_member(lab, 1)
     await asyncio.gather(*writes)
     assert chunks == "clean" or not early
 
@@ -373,7 +376,7 @@ async def test_write_protection_passes_the_gate(scsi, lab, chunks):
 @pytest.mark.parametrize(("level", "disks", "number"), [(1, 2, 0), (10, 4, 2)])
 async def test_a_medium_error_on_a_read_passes_the_gate(scsi, lab, level, disks, number):
     """md waits for a slow write before it fails the member, and later writes queue (limit 1)."""
-    lab.disks.others[number] = scsi.path
+    lab.disks.substitutes[number] = scsi.path
     await started(lab, array(level, disks=disks))
     await lab.driver.pin_reads(ARRAY, True)
     await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
@@ -385,13 +388,13 @@ async def test_a_medium_error_on_a_read_passes_the_gate(scsi, lab, level, disks,
     pending.append(asyncio.create_task(lab.write(first + BLOCK, OLD)))
     await asyncio.sleep(0.45)
     writes = {n: asyncio.create_task(lab.write(first + n * BLOCK, DATA)) for n in range(2, 10)}
-    await lab.failure_of(member(number).device)
+    await lab.wait_for_failure(member(number).device)
     done, _ = await asyncio.wait(writes.values(), timeout=2)
     held = scsi.read(DATA_OFFSET_SECTORS * 512 + 2 * BLOCK, 8 * BLOCK)
     early = [n for n in writes if writes[n] in done and not held.startswith(DATA, (n - 2) * BLOCK)]
     print(f"figure: medium error on a read, raid{level}: {len(early)} of 8 acknowledged early")
     await lab.driver.fail(ARRAY, member(number).device)
-    await released(lab, number)
+    await unblock_member(lab, number)
     await asyncio.gather(*pending, *writes.values())
     assert await lab.read(first + 2 * BLOCK, 8 * BLOCK) == 8 * DATA
     assert level == 10 or not early
@@ -400,7 +403,7 @@ async def test_a_medium_error_on_a_read_passes_the_gate(scsi, lab, level, disks,
 async def test_a_disk_with_a_device_handler_gets_a_gate(scsi, lab):
     sh("modprobe", "scsi_dh_hp_sw")
     Path(f"/sys/block/{Path(scsi.path).name}/device/dh_state").write_text("hp_sw")
-    lab.disks.others[1] = scsi.path
+    lab.disks.substitutes[1] = scsi.path
     await started(lab, array())
     assert gated_members() == 2 and len(gate_names()) == 5
 
@@ -408,7 +411,7 @@ async def test_a_disk_with_a_device_handler_gets_a_gate(scsi, lab):
 async def test_scans_find_the_members_and_not_their_gates(lab):
     sh("mkswap", lab.disks.path(0))
     await started(lab, array())
-    found = {os.path.realpath(path) for path in candidates(["partitions", "/dev/dm-*"])}
+    found = {os.path.realpath(path) for path in candidate_paths(["partitions", "/dev/dm-*"])}
     gate_paths = {f"/dev/{p.name}" for p in Path("/sys/block").glob("dm-*") if gate_names(p.name)}
     assert len(gate_paths) == 4 and not found & gate_paths
     assert {os.stat(lab.disks.path(n)).st_rdev for n in (0, 1)} <= {

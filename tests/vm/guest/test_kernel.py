@@ -11,43 +11,44 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model import ArrayState, BitmapMode, DeviceId, MemberState, SyncKind
+from mdcluster.core.model.array import ArrayState, BitmapMode, MemberState, SyncKind
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.driver import ArrayBusyError, DriverError
-from mdcluster.md.kernel.selftest_bench import BLOCK, write
-from mdcluster.md.kernel.state import kernel_version
-from mdcluster.workers import AccessLateError
-from tests.unit.md.port_absent import AbsentMemberSuite
-from tests.unit.md.port_no_bitmap import (
-    NoBitmapSuite,
-    assert_failed_write_ends_recovery,
-    no_bitmap,
-    refused_write,
-)
-from tests.unit.md.port_suite import (
+from mdcluster.md.kernel.device.array_device import kernel_version
+from mdcluster.md.kernel.selftest_fixtures import BLOCK, write
+from mdcluster.workers import IoTimeoutError
+from tests.unit.md.absent_member_suite import AbsentMemberSuite
+from tests.unit.md.driver_suite import (
     ARRAY,
-    PATIENCE_S,
     SECTOR,
     SIZE_SECTORS,
     SLOT_SECTORS,
-    PortSuite,
+    TIMEOUT_S,
+    DriverSuite,
     array,
     device,
+    fail_and_remove,
     member,
-    out_of_use,
-    until,
+    wait_until,
 )
-from tests.unit.md.port_walk import WalkSuite
+from tests.unit.md.no_bitmap_suite import (
+    NoBitmapSuite,
+    assert_failed_write_ends_recovery,
+    no_bitmap,
+    start_failing_write,
+)
+from tests.unit.md.walk_suite import WalkSuite
 from tests.vm.guest.kernel_lab import Disks, KernelLab, ScsiDisk, sh
 
-CALLED_0 = replace(array(), name="0")
+ARRAY_NAMED_0 = replace(array(), name="0")
 CHUNK_BYTES = array(level=10).chunk_sectors * SECTOR
 DATA = b"x" * BLOCK
 MULTIPATH = "/dev/mapper/mp"
-OWN = "/dev/mapper/d8"
+HOST_DISK = "/dev/mapper/d8"
 """A disk for the host's own array. No cluster array in these tests uses it."""
 
 
-async def taken_over(lab: KernelLab, state: ArrayState, device: str) -> None:
+async def inherit_with_new_driver(lab: KernelLab, state: ArrayState, device: str) -> None:
     """Let a new daemon's driver inherit the array, and check that its kernel name is `device`."""
     await lab.driver.close()
     lab.driver = lab.new_driver()
@@ -56,45 +57,47 @@ async def taken_over(lab: KernelLab, state: ArrayState, device: str) -> None:
     assert lab.driver.status(ARRAY).device == device
 
 
-async def in_flight(lab: KernelLab, offset_bytes: int) -> list[asyncio.Task[None]]:
+async def start_hanging_writes(lab: KernelLab, offset_bytes: int) -> list[asyncio.Task[None]]:
     """Start 8 writes to a disk that hangs, and wait until all are in flight."""
     writes = [asyncio.create_task(lab.write(offset_bytes + BLOCK * n, DATA)) for n in range(8)]
-    await until(lambda: lab.driver.status(ARRAY).writes_in_flight >= len(writes))
+    await wait_until(lambda: lab.driver.status(ARRAY).writes_in_flight >= len(writes))
     return writes
 
 
-async def failing_as_a_hold_is_moved(
-    lab: KernelLab, behind: int = 0
+async def fail_writes_during_suspend(
+    lab: KernelLab, offset_bytes: int = 0
 ) -> tuple[asyncio.Task[None], list[asyncio.Task[None]]]:
     """Fail 8 writes on member 1 while a move of the suspended range waits. Return their tasks."""
     lab.disks.hang(1)
-    writes = await in_flight(lab, behind)
+    writes = await start_hanging_writes(lab, offset_bytes)
     hold = asyncio.create_task(lab.driver.hold(ARRAY, 1024, 2048))
-    await until(lambda: is_in("mddev_suspend"))
-    lab.disks.give_up()
+    await wait_until(lambda: is_in_kernel_function("mddev_suspend"))
+    lab.disks.fail_hung_writes()
     return hold, writes
 
 
-async def failed_everywhere(
+async def run_with_failure_applied(
     lab: KernelLab, broken: DeviceId, step: Coroutine[None, None, None]
 ) -> None:
     """Run `step` as if all other nodes had applied the failure of `broken`. The core then calls
     `hasten` repeatedly, even after a call has missed its deadline."""
     done = asyncio.create_task(step)
     while not done.done():
-        with suppress(AccessLateError):
+        with suppress(IoTimeoutError):
             await lab.driver.hasten(ARRAY, [broken], free=True)
         await asyncio.wait([done], timeout=0.01)
     done.result()
 
 
-async def failing_as_it_copies(lab: KernelLab, number: int) -> list[asyncio.Task[None]]:
+async def fail_writes_during_sync(lab: KernelLab, number: int) -> list[asyncio.Task[None]]:
     """Start 8 writes, and fail them on member `number` once the sync is waiting for them."""
     lab.disks.hang(number)
-    writes = await in_flight(lab, CHUNK_BYTES)  # In a 4-disk raid10, chunk 1 is on disks 2 and 3.
+    writes = await start_hanging_writes(
+        lab, CHUNK_BYTES
+    )  # In a 4-disk raid10, chunk 1 is on disks 2 and 3.
     step = asyncio.create_task(lab.driver.limit_sync(ARRAY, SIZE_SECTORS // 2))
-    await until(lambda: is_in("_sync_request", "/proc/[0-9]*/stack"))
-    lab.disks.give_up()
+    await wait_until(lambda: is_in_kernel_function("_sync_request", "/proc/[0-9]*/stack"))
+    lab.disks.fail_hung_writes()
     with pytest.raises(DriverError, match="pending"):
         await step
     return writes
@@ -107,7 +110,7 @@ def attach(path: str) -> None:
     Path("/sys/block/md_data/md/new_dev").write_text(name)
 
 
-def is_in(function: str, stacks: str = "/proc/self/task/*/stack") -> bool:
+def is_in_kernel_function(function: str, stacks: str = "/proc/self/task/*/stack") -> bool:
     """Whether any kernel stack that matches the glob `stacks` contains `function`."""
     for stack in glob.iglob(stacks):
         with suppress(OSError):  # The thread has exited.
@@ -145,21 +148,21 @@ def multipath(scsi: ScsiDisk) -> Iterator[ScsiDisk]:
     path = f"round-robin 0 1 1 {scsi.path} 1"
     sectors = sh("blockdev", "--getsz", scsi.path)
     table = f"0 {sectors} multipath 1 queue_if_no_path 0 1 1 {path}"
-    sh("dmsetup", "create", Path(MULTIPATH).name, given=table)
+    sh("dmsetup", "create", Path(MULTIPATH).name, stdin=table)
     sh("dmsetup", "mknodes")
     yield scsi
     sh("dmsetup", "remove", "--retry", Path(MULTIPATH).name)
 
 
-class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
+class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     """All shared driver tests, plus the tests that need a real block device."""
 
     @pytest.mark.parametrize("level", [1, 10])
-    async def test_a_recovery_ends_if_it_took_a_write_that_failed_before(self, lab, level):
+    async def test_a_repeated_write_failure_ends_a_recovery(self, lab, level):
         """md already lists the block as bad, so it adds no entry for the second failure."""
         await lab.start(no_bitmap(level))
-        await out_of_use(lab, device(1))
-        write = await refused_write(lab, device(0))
+        await fail_and_remove(lab, device(1))
+        write = await start_failing_write(lab, device(0))
         await lab.driver.unblock(ARRAY, device(0))
         await lab.driver.activate(ARRAY)
         with pytest.raises(OSError):
@@ -167,9 +170,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         lab.heal(device(0))
         await assert_failed_write_ends_recovery(lab)
 
-    async def test_who_only_looks_at_it_does_not_keep_it_from_being_stopped(
-        self, lab: KernelLab
-    ) -> None:
+    async def test_a_brief_open_does_not_prevent_a_stop(self, lab: KernelLab) -> None:
         """udev briefly opens an array after a program that wrote to it closes it, as in umount."""
         await lab.start(array())
         path = lab.driver.device_path(ARRAY)
@@ -183,37 +184,37 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     @pytest.mark.parametrize("level", [1, 10])
     async def test_a_disk_is_pulled(self, scsi: ScsiDisk, lab: KernelLab, level: int) -> None:
         """md keeps the vanished member until it is removed, and a daemon may start meanwhile."""
-        lab.disks.others[1] = scsi.path
+        lab.disks.substitutes[1] = scsi.path
         state = array(level=level)
         await lab.start(state)
         await lab.write(0, DATA)
         scsi.pull()
         write = asyncio.create_task(lab.write(0, DATA))
         broken = state.members[1].device
-        assert await lab.failure_of(broken)
-        await failed_everywhere(lab, broken, lab.driver.fail(ARRAY, broken))
+        assert await lab.wait_for_failure(broken)
+        await run_with_failure_applied(lab, broken, lab.driver.fail(ARRAY, broken))
         await lab.driver.unblock(ARRAY, broken)
         await lab.driver.activate(ARRAY)
         await write
-        await taken_over(lab, state, "md_data")
+        await inherit_with_new_driver(lab, state, "md_data")
         await lab.driver.activate(ARRAY)
         await lab.driver.hold(ARRAY, 0, 0)
         await lab.write(0, DATA)
         await lab.driver.remove(ARRAY, broken)
         assert len(lab.driver.status(ARRAY).members) == 1
 
-    async def test_a_hold_waits_for_a_disk_that_has_no_path(
+    async def test_a_suspend_waits_for_a_disk_without_a_path(
         self, multipath: ScsiDisk, lab: KernelLab
     ) -> None:
         """Requests that multipath queues do not count as in flight, yet md is not hung."""
-        lab.disks.others[1] = MULTIPATH
+        lab.disks.substitutes[1] = MULTIPATH
         await lab.driver.close()
         driver = lab.driver = lab.new_driver(hold_deadline_ms=1_000)
         driver.listen(lab)
         await lab.start(array())
         sh("dmsetup", "message", MULTIPATH, "0", f"fail_path {multipath.path}")
         write = asyncio.create_task(lab.write(0, DATA))
-        await until(lambda: driver._arrays[ARRAY].array.dir.is_accessed)
+        await wait_until(lambda: driver._arrays[ARRAY].array.dir.has_io_in_flight)
         hold = asyncio.create_task(driver.hold(ARRAY, 1024, 2048))
         await asyncio.sleep(5)
         assert not hold.done()
@@ -224,7 +225,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_disk_whose_accesses_are_not_counted_is_resynced(
         self, scsi: ScsiDisk, lab: KernelLab
     ) -> None:
-        lab.disks.others[1] = scsi.path
+        lab.disks.substitutes[1] = scsi.path
         Path(f"/sys/block/{Path(scsi.path).name}/queue/iostats").write_text("0")
         await lab.start(array())
         await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
@@ -233,14 +234,14 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
 
     async def test_a_spare_is_pulled(self, scsi: ScsiDisk, lab: KernelLab) -> None:
         """md never accesses a spare, so the driver itself must notice the removal."""
-        lab.disks.others[2] = scsi.path
+        lab.disks.substitutes[2] = scsi.path
         await lab.start(array())
         spare = member(2, MemberState.SPARE, role=-1)
         await lab.driver.add(ARRAY, spare, scsi.path)
         scsi.pull()
-        assert await lab.failure_of(spare.device) == "the device is gone"
+        assert await lab.wait_for_failure(spare.device) == "the device is gone"
         await lab.write(0, DATA)
-        await out_of_use(lab, spare.device)
+        await fail_and_remove(lab, spare.device)
         assert len(lab.driver.status(ARRAY).members) == 2
 
     async def test_a_spare_that_mdadm_has_added_by_itself_is_taken_over(
@@ -255,14 +256,12 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.driver.remove(ARRAY, spare.device)
         assert len(lab.driver.status(ARRAY).members) == 2
 
-    async def test_a_new_daemon_leaves_a_spare_alone_that_nobody_noted(
-        self, lab: KernelLab
-    ) -> None:
+    async def test_a_new_daemon_ignores_an_unrecorded_spare(self, lab: KernelLab) -> None:
         """The previous daemon was killed while attaching the spare, or mdadm attached it."""
         await lab.start(array())
         spare = member(2, MemberState.SPARE, role=-1)
         attach(lab.path(spare.device))
-        await taken_over(lab, array(), "md_data")
+        await inherit_with_new_driver(lab, array(), "md_data")
         assert len(lab.driver.status(ARRAY).members) == 2
         await lab.driver.hold_all(ARRAY, False)
         await lab.driver.hold(ARRAY, 0, 0)
@@ -270,13 +269,13 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.driver.add(ARRAY, spare, lab.path(spare.device))
 
     @pytest.mark.parametrize("kind", [SyncKind.RESYNC, SyncKind.CHECK])
-    async def test_what_mdadm_has_attached_gets_no_role(
+    async def test_a_disk_attached_by_mdadm_gets_no_role(
         self, lab: KernelLab, kind: SyncKind
     ) -> None:
         """At the next sync, md would give a vacant role to the foreign spare. The spare has no data
         offset, so the recovery would overwrite its superblock."""
         await lab.start(array(disks=3))
-        await out_of_use(lab, member(1).device)
+        await fail_and_remove(lab, member(1).device)
         stranger = member(5).device
         attach(lab.path(stranger))
         await lab.driver.start_sync(ARRAY, kind, 0)
@@ -286,9 +285,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         assert not any(lab.image(stranger).read_bytes())
         assert len(list(Path("/sys/block/md_data/md").glob("dev-*"))) == 2
 
-    async def test_what_a_killed_daemon_had_not_started_is_in_nobodys_way(
-        self, lab: KernelLab
-    ) -> None:
+    async def test_a_half_assembled_array_does_not_block_a_new_daemon(self, lab: KernelLab) -> None:
         await lab.assemble(array())
         await lab.driver.close()
         lab.driver = lab.new_driver()
@@ -297,7 +294,9 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         assert lab.driver.status(ARRAY).device == "md_data"
 
     @pytest.mark.skipif(kernel_version() < (6, 18), reason="the bitmap is there before it runs")
-    async def test_what_runs_without_its_bitmap_yet_is_started_anew(self, lab: KernelLab) -> None:
+    async def test_an_array_left_running_before_its_bitmap_is_restarted(
+        self, lab: KernelLab
+    ) -> None:
         await lab.assemble(array())
         Path("/sys/block/md_data/md/array_state").write_text("active")
         await lab.driver.close()
@@ -306,7 +305,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.start(array())
         await lab.write(0, b"a" * BLOCK)
 
-    async def test_whoever_writes_while_it_starts_waits(self, lab: KernelLab) -> None:
+    async def test_writes_during_the_start_wait_for_activation(self, lab: KernelLab) -> None:
         """udev can trigger a mount this early. The driver must still finish setting md up."""
 
         def write_soon() -> None:
@@ -337,7 +336,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
             assert step.position_sectors == step.next_dirty_sectors == hi
             assert step.planned_sectors == step.copied_sectors > 0
             end = (hi + 1024) * SECTOR
-            await until(lambda end=end: lab.data_of(second) == wanted[:end] + before[end:])
+            await wait_until(lambda end=end: lab.data_of(second) == wanted[:end] + before[end:])
 
         # The driver ignores a lead that reaches the end, where md would finish unobserved.
         step = await lab.driver.slide_sync(ARRAY, 3072, SIZE_SECTORS)
@@ -359,7 +358,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
         for word in ("idle", "repair"):
             action.write_text(word)
-            await until(lambda: action.read_text() == "frozen\n")
+            await wait_until(lambda: action.read_text() == "frozen\n")
             await asyncio.sleep(0.5)
         assert lab.data_of(second) == before
 
@@ -387,16 +386,16 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         md = Path("/sys/block/md_data/md")
         (md / "sync_action").chmod(0o644)
         (md / "sync_action").write_text("frozen")
-        await until(lambda: (md / "array_state").read_text() == "write-pending\n")
+        await wait_until(lambda: (md / "array_state").read_text() == "write-pending\n")
         writing = asyncio.create_task(asyncio.to_thread(write, "/dev/md_data", 0, b"b" * BLOCK))
-        await until(lambda: is_in("md_write_start"))
-        await taken_over(lab, array(level=level), "md_data")
+        await wait_until(lambda: is_in_kernel_function("md_write_start"))
+        await inherit_with_new_driver(lab, array(level=level), "md_data")
         with pytest.raises(DriverError, match="wait until the array is activated"):
             await lab.driver.hold(ARRAY, 1024, 2048)
         assert not writing.done()
         await lab.driver.activate(ARRAY)
         await writing
-        await until(lambda: lab.driver.status(ARRAY).suspend_hi_sectors == 2048)
+        await wait_until(lambda: lab.driver.status(ARRAY).suspend_hi_sectors == 2048)
         assert lab.driver.status(ARRAY).suspend_lo_sectors == 1024
 
     @pytest.mark.parametrize("level", [1, 10])
@@ -409,9 +408,9 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.write(0, DATA)
         await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
         await lab.driver.limit_sync(ARRAY, 1024)
-        await taken_over(lab, array(level=level), "md_data")
+        await inherit_with_new_driver(lab, array(level=level), "md_data")
         writing = asyncio.create_task(asyncio.to_thread(write, "/dev/md_data", 0, b"b" * BLOCK))
-        await until(lambda: is_in("md_handle_request"))
+        await wait_until(lambda: is_in_kernel_function("md_handle_request"))
         spare = member(2, MemberState.SPARE, role=-1)
         await lab.driver.add(ARRAY, spare, lab.path(spare.device))
         assert not writing.done()
@@ -424,12 +423,12 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     ) -> None:
         """md first goes write-pending, and holds its lock until the driver activates the array."""
         await lab.start(array())
-        await taken_over(lab, array(), "md_data")
-        async with asyncio.timeout(PATIENCE_S):
+        await inherit_with_new_driver(lab, array(), "md_data")
+        async with asyncio.timeout(TIMEOUT_S):
             await lab.driver.set_raid_disks(ARRAY, 3)
         assert lab.driver.status(ARRAY).raid_disks == 3
 
-    async def test_a_new_daemon_finds_the_shape_that_md_has(self, lab: KernelLab) -> None:
+    async def test_a_new_daemon_reads_the_geometry_from_md(self, lab: KernelLab) -> None:
         """The previous daemon may have stored the latest commit without applying it."""
         await lab.start(array())
         await lab.driver.close()
@@ -439,16 +438,16 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         lab.driver.listen(lab)
         status = lab.driver.status(ARRAY)
         assert status.raid_disks == 2
-        assert (status.size_sectors, status.shown_sectors) == (SIZE_SECTORS, SIZE_SECTORS)
+        assert (status.size_sectors, status.visible_sectors) == (SIZE_SECTORS, SIZE_SECTORS)
 
-    async def test_no_bitmap_is_found_by_a_new_daemon(self, lab):
+    async def test_a_new_daemon_detects_whether_a_pending_bitmap_exists(self, lab):
         """The daemon may die before or after it has added the bitmap."""
         pending = replace(array(), bitmap=BitmapMode.PENDING)
         await lab.start(no_bitmap())
-        await taken_over(lab, pending, "md_data")
-        assert not lab.driver.status(ARRAY).bitmap
+        await inherit_with_new_driver(lab, pending, "md_data")
+        assert not lab.driver.status(ARRAY).has_bitmap
         await lab.driver.set_bitmap(ARRAY, SLOT_SECTORS[0])
-        await taken_over(lab, pending, "md_data")
+        await inherit_with_new_driver(lab, pending, "md_data")
         await lab.driver.set_bits(ARRAY, 0, 8)
         assert lab.slot_of(member(0).device)[0] & 1
 
@@ -471,11 +470,11 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         driver, broken = lab.driver, member(3).device
         await lab.start(array(level=10, disks=4))
         await driver.start_sync(ARRAY, SyncKind.CHECK, 0)
-        writes = await failing_as_it_copies(lab, 3)
-        await lab.failure_of(broken)
+        writes = await fail_writes_during_sync(lab, 3)
+        await lab.wait_for_failure(broken)
         if by_md:
             sh("sh", "-c", "echo faulty > /sys/block/md_data/md/rd3/state")
-        await failed_everywhere(lab, broken, driver.fail(ARRAY, broken))
+        await run_with_failure_applied(lab, broken, driver.fail(ARRAY, broken))
         await driver.stop_sync(ARRAY)
         await driver.unblock(ARRAY, broken)
         await driver.activate(ARRAY)
@@ -483,30 +482,30 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         assert await lab.read(CHUNK_BYTES, 8 * BLOCK) == 8 * DATA
 
     async def test_an_array_called_0_is_md0(self, lab: KernelLab) -> None:
-        await lab.start(CALLED_0)
+        await lab.start(ARRAY_NAMED_0)
         assert lab.driver.status(ARRAY).device == "md0"
         assert lab.driver.device_path(ARRAY) == os.path.realpath("/dev/md/0") == "/dev/md0"
         await lab.write(0, DATA)
-        await taken_over(lab, CALLED_0, "md0")
+        await inherit_with_new_driver(lab, ARRAY_NAMED_0, "md0")
         await lab.driver.stop(ARRAY)
         assert not os.path.lexists("/dev/md/0") and not any(lab.disks.notes.iterdir())
-        await until(lambda: not os.path.exists("/sys/block/md0"))
-        await lab.start(CALLED_0)
+        await wait_until(lambda: not os.path.exists("/sys/block/md0"))
+        await lab.start(ARRAY_NAMED_0)
         assert lab.driver.status(ARRAY).device == "md0"
         assert await lab.read(0, BLOCK) == DATA
 
-    async def test_md0_of_the_host_stays_its_own(self, lab: KernelLab) -> None:
-        sh("mdadm", "--build", "/dev/md0", "--level=1", "--raid-devices=2", OWN, "missing")
+    async def test_the_hosts_own_md0_is_left_alone(self, lab: KernelLab) -> None:
+        sh("mdadm", "--build", "/dev/md0", "--level=1", "--raid-devices=2", HOST_DISK, "missing")
         before = sh("mdadm", "--detail", "/dev/md0")
-        await lab.start(CALLED_0)
+        await lab.start(ARRAY_NAMED_0)
         assert lab.driver.device_path(ARRAY) == os.path.realpath("/dev/md/0") == "/dev/md_0"
         assert sh("mdadm", "--detail", "/dev/md0") == before
         sh("mdadm", "--stop", "/dev/md0")
-        await taken_over(lab, CALLED_0, "md_0")
+        await inherit_with_new_driver(lab, ARRAY_NAMED_0, "md_0")
         await lab.driver.stop(ARRAY)
         assert not os.path.lexists("/dev/md/0")
 
-    async def test_a_spectator_is_shown_less_at_once_and_more_when_it_starts_anew(
+    async def test_a_spectator_shrinks_at_once_but_cannot_grow_while_running(
         self, lab: KernelLab
     ) -> None:
         """md keeps the component size with which a read-only array was started."""
@@ -517,18 +516,16 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         ):
             await lab.driver.set_size(ARRAY, size, size)
             status = lab.driver.status(ARRAY)
-            assert (status.size_sectors, status.shown_sectors) == (SIZE_SECTORS, shown)
+            assert (status.size_sectors, status.visible_sectors) == (SIZE_SECTORS, shown)
             assert len(await lab.read(0, 2 * SIZE_SECTORS * 512)) == shown * 512
 
     @pytest.mark.parametrize("level", [1, 10])
-    async def test_a_write_that_fails_while_a_hold_is_moved(
-        self, lab: KernelLab, level: int
-    ) -> None:
+    async def test_a_write_fails_during_a_suspend(self, lab: KernelLab, level: int) -> None:
         """Before Linux 6.7, raid10 waits for the write under the lock needed to unblock it."""
         await lab.start(array(level=level))
         broken = member(1).device
-        hold, writes = await failing_as_a_hold_is_moved(lab)
-        await lab.failure_of(broken)
+        hold, writes = await fail_writes_during_suspend(lab)
+        await lab.wait_for_failure(broken)
         fail = asyncio.create_task(lab.driver.fail(ARRAY, broken))
         await lab.driver.hasten(ARRAY, [broken], free=True)
         await fail
@@ -540,35 +537,35 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         assert (status.suspend_lo_sectors, status.suspend_hi_sectors) == (1024, 2048)
         assert await lab.read(0, 8 * BLOCK) == 8 * DATA
 
-    async def test_a_move_under_mds_lock_keeps_its_turn_past_the_deadline(self, lab):
+    async def test_a_suspend_under_mds_lock_keeps_its_turn_past_the_deadline(self, lab):
         """Since Linux 6.7, moving a suspended range holds no lock, so nodes need not take turns."""
         await lab.driver.close()
         driver = lab.driver = lab.new_driver(hold_deadline_ms=1_000)
         driver.listen(lab)
         await lab.start(array(level=10))
         broken = member(1).device
-        hold, writes = await failing_as_a_hold_is_moved(lab)
-        await lab.failure_of(broken)
+        hold, writes = await fail_writes_during_suspend(lab)
+        await lab.wait_for_failure(broken)
         await asyncio.wait([hold], timeout=4)
         kept_turn = not hold.done()
-        await failed_everywhere(lab, broken, driver.fail(ARRAY, broken))
+        await run_with_failure_applied(lab, broken, driver.fail(ARRAY, broken))
         await driver.unblock(ARRAY, broken)
         await driver.activate(ARRAY)
         await asyncio.gather(*writes)
         await asyncio.gather(hold, return_exceptions=True)
-        assert kept_turn == (driver.serial_holds or lab.gated)
+        assert kept_turn == (driver.serial_holds or lab.has_error_gates)
         assert await lab.read(0, 8 * BLOCK) == 8 * DATA
 
     @pytest.mark.parametrize("level", [1, 10])
-    async def test_the_last_good_member_refuses_writes_while_a_hold_is_moved(
+    async def test_the_last_good_member_fails_writes_during_a_suspend(
         self, lab: KernelLab, level: int
     ) -> None:
         """No commit fails the last member, so `unblock` alone must let the waiting move finish."""
         await lab.start(array(level=level))
-        await out_of_use(lab, member(0).device)
+        await fail_and_remove(lab, member(0).device)
         last = member(1).device
-        hold, writes = await failing_as_a_hold_is_moved(lab)
-        await lab.failure_of(last)
+        hold, writes = await fail_writes_during_suspend(lab)
+        await lab.wait_for_failure(last)
         await lab.driver.unblock(ARRAY, last)
         await lab.driver.activate(ARRAY)
         await hold
@@ -585,7 +582,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.write(0, b"a" * BLOCK)
         lab.break_writes(last)
         write = asyncio.create_task(lab.write(0, DATA))
-        await lab.failure_of(last)
+        await lab.wait_for_failure(last)
         await lab.driver.fail(ARRAY, mirror)
         await lab.driver.unblock(ARRAY, mirror)
         with suppress(DriverError):
@@ -594,7 +591,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         lab.heal(last)
         await lab.driver.unblock(ARRAY, last)
         await lab.driver.activate(ARRAY)
-        await asyncio.wait_for(write, PATIENCE_S)
+        await asyncio.wait_for(write, TIMEOUT_S)
         assert lab.data_of(last)[:BLOCK] == DATA
 
     @pytest.mark.parametrize("level", [1, 10])
@@ -605,28 +602,28 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         lab.break_writes(mirror)
         lab.break_writes(last)
         write = asyncio.create_task(lab.write(0, b"b" * BLOCK))
-        await lab.failure_of(mirror)
-        await lab.failure_of(last)
-        await until(lambda: lab.driver.status(ARRAY).thread_idle)
+        await lab.wait_for_failure(mirror)
+        await lab.wait_for_failure(last)
+        await wait_until(lambda: lab.driver.status(ARRAY).thread_idle)
         await lab.driver.fail(ARRAY, mirror)
         await lab.driver.unblock(ARRAY, mirror)
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while not write.done():  # An error gate delays the last copy's error.
                 await lab.driver.unblock(ARRAY, last)
                 await lab.driver.activate(ARRAY)
                 await asyncio.wait([write], timeout=0.5)
         assert isinstance(write.exception(), OSError)
 
-    async def test_a_member_that_stays_gets_what_it_refused_while_a_hold_is_moved(
+    async def test_a_needed_member_gets_the_writes_it_failed_during_a_suspend(
         self, lab: KernelLab
     ) -> None:
         """In a degraded 3-disk raid10, neither remaining member can be failed. md counts a write to
         both as successful if only one of them has it."""
         await lab.start(array(level=10, disks=3))
-        await out_of_use(lab, member(0).device)
+        await fail_and_remove(lab, member(0).device)
         last, behind = member(1).device, 2 * CHUNK_BYTES  # Chunk 2 is on members 1 and 2.
-        hold, writes = await failing_as_a_hold_is_moved(lab, behind)
-        await lab.failure_of(last)
+        hold, writes = await fail_writes_during_suspend(lab, behind)
+        await lab.wait_for_failure(last)
         lab.disks.heal()
         await lab.driver.unblock(ARRAY, last)
         await lab.driver.activate(ARRAY)
@@ -635,7 +632,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
             assert 8 * DATA in lab.data_of(member(number).device)
 
     @pytest.mark.parametrize("level", [1, 10])
-    async def test_a_member_that_hangs_is_not_waited_for_when_all_end_its_use(
+    async def test_failing_a_hung_member_does_not_wait_for_its_io(
         self, lab: KernelLab, level: int
     ) -> None:
         """Only the writes that were already in flight to the hung member wait for it."""
@@ -643,17 +640,17 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         hung = member(1).device
         lab.disks.hang(1)
         write = asyncio.create_task(lab.write(0, DATA))
-        await until(lambda: lab.driver.status(ARRAY).writes_in_flight > 0)
+        await wait_until(lambda: lab.driver.status(ARRAY).writes_in_flight > 0)
         fail = asyncio.create_task(lab.driver.fail(ARRAY, hung))
-        await until(lambda: lab.driver.status(ARRAY).members[1].blocked)
-        assert lab.gated or not fail.done()
+        await wait_until(lambda: lab.driver.status(ARRAY).members[1].blocked)
+        assert lab.has_error_gates or not fail.done()
         await lab.driver.hasten(ARRAY, [hung], free=False)
         await fail
         await lab.driver.unblock(ARRAY, hung)
         await lab.driver.activate(ARRAY)
         await lab.write(SIZE_SECTORS * SECTOR // 2, b"y" * 4096)
         assert not write.done()
-        lab.disks.give_up()
+        lab.disks.fail_hung_writes()
         await write
         assert await lab.read(0, BLOCK) == DATA
 
@@ -664,13 +661,13 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         """md trusts the recovered member at once, but other nodes do so only after a commit."""
         last, fresh = member(1).device, member(2, MemberState.RECOVERING, role=0)
         await lab.start(array(level=level))
-        await out_of_use(lab, member(0).device)
+        await fail_and_remove(lab, member(0).device)
         await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
         await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         lab.break_writes(last)
         write = asyncio.create_task(lab.write(0, DATA))
-        await lab.failure_of(last)
+        await lab.wait_for_failure(last)
         lab.heal(last)
         await lab.driver.unblock(ARRAY, last)
         await lab.driver.activate(ARRAY)
@@ -698,17 +695,19 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
             await driver.unblock(ARRAY, old)
             await driver.activate(ARRAY)
         elif what != "pin_reads":
-            await out_of_use(lab, old)
+            await fail_and_remove(lab, old)
             await driver.add(ARRAY, fresh, lab.path(fresh.device))
         lab.disks.hang(3)
-        writes = await in_flight(lab, CHUNK_BYTES)  # In the raid10, chunk 1 is on disks 2 and 3.
+        writes = await start_hanging_writes(
+            lab, CHUNK_BYTES
+        )  # In the raid10, chunk 1 is on disks 2 and 3.
         change = asyncio.ensure_future(changes[what]())
-        await until(lambda: change.done() or is_in("mddev_suspend"))
-        lab.disks.give_up()
-        await lab.failure_of(broken)
+        await wait_until(lambda: change.done() or is_in_kernel_function("mddev_suspend"))
+        lab.disks.fail_hung_writes()
+        await lab.wait_for_failure(broken)
         stop = asyncio.create_task(driver.stop_sync(ARRAY))  # The core does this on any failure.
         await asyncio.sleep(0)
-        await failed_everywhere(lab, broken, driver.fail(ARRAY, broken))
+        await run_with_failure_applied(lab, broken, driver.fail(ARRAY, broken))
         await driver.unblock(ARRAY, broken)
         await driver.activate(ARRAY)
         await asyncio.gather(stop, *writes)
@@ -733,9 +732,9 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         driver, broken = lab.driver, member(3).device
         await lab.start(array(level=level, disks=4))
         await driver.start_sync(ARRAY, SyncKind.CHECK, 0)
-        writes = await failing_as_it_copies(lab, 3)
-        await lab.failure_of(broken)
-        await failed_everywhere(lab, broken, driver.stop_sync(ARRAY))
+        writes = await fail_writes_during_sync(lab, 3)
+        await lab.wait_for_failure(broken)
+        await run_with_failure_applied(lab, broken, driver.stop_sync(ARRAY))
         await driver.fail(ARRAY, broken)
         await driver.unblock(ARRAY, broken)
         await driver.activate(ARRAY)
@@ -744,7 +743,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
 
     @pytest.mark.parametrize("level", [1, 10])
     @pytest.mark.parametrize("copies", [True, False])
-    async def test_a_new_daemon_takes_over_what_waits_for_a_dying_disk(
+    async def test_a_new_daemon_inherits_writes_that_hang_on_a_dying_disk(
         self, lab: KernelLab, level: int, *, copies: bool
     ) -> None:
         """The new daemon must report the failure early, so that other nodes drop the disk."""
@@ -752,25 +751,25 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.start(state)
         if copies:
             await lab.driver.start_sync(ARRAY, SyncKind.CHECK, 0)
-            writes = await failing_as_it_copies(lab, 3)
+            writes = await fail_writes_during_sync(lab, 3)
         else:
             lab.disks.hang(3)
-            writes = await in_flight(lab, CHUNK_BYTES)
+            writes = await start_hanging_writes(lab, CHUNK_BYTES)
         await lab.driver.close()
         driver = lab.driver = lab.new_driver(hold_deadline_ms=2_000)
         assert await driver.inherit([state]) == (ARRAY,)
         driver.listen(lab)
         driver.committed(state)
-        lab.disks.give_up()
-        await lab.failure_of(broken)
-        await failed_everywhere(lab, broken, driver.stop_sync(ARRAY))
+        lab.disks.fail_hung_writes()
+        await lab.wait_for_failure(broken)
+        await run_with_failure_applied(lab, broken, driver.stop_sync(ARRAY))
         await driver.fail(ARRAY, broken)
         await driver.unblock(ARRAY, broken)
         await driver.activate(ARRAY)
         await asyncio.gather(*writes)
         assert await lab.read(CHUNK_BYTES, 8 * BLOCK) == 8 * DATA
 
-    async def test_a_close_drops_what_other_nodes_may_change(self, lab):
+    async def test_a_close_drops_the_page_cache(self, lab):
         await lab.start(array())
 
         def cached_read():
@@ -792,11 +791,11 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         """No commit fails the last member, so this node must unblock the writes by itself."""
         driver, last, fresh = lab.driver, member(1).device, member(2, MemberState.RECOVERING, 0)
         await lab.start(array(level=10))
-        await out_of_use(lab, member(0).device)
+        await fail_and_remove(lab, member(0).device)
         await driver.add(ARRAY, fresh, lab.path(fresh.device))
         await driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
-        writes = await failing_as_it_copies(lab, 1)
-        await lab.failure_of(last)
+        writes = await fail_writes_during_sync(lab, 1)
+        await lab.wait_for_failure(last)
         await driver.stop_sync(ARRAY)
         await driver.unblock(ARRAY, last)
         await driver.activate(ARRAY)

@@ -14,41 +14,41 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model import BitmapMode
+from mdcluster.core.model.array import BitmapMode
 from mdcluster.md.kernel.array import KernelArray
-from mdcluster.md.kernel.ioctl import DISK_FAULTY, DISK_SYNC, MdDevice
-from mdcluster.md.kernel.reads import READ_ERRORS_MAX
-from mdcluster.md.kernel.selftest import Bench, start, stop
-from mdcluster.md.kernel.selftest_bench import (
+from mdcluster.md.kernel.array_watcher import ArrayWatcher
+from mdcluster.md.kernel.device.array_device import kernel_version
+from mdcluster.md.kernel.linux.ioctl import DISK_FAULTY, DISK_SYNC, MdDevice
+from mdcluster.md.kernel.parts.read_policy import READ_ERRORS_MAX
+from mdcluster.md.kernel.selftest import TrialArray, start, stop
+from mdcluster.md.kernel.selftest_fixtures import (
     BLOCK,
     DATA_OFFSET_SECTORS,
     SECTOR,
     SLOT_SECTORS,
     Fault,
+    ParallelWrites,
     TrialDisks,
-    Writes,
     read,
-    tool,
+    run_tool,
     write,
 )
-from mdcluster.md.kernel.state import kernel_version
-from mdcluster.md.kernel.watch import Watch
 from mdcluster.metadata import bitmap as raw
-from mdcluster.metadata.slot import bits_of
+from mdcluster.metadata.bitmap_slot import strip_header
 
 SIZE_SECTORS = 32768
 END = DATA_OFFSET_SECTORS + SIZE_SECTORS
 CHUNK = 65536
 WRITES = 16
 ROUNDS = int(os.environ.get("MEASURE_ROUNDS", "3"))
-LOOK_S = 1.0
+OBSERVE_S = 1.0
 LEVELS = pytest.mark.parametrize("level", [1, 10])
-FRESH = [number * CHUNK for number in range(WRITES)]  # one byte offset in each bitmap chunk
-SOON_MS = 200  # This delay lets all writes get in flight before the first write fails.
-NO_META = Fault(0, DATA_OFFSET_SECTORS, writes_fail=True, writes_ms=SOON_MS)
-NO_DATA = Fault(DATA_OFFSET_SECTORS, END, writes_fail=True, writes_ms=SOON_MS)
-NOTHING = Fault(0, END, writes_fail=True, writes_ms=SOON_MS)
-Make = Callable[..., Bench]
+CHUNK_OFFSETS = [number * CHUNK for number in range(WRITES)]  # one byte offset in each bitmap chunk
+FAIL_DELAY_MS = 200  # This delay lets all writes get in flight before the first write fails.
+METADATA_WRITES_FAIL = Fault(0, DATA_OFFSET_SECTORS, writes_fail=True, writes_ms=FAIL_DELAY_MS)
+DATA_WRITES_FAIL = Fault(DATA_OFFSET_SECTORS, END, writes_fail=True, writes_ms=FAIL_DELAY_MS)
+ALL_WRITES_FAIL = Fault(0, END, writes_fail=True, writes_ms=FAIL_DELAY_MS)
+Make = Callable[..., TrialArray]
 
 
 @pytest.fixture(scope="module")
@@ -68,18 +68,18 @@ def make(disks: TrialDisks, tmp_path: Path) -> Iterator[Make]:
         while running:
             stop(running.pop(), disks)
         for number in range(disks.count):
-            disks.put(number, 0, bytes(END * SECTOR))
+            disks.write_image(number, 0, bytes(END * SECTOR))
 
-    def one(level: int, bitmap: BitmapMode = BitmapMode.INTERNAL) -> Bench:
+    def one(level: int, bitmap: BitmapMode = BitmapMode.INTERNAL) -> TrialArray:
         clear()
         running.append(start(disks, tmp_path, level=level, size=SIZE_SECTORS, bitmap=bitmap))
-        return Bench(disks, running[0])
+        return TrialArray(disks, running[0])
 
     yield one
     clear()
 
 
-def told(text: str) -> None:
+def print_figure(text: str) -> None:
     """Print a measurement together with the kernel's version."""
     print(f"\nfigure: Linux {os.uname().release}: {text}", flush=True)
 
@@ -93,25 +93,33 @@ def test_a_failing_bitmap_page_lets_writes_through(make: Make, level: int) -> No
     acknowledged = []
     for _ in range(max(4, ROUNDS)):
         bench = make(level)
-        bench.disks.set(1, NO_META)
-        writes = bench.writes(FRESH, b"x")
-        time.sleep(LOOK_S)
-        assert bench.second.dir.flags >= {"faulty", "blocked"}
+        bench.disks.set_faults(1, METADATA_WRITES_FAIL)
+        writes = bench.writes(CHUNK_OFFSETS, b"x")
+        time.sleep(OBSERVE_S)
+        assert bench.second_member.dir.flags >= {"faulty", "blocked"}
         acknowledged.append(len(writes.acknowledged))
-    told(f"raid{level}, a bitmap page fails: {acknowledged} of {WRITES} acknowledged unreleased")
+    print_figure(
+        f"raid{level}, a bitmap page fails: {acknowledged} of {WRITES} acknowledged unreleased"
+    )
     assert sum(acknowledged) > 0
 
 
 @LEVELS
-@pytest.mark.parametrize("fault", [NO_META, NO_DATA, NOTHING], ids=["pages", "data", "both"])
-def test_where_no_page_is_to_be_written_all_wait(make: Make, level: int, fault: Fault) -> None:
+@pytest.mark.parametrize(
+    "fault",
+    [METADATA_WRITES_FAIL, DATA_WRITES_FAIL, ALL_WRITES_FAIL],
+    ids=["pages", "data", "both"],
+)
+def test_failed_writes_block_if_no_bitmap_write_is_needed(
+    make: Make, level: int, fault: Fault
+) -> None:
     bench = make(level)
     bench.mark_all()
-    bench.disks.set(1, fault)
-    writes = bench.writes(FRESH, b"x")
-    time.sleep(LOOK_S)
-    failed = sorted(bench.second.dir.flags & {"faulty", "blocked"})
-    if fault is NO_META:  # All bits are already set, so md writes no bitmap page.
+    bench.disks.set_faults(1, fault)
+    writes = bench.writes(CHUNK_OFFSETS, b"x")
+    time.sleep(OBSERVE_S)
+    failed = sorted(bench.second_member.dir.flags & {"faulty", "blocked"})
+    if fault is METADATA_WRITES_FAIL:  # All bits are already set, so md writes no bitmap page.
         assert (len(writes.acknowledged), failed) == (WRITES, [])
     else:
         assert (len(writes.acknowledged), failed) == (0, ["blocked"])
@@ -123,28 +131,36 @@ def test_a_full_list_of_bad_blocks_lets_writes_through(make: Make, level: int) -
     bench = make(level)
     bench.mark_all()
     for number in range(512):
-        bench.second.dir.write("bad_blocks", f"{END - 4096 + 4 * number} 1")
+        bench.second_member.dir.write("bad_blocks", f"{END - 4096 + 4 * number} 1")
     half = DATA_OFFSET_SECTORS + 8 * CHUNK // SECTOR
-    late = Fault(half, END, writes_fail=True, writes_ms=10 * SOON_MS)
-    bench.disks.set(1, Fault(DATA_OFFSET_SECTORS, half, writes_fail=True, writes_ms=SOON_MS), late)
-    writes = bench.writes(FRESH, b"x")
-    bench.array.md.until(lambda: "faulty" in bench.second.dir.flags, "the member is not faulty")
-    time.sleep(10 * SOON_MS / 1000 + LOOK_S)
-    assert bench.second.dir.flags >= {"faulty", "blocked"}
+    late = Fault(half, END, writes_fail=True, writes_ms=10 * FAIL_DELAY_MS)
+    bench.disks.set_faults(
+        1, Fault(DATA_OFFSET_SECTORS, half, writes_fail=True, writes_ms=FAIL_DELAY_MS), late
+    )
+    writes = bench.writes(CHUNK_OFFSETS, b"x")
+    bench.array.md.wait_until(
+        lambda: "faulty" in bench.second_member.dir.flags, "the member is not faulty"
+    )
+    time.sleep(10 * FAIL_DELAY_MS / 1000 + OBSERVE_S)
+    assert bench.second_member.dir.flags >= {"faulty", "blocked"}
     soon = [offset for offset in writes.acknowledged if offset < 8 * CHUNK]
-    told(f"raid{level}, list full: {len(writes.acknowledged) - len(soon)} of 8 late ones through")
+    print_figure(
+        f"raid{level}, list full: {len(writes.acknowledged) - len(soon)} of 8 late ones through"
+    )
     assert writes.acknowledged
-    bench.disks.set(1)  # Heal the disk, or md would slowly retry each write sector by sector.
-    bench.array.failures.fail(bench.second.device, 1)
-    bench.array.failures.unblock(bench.second.device)
+    bench.disks.set_faults(
+        1
+    )  # Heal the disk, or md would slowly retry each write sector by sector.
+    bench.array.failures.fail(bench.second_member.device, 1)
+    bench.array.failures.unblock(bench.second_member.device)
     bench.array.admission.activate()
-    bench.array.md.until(lambda: went_on(bench, writes), "the writes wait")
-    assert bench.writes(FRESH, b"y").join(7), "what has no room in the list is waited for"
+    bench.array.md.wait_until(lambda: writes_completed(bench, writes), "the writes wait")
+    assert bench.writes(CHUNK_OFFSETS, b"y").join(7), "what has no room in the list is waited for"
 
 
-def went_on(bench: Bench, writes: Writes) -> bool:
+def writes_completed(bench: TrialArray, writes: ParallelWrites) -> bool:
     """Clear any write-pending state, and return whether all writes have completed."""
-    bench.array.admission.answer_write_pending()
+    bench.array.admission.end_write_pending()
     return not writes.waiting
 
 
@@ -153,39 +169,41 @@ def test_raid10_waits_for_bad_blocks_of_a_faulty_member(make: Make, level: int) 
     """`-blocked` is not enough: write errors must be cleared too (raid10.c, wait_blocked_dev)."""
     bench = make(level)
     bench.mark_all()
-    bench.disks.set(1, NO_DATA)
+    bench.disks.set_faults(1, DATA_WRITES_FAIL)
     first = bench.writes([0], b"x")
-    bench.array.md.until(lambda: bool(bench.array.table.held_by_failure()), "no failure")
-    time.sleep(LOOK_S)  # md retries the write sector by sector.
-    bench.array.failures.fail(bench.second.device, 1)
-    bench.second.dir.write("state", "-blocked")
+    bench.array.md.wait_until(lambda: bool(bench.array.table.pending_failure()), "no failure")
+    time.sleep(OBSERVE_S)  # md retries the write sector by sector.
+    bench.array.failures.fail(bench.second_member.device, 1)
+    bench.second_member.dir.write("state", "-blocked")
     bench.array.admission.activate()
-    bench.array.md.until(lambda: went_on(bench, first), "the write waits")
-    assert bench.second.dir.unacknowledged
+    bench.array.md.wait_until(lambda: writes_completed(bench, first), "the write waits")
+    assert bench.second_member.dir.unacknowledged_bad_blocks
     again = bench.writes([0], b"y")
     assert again.join(7) == (level == 1)
-    bench.array.failures.unblock(bench.second.device)
+    bench.array.failures.unblock(bench.second_member.device)
     assert again.join(7)
 
 
-def test_reads_are_pinned_anew_once_the_failed_writes_are_released(make: Make) -> None:
+def test_reads_are_pinned_again_once_failed_writes_are_unblocked(make: Make) -> None:
     """Changing write-mostly waits for writes in flight, so it hangs while writes are blocked."""
     bench = make(1)
     bench.mark_all()
     bench.array.reads.apply()
     first = next(iter(bench.array.table.members.values()))
-    bench.disks.set(0, NO_DATA)
-    writes = bench.writes(FRESH, b"x")
-    bench.array.md.until(lambda: bool(bench.array.table.held_by_failure()), "no failure")
-    bench.disks.set(0)  # Heal the disk, or md would slowly retry each write sector by sector.
+    bench.disks.set_faults(0, DATA_WRITES_FAIL)
+    writes = bench.writes(CHUNK_OFFSETS, b"x")
+    bench.array.md.wait_until(lambda: bool(bench.array.table.pending_failure()), "no failure")
+    bench.disks.set_faults(
+        0
+    )  # Heal the disk, or md would slowly retry each write sector by sector.
     bench.array.failures.fail(first.device, 1)
     bench.array.reads.apply()
     assert not writes.acknowledged
     bench.array.failures.unblock(first.device)
     bench.array.admission.activate()
-    bench.array.md.until(lambda: went_on(bench, writes), "the writes wait")
+    bench.array.md.wait_until(lambda: writes_completed(bench, writes), "the writes wait")
     assert bench.array.reads.pinned
-    assert "write_mostly" not in bench.second.dir.flags
+    assert "write_mostly" not in bench.second_member.dir.flags
 
 
 def test_a_failing_write_is_repeated_by_sectors(make: Make) -> None:
@@ -193,16 +211,16 @@ def test_a_failing_write_is_repeated_by_sectors(make: Make) -> None:
     bench = make(1)
     bench.mark_all()
     before = writes_of(bench, 1)
-    bench.disks.set(1, Fault(DATA_OFFSET_SECTORS, END, writes_fail=True))
-    writes = Writes(bench.array.md.device_path, [0], b"x" * CHUNK)
-    time.sleep(LOOK_S)
+    bench.disks.set_faults(1, Fault(DATA_OFFSET_SECTORS, END, writes_fail=True))
+    writes = ParallelWrites(bench.array.md.device_path, [0], b"x" * CHUNK)
+    time.sleep(OBSERVE_S)
     requests, sectors = (new - old for new, old in zip(writes_of(bench, 1), before, strict=True))
-    told(f"a failing write of 64 KiB: {requests} requests, {sectors} sectors on the member")
+    print_figure(f"a failing write of 64 KiB: {requests} requests, {sectors} sectors on the member")
     assert not writes.acknowledged
     assert (requests, sectors) == (1 + CHUNK // SECTOR, 2 * CHUNK // SECTOR)
 
 
-def writes_of(bench: Bench, number: int) -> tuple[int, int]:
+def writes_of(bench: TrialArray, number: int) -> tuple[int, int]:
     """Return the numbers of write requests and of written sectors of a member."""
     member = list(bench.array.table.members.values())[number]
     words = (member.dir.block / "stat").read_text().split()
@@ -219,17 +237,17 @@ def test_whether_bits_are_on_disk_before_the_writes(make: Make, level: int) -> N
     for _ in range(max(3, ROUNDS)):
         bench = make(level)
         for number in (0, 1):
-            bench.disks.set(number, Fault(0, DATA_OFFSET_SECTORS, writes_ms=700))
-        writes = bench.writes(FRESH[:6], b"x")
+            bench.disks.set_faults(number, Fault(0, DATA_OFFSET_SECTORS, writes_ms=700))
+        writes = bench.writes(CHUNK_OFFSETS[:6], b"x")
         time.sleep(0.5)
         done = list(writes.acknowledged)
-        slots = [bits_of(bench.disks.get(n, SLOT_SECTORS, BLOCK)) for n in (0, 1)]
+        slots = [strip_header(bench.disks.read_image(n, SLOT_SECTORS, BLOCK)) for n in (0, 1)]
         set_bits = {
             c for slot in slots for lo, hi in raw.extents(slot, 4096) for c in range(lo, hi)
         }
         early.append(len([offset for offset in done if offset // CHUNK not in set_bits]))
         assert writes.join(60)
-    told(f"raid{level}: {early} of 6 acknowledged with their bit on no member")
+    print_figure(f"raid{level}: {early} of 6 acknowledged with their bit on no member")
     # On every kernel, the write that flushes the bitmap page waits for it.
     assert max(early) <= (0 if kernel_version() < (6, 5) else 5)
 
@@ -237,16 +255,16 @@ def test_whether_bits_are_on_disk_before_the_writes(make: Make, level: int) -> N
 @LEVELS
 def test_no_bitmap_closes_limit_1(make, level):
     """Faults that cause early acknowledgements with a bitmap cause none without a bitmap."""
-    for fault in (NO_META, *[NOTHING] * ROUNDS):
+    for fault in (METADATA_WRITES_FAIL, *[ALL_WRITES_FAIL] * ROUNDS):
         bench = make(level, BitmapMode.NONE)
-        bench.disks.set(1, fault)
-        writes = bench.writes(FRESH, b"x")
-        if fault is NO_META:
+        bench.disks.set_faults(1, fault)
+        writes = bench.writes(CHUNK_OFFSETS, b"x")
+        if fault is METADATA_WRITES_FAIL:
             assert writes.join(60) and len(writes.acknowledged) == WRITES
-            assert not bench.second.dir.flags & {"faulty", "blocked"}
+            assert not bench.second_member.dir.flags & {"faulty", "blocked"}
         else:
-            time.sleep(LOOK_S)
-            assert not writes.acknowledged and "faulty" not in bench.second.dir.flags
+            time.sleep(OBSERVE_S)
+            assert not writes.acknowledged and "faulty" not in bench.second_member.dir.flags
 
 
 @LEVELS
@@ -254,26 +272,26 @@ def test_no_bitmap_closes_limit_2(make, level):
     """Without a bitmap, md writes only data, so there is no bitmap page to overtake."""
     bench = make(level, BitmapMode.NONE)
     for number in (0, 1):
-        bench.disks.set(number, Fault(0, DATA_OFFSET_SECTORS, writes_ms=700))
+        bench.disks.set_faults(number, Fault(0, DATA_OFFSET_SECTORS, writes_ms=700))
     before = [writes_of(bench, number)[1] for number in (0, 1)]
-    assert bench.writes(FRESH, b"x").join(60)
+    assert bench.writes(CHUNK_OFFSETS, b"x").join(60)
     for number in (0, 1):
         assert writes_of(bench, number)[1] - before[number] == WRITES * BLOCK // SECTOR
-        assert not any(bench.disks.get(number, 0, DATA_OFFSET_SECTORS * SECTOR))
+        assert not any(bench.disks.read_image(number, 0, DATA_OFFSET_SECTORS * SECTOR))
 
 
 # --- reads that fail ----------------------------------------------------------------------------
 
 
-def read_error(bench: Bench) -> tuple[bytes, bytes]:
+def race_read_repair(bench: TrialArray) -> tuple[bytes, bytes]:
     """Write as another host while md repairs a read error. Return each member's first byte."""
     old, new = b"o" * BLOCK, b"n" * BLOCK
     for number in (0, 1):
         bench.put(number, 0, old)
     at = DATA_OFFSET_SECTORS
     if bench.array.md.geometry.level == 1:
-        bench.second.dir.write("state", "writemostly")  # This directs reads to member 0.
-    bench.disks.set(0, Fault(at, at + 8, reads_fail=True, writes_ms=500))
+        bench.second_member.dir.write("state", "writemostly")  # This directs reads to member 0.
+    bench.disks.set_faults(0, Fault(at, at + 8, reads_fail=True, writes_ms=500))
     reader = threading.Thread(target=read, args=(bench.array.md.device_path, 0, BLOCK), daemon=True)
     reader.start()
     time.sleep(0.25)
@@ -284,7 +302,7 @@ def read_error(bench: Bench) -> tuple[bytes, bytes]:
     return bench.data(0, 0, 1), bench.data(1, 0, 1)
 
 
-def unguarded(bench: Bench) -> Bench:
+def without_read_workarounds(bench: TrialArray) -> TrialArray:
     """Undo the driver's work-arounds for read errors, which restores md's default behaviour."""
     bench.array.md.dir.write("max_read_errors", READ_ERRORS_MAX)
     for member in bench.array.table.members.values():
@@ -294,18 +312,18 @@ def unguarded(bench: Bench) -> Bench:
 
 
 @LEVELS
-def test_a_read_error_undoes_what_another_host_writes(make: Make, level: int) -> None:
+def test_a_read_repair_undoes_another_hosts_write(make: Make, level: int) -> None:
     """md repairs the block with data that it read from the mirror before the other host wrote."""
-    bench = unguarded(make(level))
-    assert read_error(bench) == (b"o", b"n")
+    bench = without_read_workarounds(make(level))
+    assert race_read_repair(bench) == (b"o", b"n")
 
 
 @LEVELS
 def test_no_block_is_rewritten_where_read_errors_fail_the_member(make: Make, level: int) -> None:
     """`max_read_errors = 0` prevents the rewrite, but raid1 ignores it before Linux 6.8."""
-    bench = unguarded(make(level))
+    bench = without_read_workarounds(make(level))
     bench.array.md.dir.write("max_read_errors", 0)
-    left = read_error(bench)
+    left = race_read_repair(bench)
     if level == 1 and kernel_version() < (6, 8):
         assert left == (b"o", b"n")
     else:
@@ -316,17 +334,19 @@ def test_no_block_is_rewritten_where_read_errors_fail_the_member(make: Make, lev
 @LEVELS
 def test_the_driver_lets_no_block_be_rewritten(make: Make, level: int) -> None:
     bench = make(level)
-    assert read_error(bench) == (b"n", b"n")
+    assert race_read_repair(bench) == (b"n", b"n")
     assert next(iter(bench.array.table.members.values())).dir.flags >= {"faulty", "blocked"}
 
 
 @LEVELS
 @pytest.mark.parametrize("mostly", [False, True], ids=["failfast", "failfast+writemostly"])
-def test_failfast_cures_reads_and_spoils_writes(make: Make, level: int, mostly: bool) -> None:
+def test_failfast_prevents_read_repair_but_acknowledges_failed_writes(
+    make: Make, level: int, mostly: bool
+) -> None:
     """With failfast, md blocks a failed write only on a write-mostly member of a raid1."""
 
-    def set_flags(bench: Bench) -> None:
-        unguarded(bench)
+    def set_flags(bench: TrialArray) -> None:
+        without_read_workarounds(bench)
         for member in bench.array.table.members.values():
             member.dir.write("state", "failfast")
             if mostly:
@@ -334,22 +354,22 @@ def test_failfast_cures_reads_and_spoils_writes(make: Make, level: int, mostly: 
 
     bench = make(level)
     set_flags(bench)
-    assert read_error(bench) == (b"n", b"n")
+    assert race_read_repair(bench) == (b"n", b"n")
     bench = make(level)
     bench.mark_all()
     set_flags(bench)
-    bench.disks.set(1, NO_DATA)
-    writes = bench.writes(FRESH, b"x")
-    time.sleep(LOOK_S)
+    bench.disks.set_faults(1, DATA_WRITES_FAIL)
+    writes = bench.writes(CHUNK_OFFSETS, b"x")
+    time.sleep(OBSERVE_S)
     through = f"{len(writes.acknowledged)} of {WRITES} failing writes through"
-    told(f"raid{level}, failfast, writemostly={mostly}: {through}")
+    print_figure(f"raid{level}, failfast, writemostly={mostly}: {through}")
     assert bool(writes.acknowledged) == (not mostly or level == 10)
 
 
 # --- races --------------------------------------------------------------------------------------
 
 
-def writers(bench: Bench, count: int, ended: threading.Event) -> list[threading.Thread]:
+def writers(bench: TrialArray, count: int, ended: threading.Event) -> list[threading.Thread]:
     """Start threads that write random blocks until `ended` is set or a write fails."""
 
     def work(seed: int) -> None:
@@ -370,7 +390,7 @@ def writers(bench: Bench, count: int, ended: threading.Event) -> list[threading.
 
 
 @pytest.mark.parametrize("preempt", ["voluntary", "full"])
-def test_no_write_lands_in_a_confirmed_hold(make: Make, preempt: str) -> None:
+def test_no_write_lands_in_a_suspended_range(make: Make, preempt: str) -> None:
     switch = Path("/sys/kernel/debug/sched/preempt")
     if not switch.exists():
         subprocess.run(["mount", "-t", "debugfs", "debugfs", "/sys/kernel/debug"], check=True)
@@ -383,21 +403,21 @@ def test_no_write_lands_in_a_confirmed_hold(make: Make, preempt: str) -> None:
         writers(bench, 6, ended)
         for _ in range(10 * ROUNDS):
             lo = place.randrange(SIZE_SECTORS - 8192)
-            bench.hold(lo, lo + 8192)
+            bench.suspend(lo, lo + 8192)
             first = bench.data(0, lo * SECTOR, 8192 * SECTOR)
             time.sleep(0.01)
             inside += first != bench.data(0, lo * SECTOR, 8192 * SECTOR)
             inside += first != bench.data(1, lo * SECTOR, 8192 * SECTOR)
     finally:
         ended.set()
-        bench.hold(0, 0)
+        bench.suspend(0, 0)
         switch.write_text(before)
-    told(f"preempt={preempt}: {10 * ROUNDS} moves, {inside} holds with a write inside")
+    print_figure(f"preempt={preempt}: {10 * ROUNDS} moves, {inside} holds with a write inside")
     assert inside == 0
 
 
 @pytest.mark.parametrize("rule", [True, False], ids=["rule", "control"])
-def test_answering_by_the_rule_releases_no_fault_unseen(make: Make, rule: bool) -> None:
+def test_guarded_activation_unblocks_no_failed_write(make: Make, rule: bool) -> None:
     """The control activates the array at every write-pending, and must lose acknowledged writes."""
     lost = 0
     for number in range(ROUNDS):
@@ -408,28 +428,32 @@ def test_answering_by_the_rule_releases_no_fault_unseen(make: Make, rule: bool) 
             threading.Thread(target=count_up, args=(bench, n, acknowledged, ended), daemon=True)
             for n in range(WRITES)
         ]
-        watch = Watch(bench.array, lambda *_: None)
+        watch = ArrayWatcher(bench.array, lambda *_: None)
         if rule:
             watch.start()
         else:
-            threading.Thread(target=answer_all, args=(bench.array, ended), daemon=True).start()
+            threading.Thread(
+                target=activate_blindly, args=(bench.array, ended), daemon=True
+            ).start()
         for thread in threads:
             thread.start()
         time.sleep(random.Random(number).uniform(0.1, 0.3))
         hi = DATA_OFFSET_SECTORS + 128 * (3 + 4 * (number % 4))
         bad = Fault(DATA_OFFSET_SECTORS, hi, writes_fail=True, writes_ms=50 * (number % 3))
-        bench.disks.set(1, bad)
+        bench.disks.set_faults(1, bad)
         time.sleep(1.2)
         done = list(acknowledged)
         there = [int.from_bytes(bench.data(1, n * CHUNK, 8), "little") for n in range(WRITES)]
         lost += sum(max(0, d - t) for d, t in zip(done, there, strict=True))
         ended.set()
         watch.stop()
-    told(f"{'rule' if rule else 'control'}: {lost} writes acknowledged that one member lacks")
+    print_figure(
+        f"{'rule' if rule else 'control'}: {lost} writes acknowledged that one member lacks"
+    )
     assert (lost == 0) == rule
 
 
-def count_up(bench: Bench, number: int, done: list[int], ended: threading.Event) -> None:
+def count_up(bench: TrialArray, number: int, done: list[int], ended: threading.Event) -> None:
     """Keep rewriting one block with a rising counter, and record the last value in `done`."""
     value = 0
     try:
@@ -442,7 +466,7 @@ def count_up(bench: Bench, number: int, done: list[int], ended: threading.Event)
         return
 
 
-def answer_all(array: KernelArray, ended: threading.Event) -> None:
+def activate_blindly(array: KernelArray, ended: threading.Event) -> None:
     while not ended.is_set():
         if array.md.write_pending:
             array.md.dir.write("array_state", "active")
@@ -453,7 +477,9 @@ def answer_all(array: KernelArray, ended: threading.Event) -> None:
 
 
 @LEVELS
-def test_flushes_reach_every_member_and_discards_wait_in_holds(make: Make, level: int) -> None:
+def test_flushes_reach_every_member_and_discards_wait_in_suspended_ranges(
+    make: Make, level: int
+) -> None:
     bench = make(level)
     path = bench.array.md.device_path
     write(path, 0, b"z" * CHUNK)
@@ -462,12 +488,12 @@ def test_flushes_reach_every_member_and_discards_wait_in_holds(make: Make, level
     os.fsync(fd)
     os.close(fd)
     assert all(flushes_of(bench.disks.loop(n)) > before[n] for n in (0, 1))
-    bench.hold(0, 256)
+    bench.suspend(0, 256)
     discard = subprocess.Popen(["blkdiscard", "--length", str(CHUNK), path])
-    time.sleep(LOOK_S)
+    time.sleep(OBSERVE_S)
     assert discard.poll() is None
     assert bench.data(0, 0, 1) == b"z"
-    bench.hold(0, 0)
+    bench.suspend(0, 0)
     assert discard.wait(20) == 0
     assert bench.data(0, 0, CHUNK) == bench.data(1, 0, CHUNK) == bytes(CHUNK)
 
@@ -482,16 +508,16 @@ def test_a_discard_that_fails_on_one_member_is_no_failure(make: Make, level: int
     """md ignores the error, so the members then differ in the discarded range."""
     bench = make(level)
     write(bench.array.md.device_path, 0, b"z" * CHUNK)
-    bench.disks.set(1, NO_DATA)
-    tool("blkdiscard", "--length", str(CHUNK), bench.array.md.device_path)
-    assert not bench.array.table.held_by_failure()
+    bench.disks.set_faults(1, DATA_WRITES_FAIL)
+    run_tool("blkdiscard", "--length", str(CHUNK), bench.array.md.device_path)
+    assert not bench.array.table.pending_failure()
     assert (bench.data(0, 0, 1), bench.data(1, 0, 1)) == (b"\0", b"z")
 
 
 # --- mdadm --------------------------------------------------------------------------------------
 
 
-def test_the_ioctls_tell_what_sysfs_tells(make: Make) -> None:
+def test_the_ioctls_agree_with_sysfs(make: Make) -> None:
     bench = make(10)
     members = list(bench.array.table.members.values())
     with MdDevice(bench.array.md.device_path) as opened:
@@ -504,7 +530,7 @@ def test_the_ioctls_tell_what_sysfs_tells(make: Make) -> None:
     assert all(disk.has(DISK_SYNC) and not disk.has(DISK_FAULTY) for disk in disks)
 
 
-def test_what_mdadm_does_to_a_running_array(make: Make) -> None:
+def test_mdadm_cannot_change_a_running_array(make: Make) -> None:
     """mdadm can inspect the array, but cannot change or stop it."""
     bench = make(1)
     path, member = bench.array.md.device_path, bench.disks.path(1)

@@ -13,14 +13,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, TextIO
 
-from mdcluster.core.model import ArrayState
-from tests.unit.md.trace_player import Line, Player, text_of
+from mdcluster.core.model.array import ArrayState
+from tests.unit.md.trace_player import Player, TraceLine, encode_line
 from tests.unit.md.trace_script import SCRIPTS, steps
 from tests.vm.guest.kernel_lab import Disks, KernelLab
 
 QUIET_S: Final = 0.25
 """This exceeds the 200 ms interval at which the driver polls md for unsignalled changes."""
-LOOK_S: Final = 0.02
+POLL_S: Final = 0.02
 LIMIT_S: Final = 120.0
 """Timeout for one whole script."""
 
@@ -38,12 +38,12 @@ class KernelBench(KernelLab):
         self.driver.listen(self)
 
 
-async def _quiet(look: Callable[[], Line]) -> None:
+async def _until_stable(look: Callable[[], TraceLine]) -> None:
     """Wait until the result of `look` has not changed for `QUIET_S`."""
     loop = asyncio.get_running_loop()
     before, since_s = look(), loop.time()
     while loop.time() < since_s + QUIET_S:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         now = look()
         if now != before:
             before, since_s = now, loop.time()
@@ -53,11 +53,11 @@ async def _record(disks: Disks, script: str, out: TextIO) -> None:
     """Play one script and write its trace to `out`. Raise TimeoutError if the script hangs."""
     bench = KernelBench(disks)
     player = Player(bench)
-    before: Line | None = None
+    before: TraceLine | None = None
     async with asyncio.timeout(LIMIT_S):
         for step in steps(script):
-            line = await player.step(step, _quiet)
-            print(text_of(line, before), file=out, flush=True)
+            line = await player.step(step, _until_stable)
+            print(encode_line(line, before), file=out, flush=True)
             before = line
         await bench.close()
 

@@ -6,8 +6,8 @@
 """
 
 from tests.vm.lab.disks import Disk
-from tests.vm.lab.errors import CommandError, GuestDeadError, LabError, LateError
-from tests.vm.lab.fencing import Mood
+from tests.vm.lab.errors import CommandError, GuestDeadError, LabError, LabTimeoutError
+from tests.vm.lab.fencing import FenceMode
 from tests.vm.lab.guest import Guest, GuestProcess
 from tests.vm.lab.lab import Lab
 from tests.vm.lab.result import Result
@@ -15,12 +15,12 @@ from tests.vm.lab.result import Result
 __all__ = [
     "CommandError",
     "Disk",
+    "FenceMode",
     "Guest",
     "GuestDeadError",
     "GuestProcess",
     "Lab",
     "LabError",
-    "LateError",
-    "Mood",
+    "LabTimeoutError",
     "Result",
 ]

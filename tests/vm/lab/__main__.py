@@ -5,14 +5,14 @@ import signal
 import sys
 from collections.abc import Callable
 
-from tests.vm.lab.control import ACTIONS, ControlServer, find_lab, order
+from tests.vm.lab.control import ACTIONS, ControlServer, find_lab, send_request
 from tests.vm.lab.disks import Disk
 from tests.vm.lab.errors import LabError
 from tests.vm.lab.kernels import SERIES, obtain
 from tests.vm.lab.lab import Lab
 from tests.vm.lab.terminal import attach
 
-ME = "python -m tests.vm.lab"
+PROGRAM_NAME = "python -m tests.vm.lab"
 
 
 def up(args: argparse.Namespace) -> int:
@@ -25,9 +25,9 @@ def up(args: argparse.Namespace) -> int:
         control = ControlServer(lab)
         boots = ", ".join(f"{guest.name} {guest.boot_s:.1f} s" for guest in lab.guests)
         print(f"{lab.versions}, booted: {boots}; in another terminal:")
-        print(f"  {ME} shell node1          (or console)")
-        print(f"  {ME} run node1 lsblk      (its exit code is the command's)")
-        print(f"  {ME} --help               power cuts, network cuts, ...")
+        print(f"  {PROGRAM_NAME} shell node1          (or console)")
+        print(f"  {PROGRAM_NAME} run node1 lsblk      (its exit code is the command's)")
+        print(f"  {PROGRAM_NAME} --help               power cuts, network cuts, ...")
         print(f"Ctrl-C ends it. Logs and images: {lab.folder}", flush=True)
         try:
             signal.pause()
@@ -41,7 +41,7 @@ def up(args: argparse.Namespace) -> int:
 def run(args: argparse.Namespace) -> int:
     """Run a command in a guest."""
     message = {"do": "run", "node": args.node, "command": args.command, "timeout_s": args.timeout}
-    answer = order(find_lab(args.lab), message)
+    answer = send_request(find_lab(args.lab), message)
     sys.stdout.write(answer["out"])
     sys.stderr.write(answer["err"])
     return 124 if answer["rc"] is None else int(answer["rc"]) & 255
@@ -54,9 +54,9 @@ def terminal(args: argparse.Namespace) -> int:
     return 0
 
 
-def act(args: argparse.Namespace) -> int:
+def send_action(args: argparse.Namespace) -> int:
     """Send a verb of `ACTIONS` to the running lab and print its output."""
-    answer = order(find_lab(args.lab), {"do": args.verb, "args": args.args})
+    answer = send_request(find_lab(args.lab), {"do": args.verb, "args": args.args})
     print(answer["out"], end="\n" if answer["out"] else "")
     return 0
 
@@ -79,7 +79,7 @@ def main() -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog=ME, description=__doc__)
+    parser = argparse.ArgumentParser(prog=PROGRAM_NAME, description=__doc__)
     parser.add_argument("--lab", help="folder of the lab, if several run")
     verbs = parser.add_subparsers(dest="verb", required=True)
 
@@ -112,7 +112,7 @@ def _parser() -> argparse.ArgumentParser:
         one = verbs.add_parser(verb, help=usage)
         words = usage.split()
         one.add_argument("args", nargs=len(words) or "*", metavar=tuple(words) or None)
-        one.set_defaults(handler=act)
+        one.set_defaults(handler=send_action)
     return parser
 
 

@@ -16,27 +16,27 @@ from tests.vm.lab.initramfs import busybox
 from tests.vm.lab.kernels import Kernel, locked_cache
 from tests.vm.lab.qemu import PROGRAM
 
-CHOICE = "MDCLUSTER_VM_ACCEL"
+ACCELERATOR_ENV = "MDCLUSTER_VM_ACCEL"
 KVM = Path("/dev/kvm")
 PROBE_LIMIT_S = 8.0
 """Working KVM boots in a second. KVM that exceeds this limit is no faster than emulation."""
-SIGN = "LAB: it works"
+BOOTED_MARKER = "LAB: it works"
 PROBE_INIT = f"""#!/bin/sh
-/bin/busybox echo "{SIGN}"
+/bin/busybox echo "{BOOTED_MARKER}"
 /bin/busybox poweroff -f
 """
 
 
 def uses_uml() -> bool:
-    return os.environ.get(CHOICE) == "uml"
+    return os.environ.get(ACCELERATOR_ENV) == "uml"
 
 
 def accelerator(kernel: Kernel) -> str:
     """Return $MDCLUSTER_VM_ACCEL if set, else "kvm" if a guest boots with KVM, else "tcg"."""
-    chosen = os.environ.get(CHOICE, "")
+    chosen = os.environ.get(ACCELERATOR_ENV, "")
     if chosen:
         if chosen not in ("kvm", "tcg", "uml"):
-            raise LabError(f"{CHOICE} must be kvm, tcg or uml, not {chosen!r}")
+            raise LabError(f"{ACCELERATOR_ENV} must be kvm, tcg or uml, not {chosen!r}")
         return chosen
     if not os.access(KVM, os.R_OK | os.W_OK):
         return "tcg"
@@ -88,4 +88,4 @@ def _boots(command: list[str]) -> bool:
         )
     except (OSError, subprocess.TimeoutExpired):
         return False
-    return SIGN in done.stdout
+    return BOOTED_MARKER in done.stdout

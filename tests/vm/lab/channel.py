@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeoutError
 from contextlib import suppress
 
-from tests.vm.lab.errors import GuestDeadError, LabError, LateError
+from tests.vm.lab.errors import GuestDeadError, LabError, LabTimeoutError
 from tests.vm.standalone.frames import FrameError, Message, Reader, pack
 
 
@@ -21,7 +21,7 @@ class Channel:
         self._lock = threading.Lock()
         self._sending = threading.Lock()
         self._waiting: dict[int, Future[Message]] = {}
-        self._closed = ""
+        self._close_reason = ""
         self._hello = threading.Event()
         self._thread = threading.Thread(target=self._read, name=f"{guest}-agent", daemon=True)
         self._thread.start()
@@ -31,23 +31,23 @@ class Channel:
         return self._hello.wait(timeout_s)
 
     @property
-    def closed(self) -> str:
+    def close_reason(self) -> str:
         """The reason why the channel was closed, or "" while it is open."""
-        return self._closed
+        return self._close_reason
 
     def call(self, message: Message, timeout_s: float) -> Message:
         """Send a request to the agent and return its answer."""
         number = next(self._ids)
         answer: Future[Message] = Future()
         with self._lock:
-            if self._closed:
-                raise GuestDeadError(f"{self._guest}: {self._closed}")
+            if self._close_reason:
+                raise GuestDeadError(f"{self._guest}: {self._close_reason}")
             self._waiting[number] = answer
         try:
             self._send(pack({**message, "id": number}), timeout_s)
             found = answer.result(timeout_s)
         except FutureTimeoutError:
-            raise LateError(
+            raise LabTimeoutError(
                 f"{self._guest}: no answer to {message['do']} in {timeout_s:.0f} s"
             ) from None
         finally:
@@ -65,14 +65,14 @@ class Channel:
                 self._connection.sendall(data)
         except TimeoutError:
             self.close("it took no more requests")
-            raise LateError(f"{self._guest}: takes no more requests") from None
+            raise LabTimeoutError(f"{self._guest}: takes no more requests") from None
         except OSError as error:
             raise GuestDeadError(f"{self._guest}: {error}") from error
 
     def close(self, why: str) -> None:
         """Fail all pending and future requests with `GuestDeadError` and this reason."""
         with self._lock:
-            self._closed = self._closed or why
+            self._close_reason = self._close_reason or why
             waiting, self._waiting = self._waiting, {}
         with suppress(OSError):
             self._connection.shutdown(socket.SHUT_RDWR)
@@ -86,7 +86,7 @@ class Channel:
         try:
             while data := self._recv():
                 for message in reader.feed(data):
-                    self._take(message)
+                    self._dispatch(message)
         except (OSError, FrameError) as error:
             why = f"lost its agent: {error}"
         self.close(why)
@@ -97,7 +97,7 @@ class Channel:
             with suppress(TimeoutError):
                 return self._connection.recv(1 << 16)
 
-    def _take(self, message: Message) -> None:
+    def _dispatch(self, message: Message) -> None:
         if "hello" in message:
             if self._hello.is_set():
                 raise FrameError("the agent was started again")

@@ -41,7 +41,7 @@ ACTIONS: dict[str, tuple[str, Action]] = {
     "restart": ("NODE", lambda lab, args: lab[args[0]].restart()),
     "freeze": ("NODE", lambda lab, args: lab[args[0]].freeze()),
     "thaw": ("NODE", lambda lab, args: lab[args[0]].thaw()),
-    "refresh": ("NODE", lambda lab, args: lab[args[0]].refresh()),
+    "refresh": ("NODE", lambda lab, args: lab[args[0]].drop_caches()),
     "isolate": ("NODE", lambda lab, args: lab.network.isolate(args[0])),
     "cut": ("FROM TO", lambda lab, args: lab.network.cut(args[0], args[1])),
     "heal": ("", lambda lab, args: lab.network.heal()),
@@ -80,15 +80,15 @@ class ControlServer:
         with connection, suppress(OSError, FrameError):
             message = _receive(connection)
             try:
-                answer = self._obey(message)
+                answer = self._handle(message)
             except (LabError, LookupError) as error:
                 answer = {"error": f"{type(error).__name__}: {error}"}
             connection.sendall(pack(answer))
 
-    def _obey(self, message: Message) -> Message:
+    def _handle(self, message: Message) -> Message:
         if message["do"] == "run":
             done = _run(self._lab, message["node"], message["command"], message["timeout_s"])
-            stuck = f"\n{done.stuck}" if done.stuck else ""
+            stuck = f"\n{done.kernel_stack}" if done.kernel_stack else ""
             return {"rc": done.rc, "out": done.out, "err": done.err + stuck}
         return {"out": ACTIONS[message["do"]][1](self._lab, message["args"]) or ""}
 
@@ -100,7 +100,7 @@ def find_lab(folder: str | None) -> Path:
     found = [
         path.parent
         for path in Path(tempfile.gettempdir()).glob(f"{PREFIX}*/{SOCKET}")
-        if _answers(path)
+        if _is_listening(path)
     ]
     if len(found) != 1:
         which = ", ".join(map(str, sorted(found))) or "none"
@@ -108,12 +108,12 @@ def find_lab(folder: str | None) -> Path:
     return found[0]
 
 
-def _answers(path: Path) -> bool:
+def _is_listening(path: Path) -> bool:
     with socket.socket(socket.AF_UNIX) as probe:
         return probe.connect_ex(str(path)) == 0
 
 
-def order(folder: Path, message: Message) -> Message:
+def send_request(folder: Path, message: Message) -> Message:
     """Send a request to the lab in this folder and return its answer."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(str(folder / SOCKET))

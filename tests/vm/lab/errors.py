@@ -11,7 +11,7 @@ class GuestDeadError(LabError):
     """The guest's QEMU has exited, so the request will never be answered."""
 
 
-class LateError(LabError):
+class LabTimeoutError(LabError):
     """A timeout: the guest is frozen, its kernel hangs, or it is merely slow."""
 
 

@@ -12,14 +12,14 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from tests.vm.lab.disks import MIB, Disk
+from tests.vm.lab.dm_tables import BadRange, Faults, table
 from tests.vm.lab.errors import LabError
-from tests.vm.lab.mapping import Faults, Stretch, table
 
 if TYPE_CHECKING:
     from tests.vm.lab.guest import Guest
 
 SECTOR_BYTES = 512
-SWAP_LIMIT_S = 60.0
+TABLE_SWAP_TIMEOUT_S = 60.0
 
 
 class FaultyDisk:
@@ -42,7 +42,7 @@ class FaultyDisk:
     def faults(self) -> Faults:
         return self._faults
 
-    def booted(self) -> None:
+    def forget_faults(self) -> None:
         """Forget the injected faults, because the guest is booting with fresh devices."""
         self._faults = Faults()
 
@@ -50,18 +50,18 @@ class FaultyDisk:
 
     def fail(self) -> None:
         """Make all I/O fail."""
-        self._add_bad(Stretch(0, self.sectors))
+        self._add_bad(BadRange(0, self.sectors))
 
     def fail_reads(self) -> None:
-        self._add_bad(Stretch(0, self.sectors, writes=False))
+        self._add_bad(BadRange(0, self.sectors, writes=False))
 
     def fail_writes(self, start: int = 0) -> None:
         """Make writes fail from sector `start` on. Reads and empty flushes still succeed."""
-        self._add_bad(Stretch(start, self.sectors, reads=False))
+        self._add_bad(BadRange(start, self.sectors, reads=False))
 
     def fail_range(self, start: int, end: int, *, reads: bool = True, writes: bool = True) -> None:
         """Make I/O on sectors [start, end) fail. Earlier faults stay in force."""
-        self._add_bad(Stretch(start, end, reads, writes))
+        self._add_bad(BadRange(start, end, reads, writes))
 
     def delay(self, *, reads_ms: int = 0, writes_ms: int = 0) -> None:
         """Add this latency to each read and write. Earlier faults stay in force."""
@@ -78,17 +78,17 @@ class FaultyDisk:
         return int(self._guest.run(f"dmsetup status {self.name}").out.split()[-2])
 
     def hang_writes(self, start: int = 0) -> None:
-        """Keep writes from sector `start` on in flight until `give_up` fails them."""
+        """Keep writes from sector `start` on in flight until `fail_hung_writes` fails them."""
         self._sh(
-            f"dmsetup info {self._broken} >/dev/null 2>&1 "
-            f"|| echo 0 {self.sectors} error | dmsetup create {self._broken}; "
-            f"dmsetup suspend --noflush --nolockfs {self._broken}"
+            f"dmsetup info {self._error_device} >/dev/null 2>&1 "
+            f"|| echo 0 {self.sectors} error | dmsetup create {self._error_device}; "
+            f"dmsetup suspend --noflush --nolockfs {self._error_device}"
         )
         self.fail_writes(start)
 
-    def give_up(self) -> None:
+    def fail_hung_writes(self) -> None:
         """Fail the writes that `hang_writes` keeps in flight, as a kernel's disk timeout would."""
-        self._sh(f"dmsetup resume {self._broken}")
+        self._sh(f"dmsetup resume {self._error_device}")
 
     def lose_writes(self) -> None:
         """Acknowledge writes and drop them. This replaces all other faults."""
@@ -104,7 +104,7 @@ class FaultyDisk:
         """Clear all faults, and restore the device node after `vanish`."""
         with self._lock:
             self._sh(
-                f"dmsetup resume {self._broken} 2>/dev/null || true; "
+                f"dmsetup resume {self._error_device} 2>/dev/null || true; "
                 f"dmsetup info {self.name} >/dev/null 2>&1 "
                 f"|| echo 0 {self.sectors} error | dmsetup create {self.name}; "
                 f"dmsetup message {self.name} 0 @cancel_deferred_remove || true; "
@@ -112,17 +112,17 @@ class FaultyDisk:
             )
             self._apply(Faults())
 
-    def _add_bad(self, stretch: Stretch) -> None:
+    def _add_bad(self, stretch: BadRange) -> None:
         with self._lock:
             self._apply(replace(self._faults, bad=(*self._faults.bad, stretch)))
 
     def _apply(self, faults: Faults) -> None:
         """Load the device-mapper table for these faults and activate it."""
-        device, broken = f"/dev/disk/lab/{self.disk.name}", f"/dev/mapper/{self._broken}"
+        device, broken = f"/dev/disk/lab/{self.disk.name}", f"/dev/mapper/{self._error_device}"
         lines = table(device, broken, self.sectors, faults)
         self._sh(
-            f"dmsetup info {self._broken} >/dev/null 2>&1 "
-            f"|| echo 0 {self.sectors} error | dmsetup create {self._broken}; "
+            f"dmsetup info {self._error_device} >/dev/null 2>&1 "
+            f"|| echo 0 {self.sectors} error | dmsetup create {self._error_device}; "
             f"dmsetup load {self.name}; "
             f"dmsetup suspend --noflush --nolockfs {self.name}; dmsetup resume {self.name}",
             lines,
@@ -130,11 +130,11 @@ class FaultyDisk:
         self._faults = faults
 
     @property
-    def _broken(self) -> str:
+    def _error_device(self) -> str:
         return f"broken-{self.name}"
 
     def _sh(self, script: str, lines: str = "") -> None:
-        self._guest.run(["sh", "-ec", script], stdin=lines.encode(), timeout_s=SWAP_LIMIT_S)
+        self._guest.run(["sh", "-ec", script], stdin=lines.encode(), timeout_s=TABLE_SWAP_TIMEOUT_S)
 
     # --- reading and writing the disk --------------------------------------------------------
 

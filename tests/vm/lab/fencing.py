@@ -2,7 +2,7 @@
 
 Each guest reaches the device through its own virtio-serial port, as a real power switch has its
 own network. The device answers only once the action is complete: after "off", the guest's QEMU has
-been reaped. Tests can make the device misbehave (`Mood`).
+been reaped. Tests can make the device misbehave (`FenceMode`).
 """
 
 import enum
@@ -19,7 +19,7 @@ from tests.vm.standalone.frames import FrameError, Message, Reader, pack
 ACTIONS = ("off", "on", "reboot", "status")
 
 
-class Mood(enum.Enum):
+class FenceMode(enum.Enum):
     """How the fence device behaves."""
 
     WORKS = enum.auto()
@@ -32,7 +32,7 @@ class Mood(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class FenceRequest:
     """A request to the fence device. `by` is the guest that sent it."""
 
     by: str
@@ -45,15 +45,15 @@ class FenceDevice:
 
     def __init__(self, guests: Mapping[str, Guest]) -> None:
         self._guests = guests
-        self.mood = Mood.WORKS
-        self.asked: list[Asked] = []
+        self.mode = FenceMode.WORKS
+        self.requests: list[FenceRequest] = []
         """All requests received so far, oldest first."""
-        self._one_at_a_time = threading.Lock()
+        self._action_lock = threading.Lock()
 
-    def mend(self) -> None:
+    def reset(self) -> None:
         """Make the device work again and clear its record of requests."""
-        self.mood = Mood.WORKS
-        self.asked.clear()
+        self.mode = FenceMode.WORKS
+        self.requests.clear()
 
     def serve(self, guest: str, connection: socket.socket) -> None:
         """Start a thread that answers this guest's requests until the connection closes."""
@@ -71,17 +71,17 @@ class FenceDevice:
 
     def answer(self, by: str, message: Message) -> Message | None:
         """Carry out a request and return the reply, or None if the device stays silent."""
-        asked = Asked(by, str(message.get("action")), str(message.get("target")))
-        self.asked.append(asked)
+        asked = FenceRequest(by, str(message.get("action")), str(message.get("target")))
+        self.requests.append(asked)
         if asked.action not in ACTIONS or asked.target not in self._guests:
             return {"ok": False, "why": f"no action {asked.action} for {asked.target}"}
-        if self.mood is Mood.SILENT:
+        if self.mode is FenceMode.SILENT:
             return None
-        if self.mood is Mood.FAILS:
+        if self.mode is FenceMode.FAILS:
             return {"ok": False, "why": "the fence device is out of order"}
-        if self.mood is Mood.LIES and asked.action != "status":
+        if self.mode is FenceMode.LIES and asked.action != "status":
             return {"ok": True, "on": asked.action != "off"}
-        with self._one_at_a_time:
+        with self._action_lock:
             return self._do(asked.action, self._guests[asked.target])
 
     def _do(self, action: str, target: Guest) -> Message:

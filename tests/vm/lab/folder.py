@@ -7,20 +7,20 @@ import tempfile
 from pathlib import Path
 
 PREFIX = "mdcluster-vm-"
-OWNER = ".owner"
+LOCK_FILE = ".owner"
 
 
 class LabFolder:
     """A lab's folder. Its lock file shows other labs that the owning process is still alive."""
 
     def __init__(self) -> None:
-        _sweep()
+        _remove_abandoned()
         self.path = Path(tempfile.mkdtemp(prefix=PREFIX))
-        # Lock the file before renaming it, so that `_sweep` never finds it unlocked.
-        nameless = self.path / f"{OWNER}.new"
+        # Lock the file before renaming it, so that `_remove_abandoned` never finds it unlocked.
+        nameless = self.path / f"{LOCK_FILE}.new"
         self._lock = os.open(nameless, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
         fcntl.flock(self._lock, fcntl.LOCK_EX)
-        nameless.rename(self.path / OWNER)
+        nameless.rename(self.path / LOCK_FILE)
 
     def remove(self) -> None:
         """Delete the folder. A second call does nothing."""
@@ -30,8 +30,8 @@ class LabFolder:
             self._lock = -1
 
 
-def _sweep() -> None:
-    for owner in Path(tempfile.gettempdir()).glob(f"{PREFIX}*/{OWNER}"):
+def _remove_abandoned() -> None:
+    for owner in Path(tempfile.gettempdir()).glob(f"{PREFIX}*/{LOCK_FILE}"):
         try:
             lock = os.open(owner, os.O_RDWR | os.O_CLOEXEC)
         except OSError:

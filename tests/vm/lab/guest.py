@@ -11,19 +11,19 @@ from pathlib import Path
 
 from tests.vm.lab import uml
 from tests.vm.lab.channel import Channel
-from tests.vm.lab.errors import CommandError, GuestDeadError, LabError, LateError
+from tests.vm.lab.errors import CommandError, GuestDeadError, LabError, LabTimeoutError
 from tests.vm.lab.faulty import FaultyDisks
 from tests.vm.lab.network import Network
 from tests.vm.lab.qemu import Machine, Process
 from tests.vm.lab.result import Result
 from tests.vm.lab.tunnel import Tunnel
-from tests.vm.standalone.frames import CHUNK_MAX_BYTES, Message, bytes_of, text_of
+from tests.vm.standalone.frames import CHUNK_MAX_BYTES, Message, from_base64, to_base64
 
 BOOT_LIMIT_S = 180.0
 """About twenty times the boot time of an emulated guest on an idle host."""
 RUN_LIMIT_S = 30.0
-MEND_LIMIT_S = 5.0
-ANSWER_LIMIT_S = 20.0
+RECOVER_TIMEOUT_S = 5.0
+ANSWER_MARGIN_S = 20.0
 """How long the agent's answer may take beyond the timeout of the request itself."""
 CONNECT_LIMIT_S = 10.0
 TAIL_LINES = 30
@@ -50,7 +50,7 @@ class Guest:
         """This guest's view of the shared disks, keyed by their names in the lab."""
         self._network = network
         self._on_fence = on_fence
-        self._life = threading.RLock()
+        self._power_lock = threading.RLock()
         self._process: Process | None = None
         self._channel: Channel | None = None
         self._started_s = 0.0
@@ -73,7 +73,7 @@ class Guest:
 
     def start(self) -> None:
         """Power the guest on. `wait_ready` waits until it has booted."""
-        with self._life:
+        with self._power_lock:
             if self.alive:
                 raise LabError(f"{self.name} runs already")
             if self._process is not None:
@@ -81,7 +81,7 @@ class Guest:
             self._started_s = time.monotonic()
             self.boot_s = 0.0
             for disk in self.disks.values():
-                disk.booted()
+                disk.forget_faults()
             with self._listener("agent") as agent, self._listener("fence") as fence:
                 ends = (self.machine.socket("net-switch"), self.machine.socket("net-guest"))
                 self._network.plug(self.name, *ends)
@@ -105,7 +105,7 @@ class Guest:
         while time.monotonic() < end_s and self._process.alive:
             with suppress(TimeoutError):
                 return listener.accept()[0]
-        complaint = self._process.complaint()
+        complaint = self._process.error_output()
         self._process.kill()
         raise LabError(f"{self.name}: QEMU does not start: {complaint}")
 
@@ -113,9 +113,9 @@ class Guest:
         """Wait until the agent in the guest is ready."""
         channel = self._open_channel()
         ready = channel.wait_hello(timeout_s)
-        if not ready or channel.closed:
-            what = channel.closed or f"not ready after {timeout_s:.0f} s"
-            raise LateError(f"{self.name}: {what}\n{self.tail()}")
+        if not ready or channel.close_reason:
+            what = channel.close_reason or f"not ready after {timeout_s:.0f} s"
+            raise LabTimeoutError(f"{self.name}: {what}\n{self.tail()}")
         self.boot_s = self.boot_s or time.monotonic() - self._started_s
 
     def boot(self, timeout_s: float = BOOT_LIMIT_S) -> None:
@@ -125,7 +125,7 @@ class Guest:
 
     def power_cut(self) -> None:
         """Kill the guest without a shutdown. Its QEMU has been reaped when this returns."""
-        with self._life:
+        with self._power_lock:
             if self._process is not None:
                 self._process.kill()
             if self._channel is not None:
@@ -138,31 +138,31 @@ class Guest:
 
     def freeze(self) -> None:
         """Pause the guest with SIGSTOP. The guest is not told about the pause."""
-        with self._life:
-            self._living().stop()
+        with self._power_lock:
+            self._running_process().stop()
 
     def thaw(self) -> None:
-        with self._life:
-            self._living().go_on()
+        with self._power_lock:
+            self._running_process().resume()
 
     def wait_dead(self, timeout_s: float) -> None:
         """Wait until QEMU exits, which a watchdog, panic, reboot or power cut causes."""
         process = self._process
         if process is not None and not process.wait(timeout_s):
-            raise LateError(f"{self.name} still runs after {timeout_s:.0f} s\n{self.tail()}")
+            raise LabTimeoutError(f"{self.name} still runs after {timeout_s:.0f} s\n{self.tail()}")
 
-    def _living(self) -> Process:
+    def _running_process(self) -> Process:
         if self._process is None or not self._process.alive:
             raise GuestDeadError(f"{self.name} does not run\n{self.tail()}")
         return self._process
 
-    def mend(self) -> None:
+    def recover(self) -> None:
         """Thaw or reboot the guest as needed to make it respond, and heal its disks."""
         if self.alive:
             self.thaw()
             try:
                 self.wait_ready()
-                self.run("true", timeout_s=MEND_LIMIT_S)
+                self.run("true", timeout_s=RECOVER_TIMEOUT_S)
             except LabError:
                 self.power_cut()
         if not self.alive:
@@ -171,7 +171,7 @@ class Guest:
             if disk.faults.any:
                 disk.heal()
 
-    def refresh(self) -> None:
+    def drop_caches(self) -> None:
         """Drop the guest's caches, so that it sees files that have changed on the host."""
         self.run("echo 3 > /proc/sys/vm/drop_caches")
 
@@ -180,7 +180,7 @@ class Guest:
         console = self.machine.console
         text = console.read_text(errors="replace") if console.exists() else ""
         shown = [f"  {self.name}| {line}" for line in text.splitlines()[-lines:]]
-        if self._process is not None and (complaint := self._process.complaint()):
+        if self._process is not None and (complaint := self._process.error_output()):
             shown.append(f"  {self.name}| QEMU: {complaint}")
         return "\n".join(shown)
 
@@ -202,15 +202,15 @@ class Guest:
         last MiB of stdout and of stderr.
         """
         message: Message = {"do": "run", "argv": _argv(command), "timeout_s": timeout_s}
-        message |= {"stdin": text_of(stdin), "env": dict(env or {}), "cwd": cwd}
-        answer = self.ask(message, timeout_s)
+        message |= {"stdin": to_base64(stdin), "env": dict(env or {}), "cwd": cwd}
+        answer = self.call_agent(message, timeout_s)
         result = Result(
             command=command if isinstance(command, str) else shlex.join(command),
             rc=answer["rc"],
-            out=bytes_of(answer["out"]).decode(errors="replace"),
-            err=bytes_of(answer["err"]).decode(errors="replace"),
+            out=from_base64(answer["out"]).decode(errors="replace"),
+            err=from_base64(answer["err"]).decode(errors="replace"),
             took_s=answer["took_s"],
-            stuck=answer["stuck"],
+            kernel_stack=answer["stuck"],
         )
         if check and not result.ok:
             raise CommandError(self.name, result)
@@ -222,12 +222,12 @@ class Guest:
         """Start a background process. Its output is appended to the file `log` in the guest."""
         log = log or f"/run/lab/{name}.log"
         message: Message = {"do": "spawn", "name": name, "argv": _argv(command), "log": log}
-        pid = self.ask({**message, "env": dict(env or {})})["pid"]
+        pid = self.call_agent({**message, "env": dict(env or {})})["pid"]
         return GuestProcess(self, name, int(pid), log)
 
     def clock_ns(self) -> int:
         """Return the guest's CLOCK_MONOTONIC."""
-        return int(self.ask({"do": "clock"})["monotonic_ns"])
+        return int(self.call_agent({"do": "clock"})["monotonic_ns"])
 
     def read_bytes(self, path: str, *, size_max: int = 64 << 20) -> bytes:
         """Return the first `size_max` bytes of a file in the guest."""
@@ -246,33 +246,33 @@ class Guest:
     def read_direct(self, path: str, offset: int, size: int) -> bytes:
         """Read with O_DIRECT. Offset and size are multiples of 4096; the limit is 1 MiB."""
         message: Message = {"do": "read", "direct": True, "path": path}
-        return bytes_of(self.ask({**message, "offset": offset, "size": size})["data"])
+        return from_base64(self.call_agent({**message, "offset": offset, "size": size})["data"])
 
     def write_direct(self, path: str, offset: int, data: bytes) -> None:
         """Write with O_DIRECT and flush. Offset and size are as for `read_direct`."""
         message: Message = {"do": "write", "direct": True, "path": path}
-        self.ask({**message, "offset": offset, "data": text_of(data)})
+        self.call_agent({**message, "offset": offset, "data": to_base64(data)})
 
     def _read_piece(self, path: str, offset: int, size: int) -> bytes:
-        return bytes_of(
-            self.ask({"do": "read", "path": path, "offset": offset, "size": size})["data"]
+        return from_base64(
+            self.call_agent({"do": "read", "path": path, "offset": offset, "size": size})["data"]
         )
 
     def write_bytes(self, path: str, data: bytes) -> None:
         """Create or overwrite a file in the guest."""
         for offset in range(0, max(len(data), 1), CHUNK_MAX_BYTES):
-            piece = text_of(data[offset : offset + CHUNK_MAX_BYTES])
-            self.ask({"do": "write", "path": path, "data": piece, "append": offset > 0})
+            piece = to_base64(data[offset : offset + CHUNK_MAX_BYTES])
+            self.call_agent({"do": "write", "path": path, "data": piece, "append": offset > 0})
 
     def write_text(self, path: str, text: str) -> None:
         self.write_bytes(path, text.encode())
 
     def tunnel(self, path: str) -> Path:
         """Return a host socket that forwards to the guest's Unix socket `path`, across reboots."""
-        with self._life:
+        with self._power_lock:
             if path not in self._tunnels:
                 near = self.machine.socket(f"tunnel{len(self._tunnels)}")
-                self._tunnels[path] = Tunnel(near, path, self.ask)
+                self._tunnels[path] = Tunnel(near, path, self.call_agent)
             return self._tunnels[path].path
 
     def close(self) -> None:
@@ -282,9 +282,9 @@ class Guest:
             tunnel.close()
         self._tunnels.clear()
 
-    def ask(self, message: Message, takes_s: float = 0.0) -> Message:
+    def call_agent(self, message: Message, takes_s: float = 0.0) -> Message:
         """Send a request to the agent, and wait `takes_s` plus a margin for the answer."""
-        return self._open_channel().call(message, takes_s + ANSWER_LIMIT_S)
+        return self._open_channel().call(message, takes_s + ANSWER_MARGIN_S)
 
     def _open_channel(self) -> Channel:
         if self._channel is None:
@@ -303,7 +303,9 @@ class GuestProcess:
 
     def signal(self, number: signal.Signals, *, group: bool = True) -> None:
         """Signal the process, and by default its group. Do nothing if it has exited."""
-        self.guest.ask({"do": "signal", "name": self.name, "signal": int(number), "group": group})
+        self.guest.call_agent(
+            {"do": "signal", "name": self.name, "signal": int(number), "group": group}
+        )
 
     def kill(self, timeout_s: float = RUN_LIMIT_S) -> None:
         """Send SIGKILL and wait for the process to exit."""
@@ -314,7 +316,7 @@ class GuestProcess:
         """Wait for the exit code. A negative code -N means that signal N killed the process."""
         rc = self.poll(timeout_s)
         if rc is None:
-            raise LateError(
+            raise LabTimeoutError(
                 f"{self.guest.name}: {self.name} still runs after {timeout_s:.0f} s\n{self.tail()}"
             )
         return rc
@@ -322,7 +324,7 @@ class GuestProcess:
     def poll(self, timeout_s: float = 0.0) -> int | None:
         """Return the exit code, or None if the process is still running after the timeout."""
         message = {"do": "wait", "name": self.name, "timeout_s": timeout_s}
-        rc = self.guest.ask(message, timeout_s)["rc"]
+        rc = self.guest.call_agent(message, timeout_s)["rc"]
         return None if rc is None else int(rc)
 
     def output(self) -> str:

@@ -57,7 +57,7 @@ def _build(kernel: Kernel) -> bytes:
     paths = _with_dependencies(kernel)
     archive.file("modules/order", "".join(f"{_name(path)}\n" for path in paths).encode())
     for path in paths:
-        archive.file(f"modules/{_name(path)}", _plain(path))
+        archive.file(f"modules/{_name(path)}", _decompressed(path))
     return archive.finish()
 
 
@@ -93,7 +93,7 @@ def _name(path: Path) -> str:
     return f"{path.name.partition('.')[0]}.ko"
 
 
-def _plain(path: Path) -> bytes:
+def _decompressed(path: Path) -> bytes:
     """Return a module decompressed, because an emulated CPU would take much longer to do that."""
     content = path.read_bytes()
     return lzma.decompress(content) if path.suffix == ".xz" else content

@@ -22,13 +22,13 @@ SERIES = ("6.1", "6.12")
 """Debian 12's default kernel, and the newer kernel in its security archive."""
 NEWEST = "7"
 """The kernel series of Debian 13's backports. It is used only on request."""
-PACKAGE = {
+PACKAGE_PATTERNS = {
     "6.1": re.compile(r"linux-image-6\.1\.\d+-\d+-amd64"),
     "6.12": re.compile(r"linux-image-6\.12\.\d+\+deb12-amd64"),
     NEWEST: re.compile(r"linux-image-7\.\d+\.\d+\+deb13-amd64"),
 }
 """Package names of the signed standard kernels, which excludes -cloud, -rt, -unsigned and -dbg."""
-PARTS = {NEWEST: ("linux-binary", "linux-modules", "linux-base")}
+SPLIT_PACKAGES = {NEWEST: ("linux-binary", "linux-modules", "linux-base")}
 """The packages that replace the single linux-image package in newer series."""
 BACKPORTS = (
     "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg]"
@@ -82,11 +82,11 @@ def obtain_uml(series: str) -> Kernel:
         kernel = UmlKernel(series, cache / UML_PACKAGE)
         if not kernel.root.exists():
             building = Path(tempfile.mkdtemp(prefix=".building-", dir=cache))
-            _tool("apt-get", *AS_ROOT, "download", "-qq", UML_PACKAGE, cwd=building)
+            _run_tool("apt-get", *AS_ROOT, "download", "-qq", UML_PACKAGE, cwd=building)
             unpacked = building / UML_PACKAGE
-            _tool("dpkg", "-x", str(next(building.glob("*.deb"))), str(unpacked))
+            _run_tool("dpkg", "-x", str(next(building.glob("*.deb"))), str(unpacked))
             (unpacked / "usr/lib/uml").rename(unpacked / "lib")
-            _tool("depmod", "-b", str(unpacked), UmlKernel(series, unpacked).version)
+            _run_tool("depmod", "-b", str(unpacked), UmlKernel(series, unpacked).version)
             unpacked.rename(kernel.root)
             shutil.rmtree(building)
     if not kernel.version.startswith(f"{series}."):
@@ -114,25 +114,25 @@ def locked_cache() -> Iterator[Path]:
 
 def obtain(series: str, *, newest: bool = False) -> Kernel:
     """Return a kernel of this series. `newest` checks the archive even if a kernel is cached."""
-    if series not in PACKAGE:
-        raise LabError(f"no kernel series {series!r}; there are {', '.join(PACKAGE)}")
+    if series not in PACKAGE_PATTERNS:
+        raise LabError(f"no kernel series {series!r}; there are {', '.join(PACKAGE_PATTERNS)}")
     if not newest and (found := _cached(series)):
         return found
 
     with locked_cache() as cache:
         if not newest and (found := _cached(series)):
             return found  # Another process downloaded it while we waited for the lock.
-        archive = _archive(series, cache)
+        archive = _apt_options(series, cache)
         package = _package_name(series, archive)
         if not (cache / package).exists():
-            _unpack(package, PARTS.get(series, ("linux-image",)), archive, cache)
+            _unpack(package, SPLIT_PACKAGES.get(series, ("linux-image",)), archive, cache)
         return Kernel(series, cache / package)
 
 
 def _cached(series: str) -> Kernel | None:
     cache = cache_dir()
     names = [path.name for path in cache.glob("linux-image-*")] if cache.is_dir() else []
-    matching = [name for name in names if PACKAGE[series].fullmatch(name)]
+    matching = [name for name in names if PACKAGE_PATTERNS[series].fullmatch(name)]
     return Kernel(series, cache / max(matching, key=_version_key)) if matching else None
 
 
@@ -140,7 +140,7 @@ def _version_key(package: str) -> list[int]:
     return [int(part) for part in re.findall(r"\d+", package)]
 
 
-def _archive(series: str, cache: Path) -> tuple[str, ...]:
+def _apt_options(series: str, cache: Path) -> tuple[str, ...]:
     """Return the apt options that select Debian 13's backports for `NEWEST`, and none otherwise."""
     if series != NEWEST:
         return ()
@@ -161,9 +161,9 @@ def _package_name(series: str, archive: tuple[str, ...]) -> str:
     """Return the name of the archive's newest package of this series."""
     for update_first in (False, True):
         if update_first:
-            _tool("apt-get", *archive, *AS_ROOT, "update", "-qq")
-        listed = _tool("apt-cache", *archive, "pkgnames", f"linux-image-{series}.").split()
-        names = [name for name in listed if PACKAGE[series].fullmatch(name)]
+            _run_tool("apt-get", *archive, *AS_ROOT, "update", "-qq")
+        listed = _run_tool("apt-cache", *archive, "pkgnames", f"linux-image-{series}.").split()
+        names = [name for name in listed if PACKAGE_PATTERNS[series].fullmatch(name)]
         for name in sorted(names, key=_version_key, reverse=True):
             if _is_available(name, archive):
                 return name
@@ -172,7 +172,7 @@ def _package_name(series: str, archive: tuple[str, ...]) -> str:
 
 def _is_available(package: str, archive: tuple[str, ...]) -> bool:
     """Return whether the package exists. apt also lists names that only dependencies mention."""
-    policy = _tool("apt-cache", *archive, "policy", package)
+    policy = _run_tool("apt-cache", *archive, "policy", package)
     return re.search(r"Candidate: (?!\(none\))\S", policy) is not None
 
 
@@ -181,19 +181,19 @@ def _unpack(package: str, parts: tuple[str, ...], archive: tuple[str, ...], cach
     building = Path(tempfile.mkdtemp(prefix=".building-", dir=cache))
     version = package.removeprefix("linux-image-")
     names = [f"{part}-{version}" for part in parts]
-    _tool("apt-get", *archive, *AS_ROOT, "download", "-qq", *names, cwd=building)
+    _run_tool("apt-get", *archive, *AS_ROOT, "download", "-qq", *names, cwd=building)
     unpacked = building / package
     for file in building.glob("*.deb"):
-        _tool("dpkg", "-x", str(file), str(unpacked))
+        _run_tool("dpkg", "-x", str(file), str(unpacked))
     if (unpacked / "usr/lib").is_dir():  # Newer packages keep the modules under /usr.
         (unpacked / "usr/lib").rename(unpacked / "lib")
-    _tool("depmod", "-b", str(unpacked), version)
+    _run_tool("depmod", "-b", str(unpacked), version)
     unpacked.chmod(0o755)
     unpacked.rename(cache / package)
     shutil.rmtree(building)
 
 
-def _tool(*command: str, cwd: Path | None = None) -> str:
+def _run_tool(*command: str, cwd: Path | None = None) -> str:
     try:
         done = subprocess.run(
             command,

@@ -59,7 +59,7 @@ class Lab:
         compile_checkout()
         self._disks = {disk.name: disk for disk in disks}
         self._attach = dict(attach or {})
-        self._size = (memory_mib, cpus, append)
+        self._machine_options = (memory_mib, cpus, append)
         self._userland = "systemd" if systemd else "udev" if udev else "bare"
         if installed:
             self._userland = "installed"
@@ -112,11 +112,11 @@ class Lab:
         folder = self.folder / name
         folder.mkdir()
         make_persist_image(folder / PERSIST)
-        names = self._names_in(name)
+        names = self._disk_names_of(name)
         kernel = self.kernels[(number - 1) % len(self.kernels)]
         settings = boot_env(number, nodes, kernel, folder, names, self._userland)
         (folder / "boot.env").write_text(settings)
-        memory_mib, cpus, append = self._size
+        memory_mib, cpus, append = self._machine_options
         machine = Machine(
             name=name,
             folder=folder,
@@ -134,7 +134,7 @@ class Lab:
             guest.disks[disk] = FaultyDisk(guest, self._disks[disk], known_as)
         return guest
 
-    def _names_in(self, guest: str) -> dict[str, str]:
+    def _disk_names_of(self, guest: str) -> dict[str, str]:
         """Map each disk that this guest sees to its name in the guest, in the guest's order."""
         names: dict[str, str] = {}
         for entry in self._attach.get(guest, self._disks):
@@ -166,11 +166,11 @@ class Lab:
         with ThreadPoolExecutor(NODES_MAX) as pool:
             return list(pool.map(work, self.guests))
 
-    def mend(self) -> None:
+    def clear_faults(self) -> None:
         """Undo all injected faults of the network, the fence device, the guests and the disks."""
         self.network.heal()
-        self.fence.mend()
-        self.each(lambda guest: guest.mend())
+        self.fence.reset()
+        self.each(lambda guest: guest.recover())
 
     def reset(self) -> None:
         """Erase all disks, undo all injected faults and reboot every guest."""
@@ -180,7 +180,7 @@ class Lab:
             make_image(self.image(disk.name), disk.size_mib)
         for guest in self.guests:
             make_persist_image(guest.machine.folder / PERSIST)
-        self.mend()
+        self.clear_faults()
 
     def close(self) -> None:
         """Cut every guest's power and remove the lab's files. A second call is harmless."""

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.vm.lab.errors import LabError
 from tests.vm.lab.processes import start
-from tests.vm.standalone.fabric import Count
+from tests.vm.standalone.fabric import TrafficCounters
 from tests.vm.standalone.frames import Message, Reader, pack
 
 SWITCH = Path(__file__).parents[1] / "standalone" / "switch.py"
@@ -44,16 +44,16 @@ class Network:
 
     def isolate(self, node: str) -> None:
         """Drop all packets from and to this node."""
-        self.mute(node)
-        self.deafen(node)
+        self.block_outgoing(node)
+        self.block_incoming(node)
 
-    def mute(self, node: str) -> None:
+    def block_outgoing(self, node: str) -> None:
         """Drop the packets that this node sends. It still receives."""
         with self._lock:
             self._cut_from.add(node)
             self._send_rules()
 
-    def deafen(self, node: str) -> None:
+    def block_incoming(self, node: str) -> None:
         """Drop the packets that are sent to this node. It can still send."""
         with self._lock:
             self._cut_to.add(node)
@@ -76,11 +76,11 @@ class Network:
                             self._cut_pairs |= _pairs(one, two, both_ways=True)
             self._send_rules()
 
-    def delay(self, source: str, target: str, late_s: float, *, both_ways: bool = False) -> None:
-        """Delay the packets from `source` to `target` by `late_s`. 0 removes the delay."""
+    def delay(self, source: str, target: str, delay_s: float, *, both_ways: bool = False) -> None:
+        """Delay the packets from `source` to `target` by `delay_s`. 0 removes the delay."""
         with self._lock:
             for pair in _pairs(source, target, both_ways):
-                self._delays_s[pair] = late_s
+                self._delays_s[pair] = delay_s
             self._send_rules()
 
     def heal(self) -> None:
@@ -102,10 +102,10 @@ class Network:
             }
         )
 
-    def counts(self) -> dict[tuple[str, str], Count]:
+    def counts(self) -> dict[tuple[str, str], TrafficCounters]:
         """Return the traffic counters for each pair of source and target guest."""
         listed = self._ask({"do": "counts"})["counts"]
-        return {(one, other): Count(**count) for one, other, count in listed}
+        return {(one, other): TrafficCounters(**count) for one, other, count in listed}
 
     # --- the switch process ------------------------------------------------------------------
 

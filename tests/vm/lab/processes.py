@@ -16,7 +16,7 @@ from tests.vm.lab.errors import LabError
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class SpawnRequest:
     """A request to start a child process. `started` receives the process or the error."""
 
     command: Sequence[str]
@@ -25,7 +25,7 @@ class Order:
     started: "Future[subprocess.Popen[bytes]]" = field(default_factory=Future)
 
 
-class Parent:
+class Spawner:
     """The thread that starts all child processes. It runs until this process exits.
 
     The kernel kills a child with PR_SET_PDEATHSIG when the *thread* that started it ends, so a
@@ -33,28 +33,28 @@ class Parent:
     """
 
     def __init__(self) -> None:
-        self._orders: queue.SimpleQueue[Order] = queue.SimpleQueue()
+        self._requests: queue.SimpleQueue[SpawnRequest] = queue.SimpleQueue()
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
 
-    def start(self, order: Order) -> "subprocess.Popen[bytes]":
+    def start(self, order: SpawnRequest) -> "subprocess.Popen[bytes]":
         with self._lock:
             if self._thread is None:
                 self._thread = threading.Thread(target=self._serve, name="parent", daemon=True)
                 self._thread.start()
-        self._orders.put(order)
+        self._requests.put(order)
         return order.started.result()
 
     def _serve(self) -> None:
         while True:
-            order = self._orders.get()
+            order = self._requests.get()
             try:
                 order.started.set_result(_popen(order))
             except (OSError, LabError) as error:
                 order.started.set_exception(LabError(f"{order.command[0]}: {error}"))
 
 
-def _popen(order: Order) -> "subprocess.Popen[bytes]":
+def _popen(order: SpawnRequest) -> "subprocess.Popen[bytes]":
     setpriv = shutil.which("setpriv")
     if setpriv is None:
         raise LabError("setpriv is missing: install util-linux")
@@ -69,9 +69,9 @@ def _popen(order: Order) -> "subprocess.Popen[bytes]":
         )
 
 
-_parent = Parent()
+_spawner = Spawner()
 
 
 def start(command: Sequence[str], log: Path, fds: Sequence[int] = ()) -> "subprocess.Popen[bytes]":
     """Start a command that appends its output to `log` and inherits the descriptors `fds`."""
-    return _parent.start(Order(command, log, fds))
+    return _spawner.start(SpawnRequest(command, log, fds))

@@ -19,7 +19,7 @@ ACCELERATORS = {
 """QEMU's options for each accelerator. Emulation (TCG) limits its cache of translated code, which
 could grow to 1 GiB per guest, and uses a plain CPU, because AVX, ERMS and SMAP emulate slowly.
 """
-FOR_SPEED = (
+FAST_BOOT_PARAMETERS = (
     "mitigations=off",
     "init_on_alloc=0",
     "nokaslr",
@@ -83,7 +83,7 @@ class Machine:
         ]
 
     def _append(self) -> str:
-        words = ["console=ttyS0", "loglevel=5", "panic=-1", "oops=panic", *FOR_SPEED]
+        words = ["console=ttyS0", "loglevel=5", "panic=-1", "oops=panic", *FAST_BOOT_PARAMETERS]
         words += ["random.trust_cpu=on", "tsc=reliable", "no_timer_check"]
         words += ["net.ifnames=0", f"lab.dir={self.folder}", self.append]
         return " ".join(word for word in words if word)
@@ -162,9 +162,9 @@ class Process:
         self._popen.send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WNOWAIT)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         self._popen.send_signal(signal.SIGCONT)
 
-    def complaint(self) -> str:
+    def error_output(self) -> str:
         """Return QEMU's own output, which is usually an error message."""
         return self._log.read_text(errors="replace").strip()

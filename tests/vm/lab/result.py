@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-SHOWN_MAX = 4000
+OUTPUT_SHOWN_MAX = 4000
 """An error message shows at most this many characters from the end of stdout and of stderr."""
 
 
@@ -15,7 +15,7 @@ class Result:
     out: str
     err: str
     took_s: float
-    stuck: str = ""
+    kernel_stack: str = ""
     """Where in the kernel the command hung, if not even SIGKILL ended it."""
 
     @property
@@ -29,7 +29,9 @@ class Result:
     def describe(self) -> str:
         end = f"exit code {self.rc}" if self.rc is not None else "killed, its time was over"
         parts = [f"`{self.command}`: {end} after {self.took_s:.1f} s"]
-        if self.stuck:
-            parts.append(f"it hangs in the kernel:\n{self.stuck}")
-        parts += [text[-SHOWN_MAX:].rstrip() for text in (self.out, self.err) if text.strip()]
+        if self.kernel_stack:
+            parts.append(f"it hangs in the kernel:\n{self.kernel_stack}")
+        parts += [
+            text[-OUTPUT_SHOWN_MAX:].rstrip() for text in (self.out, self.err) if text.strip()
+        ]
         return "\n".join(parts)

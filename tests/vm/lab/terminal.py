@@ -9,7 +9,7 @@ import termios
 import tty
 from pathlib import Path
 
-LEAVE = b"\x1d"
+ESCAPE_KEY = b"\x1d"
 """Ctrl-] ends the session, as in telnet."""
 
 
@@ -40,6 +40,6 @@ def _relay(connection: socket.socket) -> None:
             os.write(sys.stdout.fileno(), data)
         if sys.stdin in readable:
             typed = os.read(sys.stdin.fileno(), 1 << 12)
-            if not typed or LEAVE in typed:
+            if not typed or ESCAPE_KEY in typed:
                 return
             connection.sendall(typed)

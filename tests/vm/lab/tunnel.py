@@ -10,22 +10,22 @@ from contextlib import suppress
 from pathlib import Path
 
 from tests.vm.lab.errors import LabError
-from tests.vm.standalone.frames import Message, bytes_of, text_of
+from tests.vm.standalone.frames import Message, from_base64, to_base64
 
 RECEIVE_S = 5.0
 """How long one receive request waits for data in the guest before it is repeated."""
 PIECE_BYTES = 1 << 16
-Ask = Callable[[Message, float], Message]
+AgentCall = Callable[[Message, float], Message]
 
 
 class Tunnel:
     """A listening socket on the host. A forwarded connection ends when either side closes it."""
 
-    def __init__(self, path: Path, target: str, ask: Ask) -> None:
+    def __init__(self, path: Path, target: str, call_agent: AgentCall) -> None:
         """Listen at `path`. Each client gets a new connection to `target` in the guest."""
         self.path = path
         self._target = target
-        self._ask = ask
+        self._call_agent = call_agent
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.bind(str(path))
         self._listener.listen()
@@ -46,22 +46,24 @@ class Tunnel:
     def _serve(self, near: socket.socket) -> None:
         """Forward data to the guest in this thread, and start a thread for the other direction."""
         with near, suppress(OSError, LabError):
-            stream = self._ask({"do": "connect", "path": self._target}, 0.0)["stream"]
-            threading.Thread(target=self._back, args=(near, stream), daemon=True).start()
+            stream = self._call_agent({"do": "connect", "path": self._target}, 0.0)["stream"]
+            threading.Thread(
+                target=self._forward_from_guest, args=(near, stream), daemon=True
+            ).start()
             try:
                 while data := near.recv(PIECE_BYTES):
-                    self._ask({"do": "send", "stream": stream, "data": text_of(data)}, 0.0)
+                    self._call_agent({"do": "send", "stream": stream, "data": to_base64(data)}, 0.0)
             finally:
-                self._ask({"do": "hang_up", "stream": stream}, 0.0)
+                self._call_agent({"do": "hang_up", "stream": stream}, 0.0)
 
-    def _back(self, near: socket.socket, stream: int) -> None:
+    def _forward_from_guest(self, near: socket.socket, stream: int) -> None:
         receive: Message = {"do": "receive", "stream": stream, "timeout_s": RECEIVE_S}
         with suppress(OSError, LabError):
             while True:
-                answer = self._ask(receive, RECEIVE_S)
+                answer = self._call_agent(receive, RECEIVE_S)
                 if answer["data"] is None:
                     continue
-                data = bytes_of(answer["data"])
+                data = from_base64(answer["data"])
                 if not data:
                     break
                 near.sendall(data)

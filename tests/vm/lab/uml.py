@@ -54,10 +54,10 @@ class Process(qemu.Process):
         self._reaper.kill()
         self._reaper.communicate()
         self._popen.wait()
-        while _has_members(self.pid):
+        while _group_is_alive(self.pid):
             time.sleep(0.005)
 
-    def complaint(self):
+    def error_output(self):
         return ""  # The kernel's own errors are in the console log.
 
 
@@ -73,7 +73,7 @@ def _command(machine, lines, card):
     ]
 
 
-def _has_members(group):
+def _group_is_alive(group):
     for path in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):
             state, _, found = path.read_text().rpartition(")")[2].split()[:3]

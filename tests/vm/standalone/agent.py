@@ -23,7 +23,14 @@ from typing import IO
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
-from tests.vm.standalone.frames import CHUNK_MAX_BYTES, Message, Reader, bytes_of, pack, text_of
+from tests.vm.standalone.frames import (
+    CHUNK_MAX_BYTES,
+    Message,
+    Reader,
+    from_base64,
+    pack,
+    to_base64,
+)
 from tests.vm.standalone.ports import open_port
 
 PORT = "lab.agent"
@@ -33,7 +40,7 @@ KILL_LIMIT_S = 2.0
 """How long a killed process may take to end before it counts as stuck."""
 DRAIN_LIMIT_S = 0.3
 """How long to keep reading after a process exits. Its children may hold the pipe open forever."""
-AT_ONCE_MAX = 64
+CONCURRENT_MAX = 64
 CONNECT_LIMIT_S = 2.0
 
 
@@ -65,7 +72,7 @@ class Agent:
     def __init__(self, port: int) -> None:
         self._port = port
         self._sending = threading.Lock()
-        self._places = threading.BoundedSemaphore(AT_ONCE_MAX)
+        self._request_slots = threading.BoundedSemaphore(CONCURRENT_MAX)
         self._spawned: dict[str, subprocess.Popen[bytes]] = {}
         self._actions: dict[str, Callable[[Message], Message]] = {
             "run": self._run,
@@ -76,7 +83,7 @@ class Agent:
             "write": self._write,
             "clock": self._clock,
             "connect": self._connect,
-            "send": self._send_on,
+            "send": self._send_to_stream,
             "receive": self._receive,
             "hang_up": self._hang_up,
         }
@@ -91,7 +98,7 @@ class Agent:
             if not data:
                 time.sleep(0.05)  # The host is not connected to the port at the moment.
             for message in reader.feed(data):
-                self._places.acquire()
+                self._request_slots.acquire()
                 threading.Thread(target=self._answer, args=(message,), daemon=True).start()
 
     def _answer(self, message: Message) -> None:
@@ -102,7 +109,7 @@ class Agent:
         try:
             self._send({"id": message.get("id"), **answer})
         finally:
-            self._places.release()
+            self._request_slots.release()
 
     def _send(self, message: Message) -> None:
         data = memoryview(pack(message))
@@ -126,14 +133,14 @@ class Agent:
         assert process.stdin and process.stdout and process.stderr
         out, err = Output(process.stdout), Output(process.stderr)
         feeder = threading.Thread(
-            target=_feed, args=(process.stdin, bytes_of(message.get("stdin", ""))), daemon=True
+            target=_feed, args=(process.stdin, from_base64(message.get("stdin", ""))), daemon=True
         )
         feeder.start()
-        rc, stuck = _ended(process, message["timeout_s"])
+        rc, stuck = _wait_or_kill(process, message["timeout_s"])
         return {
             "rc": rc,
-            "out": text_of(out.finish()),
-            "err": text_of(err.finish()),
+            "out": to_base64(out.finish()),
+            "err": to_base64(err.finish()),
             "took_s": time.monotonic() - began_s,
             "stuck": stuck,
         }
@@ -182,8 +189,8 @@ class Agent:
         self._streams[number] = stream
         return {"stream": number}
 
-    def _send_on(self, message: Message) -> Message:
-        self._streams[message["stream"]].sendall(bytes_of(message["data"]))
+    def _send_to_stream(self, message: Message) -> Message:
+        self._streams[message["stream"]].sendall(from_base64(message["data"]))
         return {}
 
     def _receive(self, message: Message) -> Message:
@@ -191,7 +198,7 @@ class Agent:
         stream = self._streams[message["stream"]]
         if not select.select([stream], [], [], message["timeout_s"])[0]:
             return {"data": None}
-        return {"data": text_of(stream.recv(1 << 16))}
+        return {"data": to_base64(stream.recv(1 << 16))}
 
     def _hang_up(self, message: Message) -> Message:
         stream = self._streams.pop(message["stream"])
@@ -204,18 +211,18 @@ class Agent:
 
     def _read(self, message: Message) -> Message:
         if message.get("direct"):
-            return {"data": text_of(_read_direct(message))}
+            return {"data": to_base64(_read_direct(message))}
         with Path(message["path"]).open("rb") as file:
             if message["offset"]:
                 file.seek(message["offset"])
-            return {"data": text_of(file.read(min(message["size"], CHUNK_MAX_BYTES)))}
+            return {"data": to_base64(file.read(min(message["size"], CHUNK_MAX_BYTES)))}
 
     def _write(self, message: Message) -> Message:
         if message.get("direct"):
             _write_direct(message)
             return {}
         with Path(message["path"]).open("ab" if message["append"] else "wb") as file:
-            file.write(bytes_of(message["data"]))
+            file.write(from_base64(message["data"]))
         return {}
 
 
@@ -230,7 +237,7 @@ def _read_direct(message: Message) -> bytes:
 
 
 def _write_direct(message: Message) -> None:
-    data = bytes_of(message["data"])
+    data = from_base64(message["data"])
     file = os.open(message["path"], os.O_WRONLY | os.O_DIRECT | os.O_DSYNC)
     try:
         with mmap.mmap(-1, len(data)) as buffer:
@@ -250,7 +257,7 @@ def _feed(pipe: IO[bytes], data: bytes) -> None:
         pass  # The command has exited or closed its stdin.
 
 
-def _ended(process: "subprocess.Popen[bytes]", timeout_s: float) -> tuple[int | None, str]:
+def _wait_or_kill(process: "subprocess.Popen[bytes]", timeout_s: float) -> tuple[int | None, str]:
     """Return (exit code, ""), or kill on timeout and return (None, the kernel stack if stuck)."""
     try:
         return process.wait(timeout_s), ""

@@ -19,7 +19,7 @@ GROUP_BIT = 1
 
 
 @dataclass(slots=True)
-class Count:
+class TrafficCounters:
     """Traffic counters for one direction between two ports."""
 
     frames: int = 0
@@ -44,9 +44,9 @@ class Fabric:
     """The (source, target) pairs whose frames are dropped."""
     delays_s: dict[tuple[str, str], float] = field(default_factory=dict)
     """Added latency by (source, target)."""
-    counts: dict[tuple[str, str], Count] = field(default_factory=dict)
+    counts: dict[tuple[str, str], TrafficCounters] = field(default_factory=dict)
     """Counters by (source, target). `dropped` counts frames lost to a cut or a full queue."""
-    _seen_at: dict[bytes, str] = field(default_factory=dict)
+    _mac_table: dict[bytes, str] = field(default_factory=dict)
 
     def add(self, port: str) -> None:
         """Add a port. Its cuts persist when its guest restarts."""
@@ -56,8 +56,8 @@ class Fabric:
         """Return (port, delay in seconds) for each port that must receive the frame."""
         if len(frame) < HEADER_BYTES:
             return []
-        self._seen_at[frame[ADDRESS_BYTES : 2 * ADDRESS_BYTES]] = source
-        target = None if frame[0] & GROUP_BIT else self._seen_at.get(frame[:ADDRESS_BYTES])
+        self._mac_table[frame[ADDRESS_BYTES : 2 * ADDRESS_BYTES]] = source
+        target = None if frame[0] & GROUP_BIT else self._mac_table.get(frame[:ADDRESS_BYTES])
         others = [target] if target is not None else sorted(self.ports)
         return [
             (other, self.delays_s.get((source, other), 0.0))
@@ -74,8 +74,8 @@ class Fabric:
         count.add(frame)
         return True
 
-    def count(self, source: str, target: str) -> Count:
-        return self.counts.setdefault((source, target), Count())
+    def count(self, source: str, target: str) -> TrafficCounters:
+        return self.counts.setdefault((source, target), TrafficCounters())
 
     def report(self) -> list[tuple[str, str, dict[str, int]]]:
         """Return all counters in a form that JSON can encode."""

@@ -59,10 +59,10 @@ def _parsed(body: bytes) -> Message:
     return message
 
 
-def text_of(data: bytes) -> str:
+def to_base64(data: bytes) -> str:
     """Encode bytes as base64, so that they fit into JSON."""
     return base64.b64encode(data).decode()
 
 
-def bytes_of(text: str) -> bytes:
+def from_base64(text: str) -> bytes:
     return base64.b64decode(text)

@@ -31,9 +31,9 @@ BATCH = 64
 class Port:
     """The socket to one guest, and the queue of frames that wait for that guest."""
 
-    def __init__(self, name: str, ours: str, guests: str) -> None:
+    def __init__(self, name: str, ours: str, guest_path: str) -> None:
         self.name = name
-        self._guests = guests
+        self._guest_path = guest_path
         self._connected = False
         self.queue: deque[bytes] = deque()
         Path(ours).unlink(missing_ok=True)
@@ -59,7 +59,7 @@ class Port:
         """Send as many queued frames as the guest accepts. Return False if the guest is absent."""
         try:
             if not self._connected:
-                self.socket.connect(self._guests)
+                self.socket.connect(self._guest_path)
                 self._connected = True
             while self.queue:
                 self.socket.send(self.queue[0])
@@ -75,26 +75,26 @@ class Port:
 class Switch:
     """The event loop that forwards frames and executes the lab's commands."""
 
-    def __init__(self, orders: socket.socket) -> None:
-        self._orders = orders
+    def __init__(self, control: socket.socket) -> None:
+        self._control = control
         self._reader = Reader()
         self._fabric = Fabric()
         self._ports: dict[str, Port] = {}
-        self._later: list[tuple[float, int, str, str, bytes]] = []
+        self._delayed: list[tuple[float, int, str, str, bytes]] = []
         self._serial = itertools.count()
         self._ended = False
         self._selector = selectors.DefaultSelector()
-        self._selector.register(orders, selectors.EVENT_READ, self._take_orders)
+        self._selector.register(control, selectors.EVENT_READ, self._read_commands)
 
     def serve(self) -> None:
         while not self._ended:
             for key, events in self._selector.select(self._wait_s()):
                 act: Callable[[int], None] = key.data
                 act(events)
-            self._hand_over_due()
+            self._deliver_due()
 
     def _wait_s(self) -> float | None:
-        return max(0.0, self._later[0][0] - time.monotonic()) if self._later else None
+        return max(0.0, self._delayed[0][0] - time.monotonic()) if self._delayed else None
 
     # --- frames ------------------------------------------------------------------------------
 
@@ -107,22 +107,22 @@ class Switch:
             if frame is None:
                 break
             for target, delay_s in self._fabric.forward(port.name, frame):
-                self._hand_over(port.name, target, frame, delay_s)
+                self._deliver(port.name, target, frame, delay_s)
 
-    def _hand_over(self, source: str, target: str, frame: bytes, delay_s: float) -> None:
+    def _deliver(self, source: str, target: str, frame: bytes, delay_s: float) -> None:
         if delay_s:
             entry = (time.monotonic() + delay_s, next(self._serial), source, target, frame)
-            heapq.heappush(self._later, entry)
+            heapq.heappush(self._delayed, entry)
             return
         port = self._ports[target]
         if not port.send(frame):
             self._fabric.count(source, target).dropped += 1
         self._watch(port)
 
-    def _hand_over_due(self) -> None:
-        while self._later and self._later[0][0] <= time.monotonic():
-            _, _, source, target, frame = heapq.heappop(self._later)
-            self._hand_over(source, target, frame, 0.0)
+    def _deliver_due(self) -> None:
+        while self._delayed and self._delayed[0][0] <= time.monotonic():
+            _, _, source, target, frame = heapq.heappop(self._delayed)
+            self._deliver(source, target, frame, 0.0)
 
     def _watch(self, port: Port) -> None:
         """Wait for the port to become writable only while it has queued frames."""
@@ -133,17 +133,17 @@ class Switch:
 
     # --- commands from the lab ---------------------------------------------------------------
 
-    def _take_orders(self, _events: int) -> None:
-        data = self._orders.recv(1 << 16)
+    def _read_commands(self, _events: int) -> None:
+        data = self._control.recv(1 << 16)
         self._ended = not data
         for message in self._reader.feed(data):
             try:
-                answer = self._obey(message)
+                answer = self._execute(message)
             except (OSError, KeyError) as error:
                 answer = {"error": f"{type(error).__name__}: {error}"}
-            self._orders.sendall(pack(answer))
+            self._control.sendall(pack(answer))
 
-    def _obey(self, message: Message) -> Message:
+    def _execute(self, message: Message) -> Message:
         fabric = self._fabric
         match message["do"]:
             case "plug":

@@ -13,7 +13,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from tests import released
-from tests.cluster.harness import TooLongError
+from tests.cluster.harness import WaitTimeoutError
 from tests.walk.copies.checks import check_all
 from tests.walk.copies.rig import Rig
 from tests.walk.copies.steps import WEIGHTS, Steps
@@ -51,7 +51,7 @@ def walk_round(folder, seed, report, end_s, python):
                 report.count(f"step {step.__name__}")
                 report.count("steps")
             if rng.random() < 0.6:
-                steps.rest()
+                steps.wait_for_syncs()
             check_all(rig, rng)
     report.raise_violations()
 
@@ -68,7 +68,7 @@ def walk(base, seed, end_s, python):
             report = Report(log)
             try:
                 walk_round(folder, folder.name, report, end_s, python)
-            except (Violation, TooLongError) as error:
+            except (Violation, WaitTimeoutError) as error:
                 report.log(f"VIOLATION {error}")
                 violations.append(f"{folder}: {error}")
                 print(violations[-1][:400], flush=True)

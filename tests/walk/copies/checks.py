@@ -1,10 +1,10 @@
 """The checks after every step of the copy walk. `Model.check` has the rule about the last copy."""
 
-from mdcluster.control.arrays import ArrayDetail, Health, MemberWord
+from mdcluster.control.arrays import ArrayDetail, Health, MemberStateName
 from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, ROLE_MAX
 from tests.walk.copies.disks import BLOCKS
-from tests.walk.copies.health import NOTICE_S, check_health
+from tests.walk.copies.health import DETECTION_TIMEOUT_S, check_health
 from tests.walk.copies.model import describe
 from tests.walk.report import Violation
 
@@ -13,7 +13,7 @@ def check_all(rig, rng):
     rig.model.check()
     detail = rig.detail()
     if detail and detail.running:
-        rig.until("damage is noticed", lambda: _damage_is_noticed(rig), NOTICE_S)
+        rig.until("damage is noticed", lambda: _damage_is_noticed(rig), DETECTION_TIMEOUT_S)
         check_reads(rig, rng.choice(detail.running), rng.sample(range(BLOCKS), 16))
     check_health(rig, rng)
     rig.model.check()
@@ -22,7 +22,7 @@ def check_all(rig, rng):
 def _damage_is_noticed(rig):
     """Return whether overwritten members are failed or, if no member is intact, reported."""
     detail = rig.detail()
-    in_sync = rig.members(detail, MemberWord.IN_SYNC)
+    in_sync = rig.members(detail, MemberStateName.IN_SYNC)
     if not (detail.serving and any(disk.damaged for disk in in_sync)):
         return True
     if not all(disk.damaged for disk in in_sync):
@@ -30,14 +30,14 @@ def _damage_is_noticed(rig):
     seen = rig.admin.query(detail.serving[0], Verb.DETAIL, ArrayArgs(rig.name), ArrayDetail)
     if not isinstance(seen, ArrayDetail) or seen.health is Health.HEALTHY:
         return False
-    uuids = {m.uuid for m in seen.members if m.state is MemberWord.IN_SYNC}
+    uuids = {m.uuid for m in seen.members if m.state is MemberStateName.IN_SYNC}
     return any(uuids.intersection(problem.by) for problem in seen.problems)
 
 
 def check_reads(rig, node, blocks=range(BLOCKS)):
     """Check that reads return the right data, and fail only if no in-sync member has the block."""
     before = rig.detail()
-    in_sync = rig.members(before, MemberWord.IN_SYNC)
+    in_sync = rig.members(before, MemberStateName.IN_SYNC)
     if any(disk.damaged for disk in in_sync):
         return  # The damaged member is the last copy, and the array has reported that.
     holders = rig.model.holders()
@@ -49,7 +49,7 @@ def check_reads(rig, node, blocks=range(BLOCKS)):
             rig.until(
                 f"block {block} is on {sorted(holders[block])}, but {node} cannot read it",
                 lambda block=block: any(found is not None for _, found in rig.read(node, [block])),
-                NOTICE_S,
+                DETECTION_TIMEOUT_S,
             )
     rig.report.count("checks of reads")
 
@@ -59,7 +59,9 @@ def check_superblocks(rig, blocks):
     uuid = rig.detail().uuid
     found = [(disk, disk.superblock) for disk in rig.disks if not disk.damaged]
     found = [(disk, one) for disk, one in found if one and str(one.set_uuid) == uuid]
-    if not found or any(disk.damaged for disk in rig.members(rig.detail(), MemberWord.IN_SYNC)):
+    if not found or any(
+        disk.damaged for disk in rig.members(rig.detail(), MemberStateName.IN_SYNC)
+    ):
         return
     newest = max((one for _, one in found), key=lambda one: one.events)
     for disk, one in found:

@@ -6,15 +6,15 @@ import sys
 import time
 from collections import Counter
 
-from mdcluster.control.shape import build
+from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import NoArgs, Verb
-from mdcluster.core.cures import DEVICE, Cure
+from mdcluster.core.model.cures import DEVICE, Cure
 from tests.walk.copies.disks import BLOCKS
 from tests.walk.copies.health import exit_codes
 from tests.walk.report import Violation
 
 LIMIT_S = 60.0
-LOOK_S = 0.3
+POLL_S = 0.3
 TRIES_MAX = 3
 """A cure may need retries, because the state can change or a refusal can say to try again."""
 
@@ -41,7 +41,7 @@ class Administrator:
                 self.follow(cure)
                 cure = None
             before = cure
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
         rig.report.count("cured")
         return True
 
@@ -58,7 +58,7 @@ class Administrator:
         detail = rig.detail()
         if "unreadable" in causes:
             for node in detail.running[:1]:
-                rig.write(node, rig.listed())
+                rig.write(node, rig.unreadable_blocks())
         for node in detail.running if "requests" in causes else ():
             rig.write(node, [BLOCKS // 2 - 1])
 
@@ -77,7 +77,7 @@ class Administrator:
             for one, before in added.items():
                 one.note_new_member(before)
             if refusal:
-                cures = [build(Cure, one, "cure") for one in refusal.get("cures", ())]
+                cures = [from_json(Cure, one, "cure") for one in refusal.get("cures", ())]
                 if cures and not cures[0].risky:
                     self.follow(cures[0])
                 else:
@@ -95,7 +95,9 @@ class Administrator:
             )
         except subprocess.TimeoutExpired as late:
             raise Violation(f"bad cure: {' '.join(words)} hangs: {late.stderr}") from None
-        rig.report.log(rig.admin.brief(f"{node}: {' '.join(words)} -> {ran.stderr.strip()}"))
+        rig.report.log(
+            rig.admin.shorten_paths(f"{node}: {' '.join(words)} -> {ran.stderr.strip()}")
+        )
         if not ran.stdout:
             raise Violation(f"bad cure: {' '.join(words)}: {ran.stderr}")
         results = json.loads(ran.stdout).get("results", ())

@@ -103,6 +103,6 @@ class Disk:
             for offset, data in pieces:
                 os.pwrite(file.fileno(), data, offset)
 
-    def spoil(self, block):
+    def make_bad_block(self, block):
         """Destroy the block's data. Reads of the block fail until it is written again."""
         self.write((DATA_OFFSET_BYTES + offset_of(block), BAD_BLOCK))

@@ -1,13 +1,13 @@
 """Checks of the health tests' exit codes against actual I/O and the real state of the disks."""
 
-from mdcluster.control.arrays import ArrayDetail, MemberWord
+from mdcluster.control.arrays import ArrayDetail, MemberStateName
 from mdcluster.control.verbs import ArrayArgs, Verb
-from mdcluster.tools.detail import test_code as detail_code
-from mdcluster.tools.health import CODES
+from mdcluster.tools.render.detail import test_exit_code as detail_code
+from mdcluster.tools.render.health import EXIT_CODES
 from tests.walk.copies.disks import BLOCKS
 from tests.walk.report import Violation
 
-NOTICE_S = 10.0
+DETECTION_TIMEOUT_S = 10.0
 """How long a fault may go unreported. Detection takes 2 to 3 s, and the machine may be slow."""
 
 
@@ -17,7 +17,7 @@ def exit_codes(rig, node):
     status = rig.admin.status(node)
     return (
         detail_code(detail) if isinstance(detail, ArrayDetail) else 4,
-        CODES[status.health] if status else 4,
+        EXIT_CODES[status.health] if status else 4,
     )
 
 
@@ -29,7 +29,7 @@ def check_health(rig, rng, *, writes=False):
         last[0] = _false_report(rig, block, writes)
         return not last[0]
 
-    if not rig.within(NOTICE_S, reports_are_true):
+    if not rig.within(DETECTION_TIMEOUT_S, reports_are_true):
         raise Violation(f"false health: {last[0]}")
     rig.report.count("checks of health")
 
@@ -40,7 +40,7 @@ def _false_report(rig, block, writes):
     runners = [node for node in detail.running if node in rig.nodes.awake]
     users = runners if detail.state != "inactive" else []
     failing = [node for node in users if not _io_works(rig, node, block, writes)]
-    fault = f"I/O fails on {failing}" if failing else _weakness(rig, detail, runners)
+    fault = f"I/O fails on {failing}" if failing else _redundancy_problem(rig, detail, runners)
     for node in rig.nodes.awake if fault else ():
         codes = exit_codes(rig, node)
         if 0 in codes or (node in failing and codes != (2, 2)):
@@ -54,9 +54,9 @@ def _io_works(rig, node, block, writes):
     return reads and None not in reads and (not writes or rig.write(node, [block]))
 
 
-def _weakness(rig, detail, runners):
+def _redundancy_problem(rig, detail, runners):
     """Explain why the array lacks redundancy. Bad sectors are ignored, as they may be unread."""
-    in_sync = rig.members(detail, MemberWord.IN_SYNC)
+    in_sync = rig.members(detail, MemberStateName.IN_SYNC)
     if len(in_sync) < 2:
         return f"only {in_sync} is in sync"
     for disk in in_sync:

@@ -13,7 +13,7 @@ def sectors_of(block):
     return first, first + BLOCK_BYTES // 512
 
 
-def filler(block):
+def poison_block(block):
     return poison(*sectors_of(block))
 
 
@@ -33,7 +33,7 @@ class Model:
     def begin_write(self, block, like_filler=False):
         """Return new data for a block. Until `acknowledged`, the old data is still allowed too."""
         data = f"block {block:5} write {next(self._serials):13} ".encode() * (BLOCK_BYTES // 32)
-        data = filler(block) if like_filler else data
+        data = poison_block(block) if like_filler else data
         if self.allowed[block]:
             self.allowed[block].add(data)
         return data
@@ -42,7 +42,7 @@ class Model:
         self.allowed[block] = {data}
         self._holders[block] = {"the acknowledged write"}
 
-    def give_up(self, blocks=range(BLOCKS)):
+    def accept_loss(self, blocks=range(BLOCKS)):
         """Stop checking these blocks, because the administrator has confirmed their loss."""
         for block in blocks:
             self.allowed[block], self._holders[block] = set(), set()
@@ -75,5 +75,5 @@ class Model:
 
     def check_read(self, block, data, who):
         allowed = self.allowed[block]
-        if data not in allowed and (allowed or data == filler(block)):
+        if data not in allowed and (allowed or data == poison_block(block)):
             raise Violation(f"wrong data: {who} reads {describe(data)} from block {block}")

@@ -1,18 +1,18 @@
 """The postconditions of successful commands, checked on every node concerned."""
 
-from mdcluster.control.arrays import ArrayDetail, MemberWord
+from mdcluster.control.arrays import ArrayDetail, MemberStateName
 from mdcluster.control.verbs import ArrayArgs, Verb
 from tests.walk.report import Violation
 
 
 def check_result(rig, node, command):
-    check = RESULTS.get(command.verb)
+    check = POSTCONDITIONS.get(command.verb)
     if check and not check(rig, node, command.args):
         raise Violation(f"not done: {command.name} has succeeded")
     rig.report.counts["checks of results"] += bool(check)
 
 
-def _on_runners(rig):
+def _details_on_running_nodes(rig):
     """Return the array's detail from each awake node that runs the array."""
     nodes = [node for node in rig.detail().running if node in rig.nodes.awake]
     found = (rig.admin.query(n, Verb.DETAIL, ArrayArgs(rig.name), ArrayDetail) for n in nodes)
@@ -25,22 +25,26 @@ def _has(rig, detail, args, *states):
 
 def _everywhere(holds):
     """Return a check that `holds(detail, args)` is true on the writer and each running node."""
-    return lambda rig, node, args: all(holds(x, args) for x in (rig.detail(), *_on_runners(rig)))
+    return lambda rig, node, args: all(
+        holds(x, args) for x in (rig.detail(), *_details_on_running_nodes(rig))
+    )
 
 
 def _failed(rig, node, args):
-    in_use = MemberWord.IN_SYNC, MemberWord.RECOVERING
-    return not any(_has(rig, one, args, *in_use) for one in (rig.detail(), *_on_runners(rig)))
+    in_use = MemberStateName.IN_SYNC, MemberStateName.RECOVERING
+    return not any(
+        _has(rig, one, args, *in_use) for one in (rig.detail(), *_details_on_running_nodes(rig))
+    )
 
 
 def _removed(rig, node, args):
     if args["device"] == "faulty":
         return True  # Nothing can be checked, because another member may fail at any time.
-    return not any(_has(rig, one, args) for one in (rig.detail(), *_on_runners(rig)))
+    return not any(_has(rig, one, args) for one in (rig.detail(), *_details_on_running_nodes(rig)))
 
 
 def _added(rig, node, args):
-    return all(_has(rig, one, args) for one in (rig.detail(), *_on_runners(rig)))
+    return all(_has(rig, one, args) for one in (rig.detail(), *_details_on_running_nodes(rig)))
 
 
 def _stopped(rig, node, args):
@@ -77,7 +81,7 @@ def _replaced(rig, node, args):
 
 def _managed(rig, node, args):
     last = {step.device: step.verb for step in args["steps"]}
-    return all(RESULTS[verb](rig, node, {"device": device}) for device, verb in last.items())
+    return all(POSTCONDITIONS[verb](rig, node, {"device": device}) for device, verb in last.items())
 
 
 def _erased(rig, node, args):
@@ -88,7 +92,7 @@ def _shut_down(rig, node, args):
     return rig.within(10, lambda: not any(rig.nodes[one].alive for one in rig.nodes.started), False)
 
 
-RESULTS = {
+POSTCONDITIONS = {
     Verb.FAIL: _failed,
     Verb.REMOVE: _removed,
     Verb.ADD: _added,

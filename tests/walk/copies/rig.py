@@ -5,9 +5,9 @@ import sys
 import time
 from contextlib import ExitStack, suppress
 
-from mdcluster.control.arrays import ArrayDetail, MemberWord
+from mdcluster.control.arrays import ArrayDetail, MemberStateName
 from mdcluster.control.verbs import Verb
-from mdcluster.core.reasons import Code
+from mdcluster.core.model.reasons import Code
 from mdcluster.md.nbd.protocol import NbdError
 from tests.cluster import fork_server
 from tests.nbd_client import NbdClient, NbdRequestError
@@ -75,11 +75,13 @@ class Rig(ExitStack):
         (found,) = self.until("a writer answers", answer)
         return found if isinstance(found, ArrayDetail) else None
 
-    def is_at_rest(self):
+    def is_sync_idle(self):
         detail = self.detail()
         if not detail or not detail.running:
             return True
-        return not (detail.sync or any(m.state is MemberWord.RECOVERING for m in detail.members))
+        return not (
+            detail.sync or any(m.state is MemberStateName.RECOVERING for m in detail.members)
+        )
 
     def writer(self):
         def named():
@@ -111,7 +113,7 @@ class Rig(ExitStack):
     def has_lost_path(self, node, disk):
         return self.nodes[node].base / f"lost-{disk}" in self.lost_paths
 
-    def listed(self):
+    def unreadable_blocks(self):
         """Return the blocks that the array lists as unreadable."""
         spans = self.detail().unreadable
         firsts = {block: sectors_of(block)[0] for block in range(BLOCKS)}
@@ -138,7 +140,7 @@ class Rig(ExitStack):
             check_result(self, node, command)
         return command
 
-    def does(self, node, verb, /, **args):
+    def succeeds(self, node, verb, /, **args):
         return self.run(node, verb, **args).outcome == DONE
 
     def _session(self, node, work):

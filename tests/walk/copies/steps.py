@@ -7,11 +7,11 @@ mdcluster has asked for confirmation or announced the loss.
 import os
 import time
 
-from mdcluster.control.arrays import MemberWord
+from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import Verb
-from mdcluster.core.cures import mdcadm, to_start
-from mdcluster.core.reasons import Code
-from mdcluster.core.rules.bad_sectors import UNREADABLE_MAX
+from mdcluster.core.model.cures import mdcadm, start_arguments
+from mdcluster.core.model.reasons import Code
+from mdcluster.core.rules.sync.bad_sectors import UNREADABLE_MAX
 from tests.walk.admin import DONE
 from tests.walk.copies import checks
 from tests.walk.copies.cures import Administrator
@@ -24,12 +24,12 @@ from tests.walk.copies.disks import (
     SIZE_BYTES,
 )
 from tests.walk.copies.health import check_health
-from tests.walk.copies.model import filler
+from tests.walk.copies.model import poison_block
 from tests.walk.report import Violation
 from tests.walk.settle import has_leases
 
-REST_S = 3.0
-IN_SYNC, FAULTY = MemberWord.IN_SYNC, MemberWord.FAULTY
+SETTLE_S = 3.0
+IN_SYNC, FAULTY = MemberStateName.IN_SYNC, MemberStateName.FAULTY
 
 
 class Steps:
@@ -37,7 +37,9 @@ class Steps:
         self.rig, self.rng, self.model = rig, rng, rig.model
         self.mirrors = rng.choice((2, 2, 3))
         self.exclusive = rng.random() < 0.6
-        self.like_filler = set()  # blocks written with data that looks like a lost sector's filler
+        self.poison_like_blocks = (
+            set()
+        )  # blocks written with data that looks like a lost sector's filler
 
     # --- helpers -----------------------------------------------------------------------------
 
@@ -49,8 +51,8 @@ class Steps:
             [n for n in (detail.running if detail else ()) if n in awake] or awake
         )
 
-    def does(self, verb, /, **args):
-        return self.rig.does(self.node, verb, **args)
+    def succeeds(self, verb, /, **args):
+        return self.rig.succeeds(self.node, verb, **args)
 
     def members(self, *states):
         return self.rig.members(self.rig.detail(), *states)
@@ -59,26 +61,26 @@ class Steps:
         """Choose one of `disks`. Sometimes, or if there are none, choose any disk of the rig."""
         return self.rng.choice(disks if disks and self.rng.random() < 0.85 else self.rig.disks)
 
-    def outsiders(self):
+    def non_members(self):
         members = self.members()
         return [disk for disk in self.rig.disks if disk not in members]
 
     def intact(self):
         return [disk for disk in self.members(IN_SYNC) if not disk.damaged]
 
-    def listed(self):
-        return self.rig.listed()
+    def unreadable_blocks(self):
+        return self.rig.unreadable_blocks()
 
     def new_disk(self):
-        if not self.outsiders():
-            self.does(Verb.REMOVE, device="faulty")
-        disk = self.rng.choice(self.outsiders())
+        if not self.non_members():
+            self.succeeds(Verb.REMOVE, device="faulty")
+        disk = self.rng.choice(self.non_members())
         self.fault(f"{disk} is a new disk", lambda: disk.write(*FOREIGN_WRITES["zeroed"]))
         disk.damaged, disk.backup = False, None
         return disk
 
-    def rest(self):
-        return self.rig.within(REST_S, self.rig.is_at_rest)
+    def wait_for_syncs(self):
+        return self.rig.within(SETTLE_S, self.rig.is_sync_idle)
 
     def fault(self, text, harm):
         self.model.check()
@@ -87,27 +89,29 @@ class Steps:
         self.model.after_fault()
 
     def stop(self):
-        return self.does(Verb.STOP)
+        return self.succeeds(Verb.STOP)
 
     def start(self, **args):
         if self.exclusive and not args:
-            return self.does(Verb.ACTIVATE)
-        return self.does(Verb.ASSEMBLE, scope="node" if self.exclusive else None, **args)
+            return self.succeeds(Verb.ACTIVATE)
+        return self.succeeds(Verb.ASSEMBLE, scope="node" if self.exclusive else None, **args)
 
     def rewrite(self, blocks=range(BLOCKS), *, may_be_filler=False):
         """Rewrite lost blocks. Unless `may_be_filler`, first check that no read returns filler."""
-        rig, suspect = self.rig, [b for b in blocks if filler(b) not in self.model.allowed[b]]
-        self.model.give_up(blocks)
-        self.rest()
+        rig, suspect = self.rig, [b for b in blocks if poison_block(b) not in self.model.allowed[b]]
+        self.model.accept_loss(blocks)
+        self.wait_for_syncs()
         if rig.detail().running and not may_be_filler:
-            checks.check_reads(rig, self.node, [b for b in suspect if b not in self.like_filler])
+            checks.check_reads(
+                rig, self.node, [b for b in suspect if b not in self.poison_like_blocks]
+            )
         rig.write(self.node, blocks)
 
     # --- creating and healing the array ------------------------------------------------------
 
     def create(self, disks):
         args = {"name": self.rig.name, "level": 1, "raid_disks": len(disks), "run": True}
-        return self.rig.does(
+        return self.rig.succeeds(
             self.rng.choice(self.rig.nodes.awake),
             Verb.CREATE,
             devices=tuple(str(disk.path) for disk in disks),
@@ -124,13 +128,13 @@ class Steps:
         rig.restore_paths()
         if rig.detail():
             rig.until("the array stops", self.stop)
-        self.model.give_up()
+        self.model.accept_loss()
         for disk in rig.disks:
             disk.write((0, bytes(IMAGE_BYTES)))
             disk.damaged, disk.backup = False, None
-        rig.until("the array is forgotten", lambda: not rig.detail() or self.does(Verb.FORGET))
+        rig.until("the array is forgotten", lambda: not rig.detail() or self.succeeds(Verb.FORGET))
         rig.until("it is created", lambda: rig.detail() or self.create(rig.disks[: self.mirrors]))
-        self.like_filler = set()
+        self.poison_like_blocks = set()
         self.rewrite()
 
     def heal(self):
@@ -143,7 +147,7 @@ class Steps:
             return self._heal_by_the_manual()
         administrator = Administrator(rig, self.new_disk)
         if not rig.detail().running:
-            start = to_start(rig.name, exclusive=self.exclusive)
+            start = start_arguments(rig.name, exclusive=self.exclusive)
             administrator.follow(mdcadm(*start))
         if not (rig.detail().running and administrator.restore_health()):
             return self.start_anew()
@@ -152,25 +156,25 @@ class Steps:
     def _heal_by_the_manual(self):
         rig = self.rig
         if rig.detail().running and not rig.write(self.node, [0]):
-            self.rig.within(REST_S, self.stop)
+            self.rig.within(SETTLE_S, self.stop)
         if not rig.detail().running and not self.start() and not self.start(run=True):
             return False
         for node in () if self.exclusive else set(rig.nodes.awake) - set(rig.detail().running):
-            rig.does(node, Verb.ASSEMBLE)
+            rig.succeeds(node, Verb.ASSEMBLE)
         for disk in self.members(FAULTY):
-            if not self.does(Verb.READD, device=str(disk.path)):
-                self.does(Verb.REMOVE, device=str(disk.path))
-        self.does(Verb.REMOVE, device="faulty")
-        missing = self.mirrors - len(self.members(IN_SYNC, MemberWord.RECOVERING))
+            if not self.succeeds(Verb.READD, device=str(disk.path)):
+                self.succeeds(Verb.REMOVE, device=str(disk.path))
+        self.succeeds(Verb.REMOVE, device="faulty")
+        missing = self.mirrors - len(self.members(IN_SYNC, MemberStateName.RECOVERING))
         for _ in range(missing):
-            self.add(self.rng.choice(self.outsiders()))
+            self.add(self.rng.choice(self.non_members()))
         rig.until("the recovery ends", self._has_recovered, 45)
         return True
 
     def _has_recovered(self):
-        if self.rest() or not self.intact():
+        if self.wait_for_syncs() or not self.intact():
             return True
-        if len(listed := self.listed()) >= UNREADABLE_MAX // 2:
+        if len(listed := self.unreadable_blocks()) >= UNREADABLE_MAX // 2:
             self.rig.write(self.node, listed)
         return False
 
@@ -193,9 +197,9 @@ class Steps:
         """Write data that looks like a lost sector's filler, as a restored image can contain."""
         block = self.rng.randrange(BLOCKS - 1)
         bad = any(disk.blocks()[block] == BAD_BLOCK for disk in self.rig.disks)
-        if bad or not self.rest() or self.listed():
+        if bad or not self.wait_for_syncs() or self.unreadable_blocks():
             return False
-        self.like_filler.add(block)
+        self.poison_like_blocks.add(block)
         return bool(self.rig.write(self.node, [block], like_filler=True))
 
     # --- faults of disks and nodes -----------------------------------------------------------
@@ -204,12 +208,14 @@ class Steps:
         """Add bad sectors. Skip blocks that look like filler, as they would pass for lost data."""
         disk = self.pick(self.members(IN_SYNC))
         count = self.rng.choice((1, 1, 1, 2, 3, 8, UNREADABLE_MAX + 4))
-        blocks = sorted(set(self.rng.sample(range(BLOCKS), count)) - self.like_filler)
-        self.fault(f"bad sectors on {disk}: {blocks}", lambda: list(map(disk.spoil, blocks)))
+        blocks = sorted(set(self.rng.sample(range(BLOCKS), count)) - self.poison_like_blocks)
+        self.fault(
+            f"bad sectors on {disk}: {blocks}", lambda: list(map(disk.make_bad_block, blocks))
+        )
 
     def back_up(self):
         disk = self.pick(self.members(IN_SYNC))
-        if disk.damaged or not (before := disk.superblock) or not self.rest():
+        if disk.damaged or not (before := disk.superblock) or not self.wait_for_syncs():
             return False
         disk.backup = None
         content = disk.path.read_bytes()
@@ -220,7 +226,7 @@ class Steps:
     def foreign_write(self):
         """Overwrite a disk from outside the cluster. This may race with a background repair."""
         disk = self.pick(self.members())
-        if self.rig.lost_paths or not self.rest():
+        if self.rig.lost_paths or not self.wait_for_syncs():
             return False
         choices, now = dict(FOREIGN_WRITES), disk.superblock
         if disk.backup and now and disk.backup[0] < now.events:
@@ -249,24 +255,24 @@ class Steps:
         )
         # --fail may wait for the path, if no node that runs the array reaches the surviving member.
         failing = disks[1:] if self.rng.random() < 0.6 else ()
-        sent = [rig.send(self.node, Verb.FAIL, REST_S, device=str(disk.path)) for disk in failing]
+        sent = [rig.send(self.node, Verb.FAIL, SETTLE_S, device=str(disk.path)) for disk in failing]
         self.write()
         rig.restore_paths()
         rig.until("the failures end", lambda: not any(x.is_alive() for x in sent))
 
-    def _in_any_state(self, harm, undo):
+    def _hold_fault_until_reported(self, harm, undo):
         """Inject a fault, sometimes while stopped or paused, until the health tests show it."""
-        if not self.rest() or self.intact() != self.members(IN_SYNC):
+        if not self.wait_for_syncs() or self.intact() != self.members(IN_SYNC):
             return False
         verb = self.rng.choice((None, None, Verb.STOP, Verb.PAUSE))
         if verb:
-            self.does(verb)
+            self.succeeds(verb)
         harm(self.rng.choice(self.members(IN_SYNC)))
         check_health(self.rig, self.rng, writes=self.rng.random() < 0.5)
         undo()
         self.heal()
         if self.rig.detail().paused_s:
-            self.does(Verb.RESUME)
+            self.succeeds(Verb.RESUME)
         return True
 
     def unplug(self):
@@ -277,17 +283,21 @@ class Steps:
             name = disk.name + "x" * (self.rng.random() < 0.6)
             self.fault(f"{disk} returns as {name}", lambda: disk.plug_in(name))
 
-        return self._in_any_state(lambda x: self.fault(f"{x} is unplugged", x.unplug), plug_in)
+        return self._hold_fault_until_reported(
+            lambda x: self.fault(f"{x} is unplugged", x.unplug), plug_in
+        )
 
     def lose_path_for_long(self):
         rig = self.rig
         node = self.rng.choice((rig.writer(), self.node))
-        return self._in_any_state(lambda disk: rig.lose_path(node, disk), rig.restore_paths)
+        return self._hold_fault_until_reported(
+            lambda disk: rig.lose_path(node, disk), rig.restore_paths
+        )
 
     def shut_down(self):
         """Run --shutdown, often while a node that runs the array is frozen."""
         rig, nodes, node = self.rig, self.rig.nodes, self.node
-        if not self.rest():
+        if not self.wait_for_syncs():
             return False
         others = [one for one in rig.detail().running if one != node]
         if others and self.rng.random() < 0.5:
@@ -300,7 +310,7 @@ class Steps:
             rig.until(f"{hung} is disconnected", is_disconnected)
             rig.run(node, Verb.SHUTDOWN)
             nodes.thaw(hung)
-        elif rig.does(node, Verb.SHUTDOWN):
+        elif rig.succeeds(node, Verb.SHUTDOWN):
             for name in (names := nodes.awake):
                 nodes.await_exit(name)
             for name in names:
@@ -311,7 +321,7 @@ class Steps:
     def transfer(self):
         nodes = self.rig.nodes.awake
         others = [node for node in nodes if node not in self.rig.detail().running]
-        return self.does(Verb.TRANSFER, node=self.rng.choice(others or nodes))
+        return self.succeeds(Verb.TRANSFER, node=self.rng.choice(others or nodes))
 
     def kill(self):
         nodes, node = self.rig.nodes, self.rng.choice((self.rig.writer(), self.node))
@@ -319,7 +329,7 @@ class Steps:
         nodes.start(node)
         self.rig.until("the node answers", lambda: self.rig.admin.status(node))
 
-    def stalled(self, verb, meanwhile, write, /, **args):
+    def run_with_stalled_writer(self, verb, meanwhile, write, /, **args):
         """Freeze the writer at the command's Nth metadata write (`write`), and run `meanwhile`."""
         rig, writer = self.rig, self.rig.writer()
         others = [node for node in rig.nodes.awake if node != writer]
@@ -328,14 +338,14 @@ class Steps:
         stall.with_suffix(".new").write_text(str(write))
         stall.with_suffix(".new").rename(stall)
         command = rig.send(node, verb, 0, **args)
-        rig.within(REST_S, lambda: _is_stopped(process.pid) or not command.is_alive())
+        rig.within(SETTLE_S, lambda: _is_stopped(process.pid) or not command.is_alive())
         stall.unlink()
         time.sleep(0.05)
         if _is_stopped(process.pid):
             rig.report.log(f"{writer} is stalled")
             rig.report.count("stalls")
             rig.nodes.frozen.add(writer)
-            command.join(REST_S)
+            command.join(SETTLE_S)
             afterwards = meanwhile(command)
             if self.rng.random() < 0.3:
                 rig.nodes.kill(writer)
@@ -348,48 +358,48 @@ class Steps:
         return command
 
     def stall_in_add(self, write=None):
-        if not (self.exclusive and self.rest() and self.outsiders()):
+        if not (self.exclusive and self.wait_for_syncs() and self.non_members()):
             return False
         if len(in_sync := self.members(IN_SYNC)) >= self.mirrors:
-            self.does(Verb.FAIL, device=str(self.rng.choice(in_sync).path))
+            self.succeeds(Verb.FAIL, device=str(self.rng.choice(in_sync).path))
         self.transfer()
-        disk = self.rng.choice(self.outsiders())
+        disk = self.rng.choice(self.non_members())
         blank = FOREIGN_WRITES["zeroed"] + FOREIGN_WRITES["partitioned"]
         self.fault(f"{disk} is a used disk", lambda: disk.write(*blank))
         disk.damaged, disk.backup = False, None
 
         def meanwhile(command):
             if command.outcome == DONE:
-                self.rest()
+                self.wait_for_syncs()
                 self.rig.write(self.node, [BLOCKS - 1])
             return lambda: checks.check_reads(self.rig, self.node, [BLOCKS - 1])
 
         write = write or self.rng.randint(1, 6)
-        self.stalled(Verb.ADD, meanwhile, write, device=str(disk.path), force=True)
+        self.run_with_stalled_writer(Verb.ADD, meanwhile, write, device=str(disk.path), force=True)
         return True
 
     # --- commands and operator errors --------------------------------------------------------
 
     def fail(self):
-        return self.does(Verb.FAIL, device=str(self.pick(self.members(IN_SYNC)).path))
+        return self.succeeds(Verb.FAIL, device=str(self.pick(self.members(IN_SYNC)).path))
 
     def remove(self):
-        return self.does(Verb.REMOVE, device=str(self.pick(self.members(FAULTY)).path))
+        return self.succeeds(Verb.REMOVE, device=str(self.pick(self.members(FAULTY)).path))
 
     def re_add(self):
-        return self.does(Verb.READD, device=str(self.pick(self.members(FAULTY)).path))
+        return self.succeeds(Verb.READD, device=str(self.pick(self.members(FAULTY)).path))
 
     def add(self, disk=None):
-        disk = disk or self.pick(self.outsiders())
+        disk = disk or self.pick(self.non_members())
         before = disk.superblock
-        done = self.does(
+        done = self.succeeds(
             self.rng.choice((Verb.ADD, Verb.ATTACH)), device=str(disk.path), force=True
         )
         disk.note_new_member(before)
         return done
 
     def repair(self):
-        return self.does(Verb.ACTION, action=self.rng.choice(("repair", "repair", "check")))
+        return self.succeeds(Verb.ACTION, action=self.rng.choice(("repair", "repair", "check")))
 
     def restart(self):
         return self.stop() and self.start()
@@ -399,10 +409,10 @@ class Steps:
         if self.rig.detail().running and not self.stop():
             return False
         intact, in_sync = self.intact(), self.members(IN_SYNC)
-        named = tuple(str(disk.path) for disk in self.members(IN_SYNC, MemberWord.RECOVERING))
+        named = tuple(str(disk.path) for disk in self.members(IN_SYNC, MemberStateName.RECOVERING))
         before = {disk: disk.superblock for disk in self.rig.disks}
         if not intact:
-            self.model.give_up()
+            self.model.accept_loss()
         done = self.start(force=True, run=True, devices=self.rng.choice((named, named, ())))
         for disk, old in before.items():
             new = disk.superblock
@@ -442,7 +452,7 @@ class Steps:
         if intact and self.rng.random() < 0.8 and not set(intact) & set(disks):
             disks[self.rng.randrange(len(disks))] = self.rng.choice(intact)
         if not set(intact) & set(disks):
-            self.model.give_up()
+            self.model.accept_loss()
             self.create(disks)
             return self.start_anew()
         if not self.create(disks):
@@ -454,22 +464,24 @@ class Steps:
     def shrink_and_grow(self):
         """Halve the array and grow it back. Only the blocks that were cut off may be lost."""
         cut_off = range(BLOCKS // 2, BLOCKS)
-        if not (self.rest() and self.does(Verb.GROW, size_sectors=SIZE_BYTES // 1024)):
+        if not (
+            self.wait_for_syncs() and self.succeeds(Verb.GROW, size_sectors=SIZE_BYTES // 1024)
+        ):
             return False
-        self.model.give_up(cut_off)
+        self.model.accept_loss(cut_off)
         size = SIZE_BYTES // 512
-        if not self.rig.within(REST_S, lambda: self.does(Verb.GROW, size_sectors=size)):
+        if not self.rig.within(SETTLE_S, lambda: self.succeeds(Verb.GROW, size_sectors=size)):
             return self.start_anew()
         return self.rewrite(cut_off)
 
     def release_and_adopt(self):
         rig = self.rig
-        if not self.rest() or self.intact() != self.members(IN_SYNC):
+        if not self.wait_for_syncs() or self.intact() != self.members(IN_SYNC):
             return False
-        in_sync, listed = self.members(IN_SYNC), self.listed()
+        in_sync, listed = self.members(IN_SYNC), self.unreadable_blocks()
         if self.exclusive and self.rng.random() < 0.5 and self.transfer():
-            command = self.stalled(
-                Verb.RELEASE, self.used_by_mdadm, self.rng.randint(1, 6), force=True
+            command = self.run_with_stalled_writer(
+                Verb.RELEASE, self.overwrite_released_disks, self.rng.randint(1, 6), force=True
             )
         else:
             command = rig.run(self.node, Verb.RELEASE, force=self.rng.random() < 0.7)
@@ -479,18 +491,18 @@ class Steps:
             raise Violation(
                 f"unannounced: blocks {listed} are lost; the answer is {command.text!r}"
             )
-        self.model.give_up(listed)
-        if not rig.does(
+        self.model.accept_loss(listed)
+        if not rig.succeeds(
             self.rng.choice(rig.nodes.awake),
             Verb.ADOPT,
             devices=tuple(str(d.path) for d in in_sync),
         ):
             return self.start_anew()
         if self.exclusive:
-            self.does(Verb.EXCLUSIVE)
+            self.succeeds(Verb.EXCLUSIVE)
         return self.rewrite(listed, may_be_filler=True)
 
-    def used_by_mdadm(self, command):
+    def overwrite_released_disks(self, command):
         """Overwrite the released disks' superblocks. Return a check that no node writes later."""
         if command.outcome != DONE:
             return lambda: None

@@ -1,0 +1,131 @@
+"""One node's files of a support bundle (`mdcadm --report`), without secrets."""
+
+import json
+import os
+import subprocess
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+from mdcluster.config.clusterips import load_cluster_file, render_line
+from mdcluster.config.errors import ConfigError
+from mdcluster.config.flat_settings import flatten_settings, secret_values, without_secrets
+from mdcluster.config.settings import Settings, load_settings
+from mdcluster.control.checkup import Diagnostics
+from mdcluster.control.history import HistoryData
+from mdcluster.control.json_records import ITEMS_MAX, STR_MAX, to_json
+from mdcluster.daemon.checks.checkup import Configuration
+from mdcluster.errors import MdclusterError
+from mdcluster.runtime.history import stored_entries
+from mdcluster.runtime.remote import RESULT_MAX_BYTES
+from mdcluster.version import VERSION
+from mdcluster.workers import Workers
+
+COMMAND_TIMEOUT_S = 10
+_JOURNAL = ("journalctl", "--quiet", "--no-pager", "--output=short-iso", "--lines=2000")
+_COMMANDS = {
+    "daemon.log": (*_JOURNAL, "--unit=mdclusterd"),
+    "kernel.log": (*_JOURNAL, "--dmesg"),
+    "disks.txt": ("lsblk", "--output=NAME,MAJ:MIN,SIZE,TYPE,STATE,WWN,MODEL,LOG-SEC"),
+}
+
+
+class SupportBundle:
+    """Builds the bundle's files. `snapshot` returns this node's status and all array details."""
+
+    def __init__(
+        self,
+        configuration: Callable[[], Configuration],
+        snapshot: Callable[[], tuple[Any, list[Any]]],
+        history: Callable[[int], HistoryData],
+    ) -> None:
+        self._configuration = configuration
+        self._snapshot = snapshot
+        self._history = history
+        self._workers = Workers()
+
+    async def file(self, name: str) -> Diagnostics:
+        config = self._configuration()
+        if name in _COMMANDS:
+            lines = await self._workers.run(
+                name, 2000 * COMMAND_TIMEOUT_S, lambda: _run(_COMMANDS[name])
+            )
+        elif name == "host.txt":
+            lines = await self._workers.run(name, 1000 * COMMAND_TIMEOUT_S, _host_summary)
+        else:
+            lines = self._daemon_file(name, config)
+        secrets = secret_values(config.running) | secret_values(config.loaded)
+        return Diagnostics(_newest_that_fit([without_secrets(line, secrets) for line in lines]))
+
+    def _daemon_file(self, name: str, config: Configuration) -> list[str]:
+        match name:
+            case "settings.txt":
+                return [
+                    f"{key} = {value}" for key, value in flatten_settings(config.running).items()
+                ]
+            case "clusterips":
+                return [render_line(node) for node in config.cluster_file.nodes]
+            case "cluster.json":
+                return json.dumps(to_json(self._snapshot()[0]), indent=1).splitlines()
+            case "arrays.jsonl":
+                return _json_lines(self._snapshot()[1])
+            case "history.jsonl":
+                entries = [*self._history(0).entries]
+                while entries and (more := self._history(entries[-1].number).entries):
+                    entries += more
+                return _json_lines(entries)
+        raise MdclusterError(f"its daemon has no file {name[:60]!r}; upgrade it")
+
+
+def offline_files(settings_file: Path, clusterips: Path) -> Iterator[tuple[str, list[str]]]:
+    """Yield the name and lines of each file that needs no running daemon. This call blocks."""
+    files = {
+        "host.txt": _host_summary(),
+        **{name: _run(command) for name, command in _COMMANDS.items()},
+    }
+    settings = Settings()
+    try:
+        settings = load_settings(settings_file)
+        files["settings.txt"] = [
+            f"{key} = {value}" for key, value in flatten_settings(settings).items()
+        ]
+    except ConfigError:  # The error text may quote a password, so it is left out.
+        files["settings.txt"] = [f"{settings_file} is not valid; see mdclusterd --check"]
+    try:
+        files["clusterips"] = [render_line(node) for node in load_cluster_file(clusterips).nodes]
+    except ConfigError as error:
+        files["clusterips"] = str(error).splitlines()
+    files["history.jsonl"] = _json_lines(stored_entries(settings.paths.state_dir))
+    secrets = secret_values(settings)
+    for name, lines in files.items():
+        yield name, [without_secrets(line, secrets) for line in lines]
+
+
+def _json_lines(records: Iterable[Any]) -> list[str]:
+    return [json.dumps(to_json(record)) for record in records]
+
+
+def _newest_that_fit(lines: list[str]) -> tuple[str, ...]:
+    kept: list[str] = []
+    room_bytes = RESULT_MAX_BYTES - 100
+    for line in reversed(lines):
+        room_bytes -= len(json.dumps(line[:STR_MAX])) + 2
+        if room_bytes < 0 or len(kept) == ITEMS_MAX - 1:
+            kept.append(f"({len(lines) - len(kept)} earlier lines omitted)")
+            break
+        kept.append(line[:STR_MAX])
+    return tuple(reversed(kept))
+
+
+def _host_summary() -> list[str]:
+    mdstat = Path("/proc/mdstat")
+    arrays = mdstat.read_text(errors="replace").splitlines() if mdstat.exists() else []
+    return [f"mdcluster {VERSION}", " ".join(os.uname()), *arrays]
+
+
+def _run(command: tuple[str, ...]) -> list[str]:
+    try:
+        done = subprocess.run(command, capture_output=True, timeout=COMMAND_TIMEOUT_S, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return [f"{command[0]} failed: {error}"]
+    return (done.stdout + done.stderr).decode(errors="replace").splitlines()

@@ -1,0 +1,231 @@
+"""The checks that a running daemon makes on its own node for `mdcadm --doctor`."""
+
+import asyncio
+import hashlib
+import os
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from tenacity import AsyncRetrying, retry_if_result, stop_after_attempt, wait_random
+
+from mdcluster.blockdev import path_states
+from mdcluster.config.clusterips import ClusterFile, load_cluster_file, render_line
+from mdcluster.config.errors import ConfigError
+from mdcluster.config.flat_settings import changed_keys, shared_settings
+from mdcluster.config.settings import Settings
+from mdcluster.control.checkup import (
+    Checkup,
+    Finding,
+    MemberPaths,
+    PowerStatus,
+    Setting,
+    Topic,
+    errors,
+    warnings,
+)
+from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
+from mdcluster.core.model.cures import DEVICE, mdcadm
+from mdcluster.core.view import NodeView
+from mdcluster.daemon.checks.config import configuration_findings, witness_findings
+from mdcluster.daemon.reloading import reloadable_part
+from mdcluster.fence.agent import AgentFence
+from mdcluster.fence.build import check_names, systemd_property
+from mdcluster.fence.power import query_power_state
+from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.status.views import names_of, states_of
+from mdcluster.version import VERSION
+from mdcluster.workers import IoTimeoutError, Workers
+
+DEADLINE_MS = 45_000
+"""The time limit for each group of checks. The groups run in parallel."""
+
+
+@dataclass(frozen=True, slots=True)
+class Configuration:
+    """A daemon's configuration. `running` holds the settings in force, and `loaded` the settings
+    that the file had at start-up or at the last reload."""
+
+    running: Settings
+    loaded: Settings
+    cluster_file: ClusterFile
+    settings_file: Path | None
+    clusterips: Path
+    read_settings: Callable[[], Settings]
+
+
+class NodeChecker:
+    """Runs this node's checks. `warnings_now` returns the findings that depend on live state."""
+
+    def __init__(
+        self,
+        configuration: Callable[[], Configuration],
+        view: Callable[[], NodeView],
+        registry: DeviceRegistry,
+        live_findings: Callable[[], list[Finding]],
+    ) -> None:
+        self._configuration = configuration
+        self._view = view
+        self._registry = registry
+        self._live_findings = live_findings
+        self._workers = Workers()  # A separate pool: the daemon's exit waits for the members' pool.
+        self._lock = asyncio.Lock()
+
+    async def check(self) -> Checkup:
+        async with self._lock:
+            config = self._configuration()
+            of_host, of_witness, (members, of_members), power = await asyncio.gather(
+                self._in_thread(Topic.HOST, partial(_host_findings, config)),
+                self._in_thread(
+                    Topic.WITNESS, partial(witness_findings, config.running, config.cluster_file)
+                ),
+                self._check_members(),
+                self._check_power(config.running),
+            )
+        of_agent = (f"the fence agent fails for {x.node}: {x.problem}" for x in power if x.problem)
+        found = [*of_host, *of_witness, *of_members, *self._live_findings()]
+        found += _unlisted_voters(self._view(), config.cluster_file)
+        found += (one for state in states_of(self._view()) for one in _array_findings(state))
+        found += errors(Topic.FENCING, *of_agent)
+        settings = shared_settings(config.running) | {"clusterips": _checksum(config.cluster_file)}
+        return Checkup(
+            self._view().name,
+            time.time_ns() // 1_000_000,
+            VERSION,
+            tuple(Setting(*one) for one in settings.items()),
+            tuple(dict.fromkeys(found)),
+            members,
+            power,
+        )
+
+    async def _in_thread(self, topic: Topic, check: Callable[[], list[Finding]]) -> list[Finding]:
+        try:
+            return await self._workers.run(topic, DEADLINE_MS, check)
+        except IoTimeoutError:
+            return errors(topic, "the check hangs on a file or device; see the kernel log")
+
+    async def _check_members(self) -> tuple[tuple[MemberPaths, ...], list[Finding]]:
+        """Check the paths to each member. A dead path can look healthy, so each member is read."""
+        states = states_of(self._view())
+        looks = await self._registry.scan() if states else ()
+        readable = {scan.device: scan.path for scan in looks if scan.device}
+        members, found = [], []
+        for state in states:
+            for member in (m for m in state.members if m.state is not MemberState.FAULTY):
+                path = readable.get(member.device)
+                paths = path_states(path) if path else {}
+                members.append(MemberPaths(state.name, member.device, sum(paths.values())))
+                found += _path_findings(state, path or f"number {member.number}", paths)
+        return tuple(members), found
+
+    async def _check_power(self, settings: Settings) -> tuple[PowerStatus, ...]:
+        """Ask the fence agent for each peer's power state. Every node starts with a different peer,
+        because power switches accept few sessions."""
+        agent, view = settings.fence.agent, self._view()
+        if agent is None or view.role == "spectator":
+            return ()
+        fence, names = AgentFence(agent, 0, read_agent_metadata=True), names_of(view)
+        alive = {names.get(node) for node in view.up - view.suspects}
+        peers = sorted(agent.nodes.keys() - {view.name}, key=lambda name: (name < view.name, name))
+        if not agent.verify:  # The agent may have no status action.
+            return tuple(PowerStatus(name, "unknown") for name in peers)
+        found = {
+            name: PowerStatus(name, "unknown", "no answer in time; check its device")
+            for name in peers
+        }
+        try:
+            async with asyncio.timeout(DEADLINE_MS / 1000):
+                await fence.metadata()
+                for name in peers:
+                    found[name] = await _retrying()(
+                        query_power_state, fence, name, alive=name in alive
+                    )
+        except TimeoutError:
+            pass
+        return tuple(found.values())
+
+
+def _retrying() -> AsyncRetrying:
+    return AsyncRetrying(
+        retry=retry_if_result(lambda power: power.power == "unknown"),
+        wait=wait_random(0.2, 2),
+        stop=stop_after_attempt(3),
+        retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
+    )
+
+
+def _unlisted_voters(view: NodeView, file: ClusterFile) -> Iterator[Finding]:
+    unlisted = {x.name for x in view.cluster.voters} - {node.name for node in file.nodes}
+    if unlisted:
+        yield from warnings(
+            Topic.SETTINGS,
+            f"clusterips lacks the voters {', '.join(sorted(unlisted))}; if this lasts, reload all "
+            "nodes, or restore the old names and rename one node at a time",
+        )
+
+
+def _array_findings(state: ArrayState) -> Iterator[Finding]:
+    """Yield warnings about faults that do not lower the array's health rating."""
+    name, check = state.name, state.last_check
+    if check is not None and check.kind is SyncKind.CHECK and check.mismatched_sectors:
+        cure = mdcadm("--action=repair", name)
+        text = f"{name}: its copies differ in {check.mismatched_sectors} sectors; run {cure}"
+        yield from warnings(Topic.HEALTH, f"{text}, which keeps the first copy")
+    faulty = (m for m in state.members if m.state is MemberState.FAULTY)
+    for member in faulty if not state.degraded else ():
+        cure = mdcadm(name, "--remove", str(member.number), "--add", DEVICE)
+        text = f"{name}: member {member.number} is faulty, so it is no spare; run {cure}"
+        yield from warnings(Topic.HEALTH, text)
+
+
+def _path_findings(state: ArrayState, member: str, paths: dict[str, bool]) -> list[Finding]:
+    if not paths:
+        cure = "check its cabling, its mapping and [driver] members"
+        return errors(Topic.PATHS, f"{state.name}: member {member} cannot be read; {cure}")
+    if down := [name for name, up in paths.items() if not up]:
+        text = f"{state.name}: the path {', '.join(down)} to {member} is down; repair that link"
+        return warnings(Topic.PATHS, text)
+    return []
+
+
+def _host_findings(config: Configuration) -> list[Finding]:
+    found = [*_unapplied_changes(config)]
+    found += configuration_findings(
+        config.running,
+        config.cluster_file,
+        config.settings_file,
+        config.clusterips,
+        assume_stacks=False,
+    )
+    is_unit = "INVOCATION_ID" in os.environ
+    if is_unit and systemd_property("UnitFileState", "mdclusterd.service") == "disabled":
+        text = "mdclusterd does not start at boot; run systemctl enable mdclusterd"
+        found += warnings(Topic.HOST, text)
+    return found
+
+
+def _unapplied_changes(config: Configuration) -> Iterator[Finding]:
+    """Yield findings about edits to the configuration files that are not yet in force."""
+    try:
+        settings, file = config.read_settings(), load_cluster_file(config.clusterips)
+        check_names(settings, (node.name for node in file.nodes))
+    except ConfigError as error:
+        first = str(error).splitlines()[0]
+        yield from errors(Topic.SETTINGS, f"the next start will fail: {first}")
+        return
+    reloaded = reloadable_part(config.running, settings)
+    restart = changed_keys(reloaded, settings)
+    reload = [key for key in changed_keys(config.loaded, settings) if key not in restart]
+    reload += ["clusterips"] * (_checksum(file) != _checksum(config.cluster_file))
+    for keys, cure in ((reload, "run mdcadm --reload"), (restart, "restart mdclusterd")):
+        if keys:
+            shown = ", ".join(keys[:8]) + ", ..." * (len(keys) > 8)
+            yield from warnings(Topic.SETTINGS, f"changed, but not in force: {shown}; {cure}")
+
+
+def _checksum(file: ClusterFile) -> str:
+    """Return a checksum that, unlike `ClusterFile.digest`, covers keys and spectators."""
+    lines = "\n".join(sorted(map(render_line, file.nodes)))
+    return f"checksum {hashlib.sha256(lines.encode()).hexdigest()[:8]}"

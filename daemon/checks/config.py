@@ -1,0 +1,67 @@
+"""Blocking checks of one node's configuration, for `--check`, the log and `mdcadm --doctor`."""
+
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from mdcluster.config.checks import cluster_findings
+from mdcluster.config.clusterips import ClusterFile
+from mdcluster.config.settings import Settings
+from mdcluster.control.access import group_warnings
+from mdcluster.control.checkup import Finding, Topic, errors, warnings
+from mdcluster.daemon.checks import host
+from mdcluster.daemon.keys import is_one_machine, plain_text_warnings
+from mdcluster.daemon.sites import site_warnings
+from mdcluster.fence.corosync import corosync_warnings
+from mdcluster.witness.backends import quorum_warnings
+
+
+def configuration_findings(
+    settings: Settings,
+    file: ClusterFile,
+    settings_file: Path | None,
+    clusterips: Path,
+    *,
+    assume_stacks: bool = True,
+) -> Iterator[Finding]:
+    """Yield the problems in this node's configuration. `assume_stacks` also warns about the default
+    timeouts of cluster stacks that are not configured yet."""
+    yield from cluster_findings(settings, file.nodes)
+    yield from _fencing_gaps(settings, file)
+    yield from host.findings(settings, settings_file, assume_stacks=assume_stacks)
+    yield from warnings(Topic.FENCING, *corosync_warnings(settings, len(file.voters), host.ROOT))
+    yield from warnings(
+        Topic.SETTINGS, *file.warnings, *group_warnings(settings.control.read_group)
+    )
+    yield from warnings(Topic.KEYS, *plain_text_warnings(file))
+    with suppress(OSError):
+        if file.uses_keys and clusterips.stat().st_mode & stat.S_IWOTH:
+            text = f"any user can add a key to {clusterips}; run chmod 644 {clusterips}"
+            yield from errors(Topic.KEYS, text)
+    yield from warnings(Topic.SITES, *site_warnings(settings, file))
+
+
+def witness_findings(settings: Settings, file: ClusterFile) -> list[Finding]:
+    return warnings(Topic.WITNESS, *quorum_warnings(settings.quorum, len(file.voters)))
+
+
+def _fencing_gaps(settings: Settings, file: ClusterFile) -> Iterator[Finding]:
+    fence = settings.fence
+    by_lock = "process" in fence.providers(settings.driver.kind) and is_one_machine(file)
+    has_other = bool(fence.reservations or fence.watchdog or by_lock)
+    if len(file.voters) < 2:
+        return
+    if fence.agent is None and not has_other:
+        yield from errors(
+            Topic.FENCING,
+            "no fencing is configured, so a dead host blocks recovery until you run mdcadm "
+            "--fence-ack; set up [fence] reservations, an agent or a watchdog",
+        )
+    for node in file.voters:
+        if fence.agent is not None and node.name not in fence.agent.nodes:
+            yield from (warnings if has_other else errors)(
+                Topic.FENCING,
+                f"the fence agent cannot fence {node.name}; add [fence.agent.nodes.{node.name}] "
+                "and run mdcadm --reload",
+            )

@@ -1,0 +1,141 @@
+"""Checks for host problems that would otherwise stay hidden until a node or a disk fails."""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from mdcluster.blockdev import attribute, sysfs_dir, write_cache
+from mdcluster.config.settings import PARTITIONS, Settings
+from mdcluster.control.checkup import Finding, Topic, errors, warnings
+from mdcluster.fence import checks
+from mdcluster.fence.build import host_fencing_problems
+from mdcluster.fence.stall import longest_stall_ms, stall_warnings
+from mdcluster.md.kernel.device.array_device import OLD_MD, TESTED_KERNELS, kernel_version
+from mdcluster.md.kernel.error_gates.gates import has_multipath
+from mdcluster.members.discovery.device_scan import candidate_paths
+from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE, load_path_cache
+
+ROOT = Path("/")
+CHRONY_CONFIG_GLOBS: Final = (
+    "etc/chrony.conf",
+    "etc/chrony/chrony.conf",
+    "etc/chrony/conf.d/*.conf",
+)
+CHRONY_DEFAULT_SLEW_PPM: Final = 83333.333
+"""chronyd's default `maxslewrate`: how far it may change the clock's rate (chrony.conf(5))."""
+UNORDERED_FLUSH_SINCE: Final = (6, 12)
+
+
+def finding_texts(settings: Settings, settings_file: Path | None = None) -> Iterator[str]:
+    return (finding.text for finding in findings(settings, settings_file))
+
+
+def findings(
+    settings: Settings, settings_file: Path | None, *, assume_stacks: bool = True
+) -> Iterator[Finding]:
+    fence, metadata = settings.fence, checks.metadata_of(settings.fence.agent)
+    yield from errors(Topic.FENCING, *host_fencing_problems(settings))
+    yield from errors(Topic.CLOCKS, *_clock_slew_problems(settings.timing.drift_ppm))
+    if fence.agent is not None:
+        yield from errors(
+            Topic.FENCING, *checks.agent_warnings(fence.agent, metadata, settings_file)
+        )
+    stall_ms = longest_stall_ms(settings, metadata)
+    stalls = stall_warnings(stall_ms, fence.stall_limit_ms, ROOT, assume_stacks=assume_stacks)
+    yield from warnings(Topic.TIMEOUTS, *stalls)
+    yield from errors(Topic.TIMEOUTS, *checks.timeout_warnings(settings, _likely_members(settings)))
+    unfenced = checks.reservation_warnings(fence.reservations, _known_members(settings))
+    yield from errors(Topic.FENCING, *unfenced)
+    if settings.driver.kind == "kernel":
+        yield from errors(Topic.HOST, *_error_gate_problems(settings))
+        yield from warnings(Topic.CACHES, *_volatile_caches(settings))
+        yield from warnings(Topic.VERSIONS, *_untested_kernel())
+
+
+def _untested_kernel() -> Iterator[str]:
+    if kernel_version() not in TESTED_KERNELS:
+        running, *tested = (f"{a}.{b}" for a, b in (kernel_version(), *TESTED_KERNELS))
+        yield (
+            f"Linux {running} is an untested kernel (tested: {', '.join(tested)}): run "
+            "mdclusterd --self-test before this host writes to an array"
+        )
+
+
+def _error_gate_problems(settings: Settings) -> Iterator[str]:
+    risk = "a failing path to a member can lose acknowledged writes"
+    timeout = ROOT / "sys/module/dm_multipath/parameters"
+    if not settings.driver.error_gate:
+        yield f"[driver] error_gate is off, so {risk}; remove that setting"
+    elif not has_multipath():
+        yield (
+            f"this kernel has no dm-multipath, so members get no error gates and {risk}; install "
+            "the modules dm-multipath and dm-round-robin, and restart the daemon"
+        )
+    elif attribute(timeout, "queue_if_no_path_timeout_secs") not in ("", "0"):
+        yield (
+            f"dm_multipath.queue_if_no_path_timeout_secs is set, so while the daemon is down {risk}"
+            "; set it to 0"
+        )
+
+
+def _known_members(settings: Settings) -> list[str]:
+    return list(
+        candidate_paths((), load_path_cache(settings.paths.state_dir / PATH_CACHE_FILE).values())
+    )
+
+
+def _likely_members(settings: Settings) -> list[str]:
+    """Return the known members or, if there are none yet, the devices named in the settings."""
+    named = [pattern for pattern in settings.driver.members if pattern != PARTITIONS]
+    return _known_members(settings) or list(candidate_paths(named))
+
+
+def _volatile_caches(settings: Settings) -> Iterator[str]:
+    """Warn about write-back caches. The kernel's `md_flush_request` can issue a write without
+    waiting for the flush that must precede the write."""
+    if kernel_version() == OLD_MD:  # Other old kernels may have a vendor's backport of the flaw.
+        return
+    since = ".".join(map(str, UNORDERED_FLUSH_SINCE))
+    if paths := [path for path in _likely_members(settings) if _has_volatile_cache(path)]:
+        yield (
+            f"volatile write cache on {', '.join(paths)}: since Linux {since}, and in older vendor "
+            "kernels, md does not wait for "
+            "the flush that precedes a journal commit, so a power cut of the storage can corrupt "
+            "a file system; switch the cache off (for SCSI: sdparm --clear=WCE --save DISK), or "
+            "see WRITE-CACHES.md for other cures"
+        )
+
+
+def _has_volatile_cache(path: str) -> bool:
+    device = sysfs_dir(path)
+    return device is not None and write_cache(device) == "write back"
+
+
+def _clock_slew_problems(drift_ppm: int) -> Iterator[str]:
+    """Warn if chronyd can slew the clock so fast that two writers' leases could overlap."""
+    if not _is_program_running("chronyd"):
+        return
+    files = [path for pattern in CHRONY_CONFIG_GLOBS for path in sorted(ROOT.glob(pattern))]
+    try:
+        text = "\n".join(path.read_text(errors="replace") for path in files)
+    except OSError:  # This user may not be allowed to read chrony's files.
+        return
+    rates = re.findall(r"(?im)^\s*maxslewrate\s+(\d+(?:\.\d*)?)\s*$", text)
+    slew_ppm = float(rates[-1]) if rates else CHRONY_DEFAULT_SLEW_PPM
+    if slew_ppm > drift_ppm:
+        yield (
+            f"chronyd may slew this host's clock by {slew_ppm:.0f} ppm, but the timings are only "
+            f"safe up to {drift_ppm} (drift_ppm); put 'maxslewrate 500' into chrony.conf and "
+            "restart chronyd"
+        )
+
+
+def _is_program_running(program: str) -> bool:
+    for place in ROOT.glob("proc/[0-9]*/comm"):
+        try:
+            if place.read_text().strip() == program:
+                return True
+        except OSError:  # The process has just exited.
+            continue
+    return False

@@ -1,0 +1,38 @@
+"""Writing of leave records, the last step of a daemon that stops without a quorum."""
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from dataclasses import replace
+
+from mdcluster.core.model.array import LeaveRecord
+from mdcluster.members import MemberDisks
+from mdcluster.runtime.store import Store, StoreError
+
+log = logging.getLogger("mdcluster.daemon")
+
+
+async def write_leave_records(
+    left: Sequence[LeaveRecord], store: Store, disks: MemberDisks
+) -> None:
+    """Write to the journal and then to the members, so the next daemon cannot contradict them."""
+    start = store.contents.start
+    kept = {
+        one.array: one
+        for one in (*start.leave_records, *left)
+        if one.incarnation == left[0].incarnation
+    }
+    try:
+        await asyncio.to_thread(store.append, [replace(start, leave_records=tuple(kept.values()))])
+    except StoreError as error:
+        log.warning("other nodes will wait for this one, or fence it: %s", error)
+        return
+    states = {state.uuid: state for state in disks.arrays()}
+    for record in (one for one in left if one.array in states):
+        state = states[record.array]
+        if not await disks.leave_records.write(state, record):
+            log.warning(
+                "other nodes will wait for this one, or fence it: no member of %s is writable",
+                state.name,
+            )
+            return

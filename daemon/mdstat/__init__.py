@@ -1,0 +1,1 @@
+"""The daemon's cluster-wide copy of /proc/mdstat."""

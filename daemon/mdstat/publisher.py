@@ -1,0 +1,225 @@
+"""A cluster-wide version of /proc/mdstat, for programs that are not cluster-aware.
+
+`RUN_DIR/mdstat` is replaced atomically when its text changes. It is refreshed every `REFRESH_S` and
+after every commit, so that a script sees the change that it has just made.
+
+Optionally, a second copy is bind-mounted over the kernel's file. A mount pins one inode, so this
+copy is rewritten in place with one `pwrite`. A concurrent reader gets the old or the new text, or
+a mix if it needs several reads. The kernel's file can give the same mix.
+
+The kernel's file is opened before the mount hides it, and is read through that descriptor.
+"""
+
+import asyncio
+import contextlib
+import logging
+import os
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from mdcluster.control.arrays import MdstatData
+from mdcluster.control.mdstat_text import MdstatRenderer
+from mdcluster.core.model.array import ArrayState
+from mdcluster.daemon.mdstat.bind_mount import BindMount
+from mdcluster.daemon.mdstat.file_reader import ChildReader, read_all
+from mdcluster.runtime import observe
+from mdcluster.workers import Workers
+
+log = logging.getLogger("mdcluster.daemon")
+
+KERNEL_FILE: Final = Path("/proc/mdstat")
+REFRESH_S: Final = 1.0
+MAX_LOOP_SHARE: Final = 0.01
+"""The share of the event loop's time that refreshes may take when commits come in bursts."""
+DEADLINE_MS: Final = 15_000
+
+
+class MdstatCopy:
+    """Keeps the mdstat copies up to date. Call `run`, and `close` after cancelling it.
+
+    `source` returns the cluster's arrays. `bind` is the kernel's file to read and mount over, or
+    None for no mount. `gated` reads in a child process, since an error gate can block the read.
+    """
+
+    def __init__(
+        self,
+        run_dir: Path,
+        source: Callable[[], MdstatData],
+        bind: Path | None = None,
+        *,
+        has_error_gates: bool = False,
+    ) -> None:
+        self._file = run_dir / "mdstat"
+        self._source = source
+        self._overlay = None if bind is None else BindMount(run_dir / "mdstat.bound", bind)
+        own = None if self._overlay is None else self._overlay.file
+        self._kernel = _KernelFile(bind or KERNEL_FILE, own, in_child=has_error_gates)
+        self._workers = Workers()  # A read of the kernel's file can hang.
+        self._text = ""
+        self._renderer = MdstatRenderer()
+        self._cost_s = 0.0
+        self._last_error = ""
+        self._changed = asyncio.Event()
+        self._lock = asyncio.Lock()
+        self._closed = False
+        self._applied_count = self._published_count = (
+            0  # counts of the commits applied and published
+        )
+        self._stalled = False
+        self.unreported_states: list[ArrayState] = []  # applied, but not yet reported to the core
+        observe.notifications.connect(self._observe, sender="changed")
+
+    def _observe(self, kind: str, facts: observe.EventFields) -> None:
+        self._changed.set()
+
+    async def run(self) -> None:
+        while True:
+            self._changed.clear()
+            await self._refresh()
+            await asyncio.sleep(min(self._cost_s / MAX_LOOP_SHARE, REFRESH_S))
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._changed.wait(), REFRESH_S)
+
+    async def on_applied(self, state: ArrayState) -> None:
+        """Refresh a bind-mounted copy before this node acknowledges a commit, so that the copy is
+        current when the command returns on any node.
+
+        Writes may be waiting for the acknowledgement, so wait at most `REFRESH_S`, and do not wait at
+        all while refreshes are stalled.
+        """
+        if self._overlay is None or self._stalled:
+            self._changed.set()
+            return
+        self.unreported_states.append(state)
+        self._applied_count += 1
+        try:
+            await asyncio.wait_for(asyncio.shield(self._refresh(self._applied_count)), REFRESH_S)
+        except TimeoutError:
+            self._stalled = True
+        finally:
+            self.unreported_states.remove(state)
+
+    async def show(self) -> None:
+        """Refresh the files now, waiting at most `REFRESH_S`."""
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.shield(self._refresh()), REFRESH_S)
+
+    async def _refresh(self, commit: int = 0) -> None:
+        """Refresh the files. Errors are logged once, not raised, since replies wait on this."""
+        async with self._lock:
+            if self._closed or 0 < commit <= self._published_count:
+                return
+            self._published_count = self._applied_count
+            began_s = time.thread_time()
+            call = partial(self._publish, self._source())
+            self._cost_s = time.thread_time() - began_s
+            try:
+                await self._workers.run(str(self._file), DEADLINE_MS, call)
+                self._last_error, self._stalled = "", False
+            except Exception as error:  # noqa: BLE001 - a failed refresh must not fail a command
+                if str(error) != self._last_error:
+                    log.error("%s is not up to date: %s", self._file, error)
+                self._last_error = str(error)
+
+    def _publish(self, data: MdstatData) -> None:
+        if self._overlay is not None and not self._text:
+            self._overlay.start_child()
+        text = self._renderer.render(data.arrays, self._kernel.read())
+        if text != self._text:
+            _replace(self._file, text.encode())
+            if self._overlay is not None:
+                rewrite_in_place(self._overlay.file, text.encode())
+            self._text = text
+        # The mount hides the kernel's file, so that file must be open first.
+        if self._overlay is not None and self._kernel.opened:
+            self._overlay.keep_mounted()
+
+    async def close(self) -> None:
+        """Unmount and delete the copies, so that nobody reads a stale copy."""
+        self._closed = True
+        with contextlib.suppress(TimeoutError):  # A write in progress would recreate the files.
+            await asyncio.wait_for(self._workers.idle(), REFRESH_S)
+        await asyncio.to_thread(self._remove_files)
+
+    def _remove_files(self) -> None:
+        if self._overlay is not None:
+            self._overlay.close()
+            self._overlay.file.unlink(missing_ok=True)
+        self._kernel.close()
+        with contextlib.suppress(OSError):
+            self._file.unlink()
+
+
+class _KernelFile:
+    """The kernel's mdstat, which exists while md is loaded. `own` is this daemon's bound copy."""
+
+    def __init__(self, path: Path, bound_copy: Path | None, *, in_child: bool) -> None:
+        self._in_child = in_child
+        self._child: ChildReader | None = None
+        self._path = path
+        self._bound_copy = bound_copy
+        self._fd = -1
+
+    @property
+    def opened(self) -> bool:
+        return self._fd >= 0
+
+    def read(self) -> str:
+        """Return the text, or '' without a file. Raise OSError if our own copy hides the file."""
+        if self._fd < 0:
+            try:
+                self._fd = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
+            except OSError:
+                return ""
+            self._refuse_own_copy()
+        for _ in range(2):  # Retry once, in case the child process was killed.
+            try:
+                return self._read()
+            except OSError:
+                self._end_child()
+        self.close()  # The md module was unloaded.
+        return ""
+
+    def _end_child(self) -> None:
+        if self._child is not None:
+            self._child.close()
+            self._child = None
+
+    def _refuse_own_copy(self) -> None:
+        found = os.fstat(self._fd)
+        own = self._bound_copy
+        if own is not None and own.exists() and os.path.samestat(found, own.stat()):
+            self.close()
+            raise OSError(f"{own} is still bound over {self._path}: umount {self._path}")
+
+    def _read(self) -> str:
+        if self._in_child and self._child is None:
+            self._child = ChildReader(self._fd)
+        content = self._child.read() if self._child else read_all(self._fd)
+        return content.decode(errors="replace")
+
+    def close(self) -> None:
+        self._end_child()
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1
+
+
+def _replace(path: Path, content: bytes) -> None:
+    new = path.with_name(f"{path.name}.new")
+    new.write_bytes(content)
+    new.chmod(0o644)
+    new.rename(path)
+
+
+def rewrite_in_place(path: Path, content: bytes) -> None:
+    """Overwrite a file in place. Newlines blank out any longer old text until the truncation."""
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    try:
+        os.pwrite(fd, content.ljust(os.fstat(fd).st_size, b"\n"), 0)
+        os.ftruncate(fd, len(content))
+    finally:
+        os.close(fd)

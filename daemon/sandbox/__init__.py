@@ -1,0 +1,1 @@
+"""`mdclusterd --sandbox`: a local three-node cluster on image files."""

@@ -1,0 +1,82 @@
+"""The import hook. A module's old and new paths give the same module object."""
+
+import sys
+from collections.abc import Callable
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
+from types import CodeType, ModuleType
+from typing import Any
+
+from mdcluster.compat import tables
+from mdcluster.compat.patching import add_old_names
+
+MOVED = {f"mdcluster.{old}": f"mdcluster.{new}" for old, new in tables.MODULES.items()}
+
+
+class _Importer:
+    """A finder, and the loader of old paths. It avoids `importlib.abc`, which imports slowly."""
+
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
+        if name in MOVED:
+            return ModuleSpec(name, self)  # type: ignore[arg-type]
+        rows = name.startswith("mdcluster.") and tables.NAMES.get(name.removeprefix("mdcluster."))
+        spec = _real_spec(name, path) if rows else None
+        if rows and spec is not None:
+            loader: Any = spec.loader
+            spec.loader = _PatchingLoader(loader, rows)  # type: ignore[assignment]
+        return spec
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = import_module(MOVED[module.__name__])
+
+    def get_code(self, name: str) -> CodeType:
+        """Support `python -m` with an old path."""
+        text = f"import runpy; runpy.run_module({MOVED[name]!r}, run_name='__main__')"
+        return compile(text, name, "exec")
+
+
+class _PatchingLoader:
+    def __init__(self, loader: Any, rows: str) -> None:
+        self._loader, self._rows = loader, rows
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        self._loader.exec_module(module)
+        add_old_names(module, self._rows)
+
+
+def _real_spec(name: str, path: Any) -> ModuleSpec | None:
+    others = (finder for finder in sys.meta_path if finder is not _IMPORTER)
+    return next(filter(None, (finder.find_spec(name, path) for finder in others)), None)
+
+
+_IMPORTER = _Importer()
+
+
+def install() -> None:
+    """Put the hook first, so that a file left by an older installation is never loaded."""
+    uninstall()
+    sys.meta_path.insert(0, _IMPORTER)
+
+
+def uninstall() -> None:
+    """Remove the hook. Modules that are already loaded keep their old names."""
+    sys.meta_path[:] = [finder for finder in sys.meta_path if finder is not _IMPORTER]
+
+
+def forward_to(module: str) -> Callable[[str], object]:
+    """Return a `__getattr__` for a package that replaced a module. It forwards to `module`."""
+    package = module.rpartition(".")[0]
+
+    def attribute(name: str) -> object:
+        if name.isidentifier() and find_spec(f"{package}.{name}") is not None:
+            return import_module(f"{package}.{name}")
+        return getattr(import_module(module), name)
+
+    return attribute

@@ -1,0 +1,117 @@
+"""Adding released names and keywords to a loaded module, from its rows in `tables.py`."""
+
+from collections.abc import Callable, Mapping
+from enum import Enum
+from functools import wraps
+from importlib import import_module
+from operator import attrgetter
+from types import FunctionType, ModuleType
+from typing import Any
+
+
+def add_old_names(module: ModuleType, rows: str) -> None:
+    keywords, names, moved, shims = [], {}, {}, []
+    members: dict[str, dict[str, str]] = {}
+    for row in rows.split():
+        old, _, new = row.partition("=")
+        if row.startswith("+"):
+            shims.append(row[1:])
+        elif "(" in row:
+            keywords.append(row[:-1].split("("))
+        elif "." in old:
+            owner, _, old = old.partition(".")
+            members.setdefault(owner, {})[old] = new
+        elif ":" in new:
+            moved[old] = new
+        else:
+            names[old] = new
+    for path, pairs in keywords:  # These come first, so that an alias gets the wrapped function.
+        owner, _, name = path.rpartition(".")
+        renamed = dict(pair.split("=") for pair in pairs.split(","))
+        accept_keywords(getattr(module, owner) if owner else module, name, renamed)
+    for owner, renamed in members.items():
+        add_old_members(getattr(module, owner), renamed)
+    vars(module).update({old: getattr(module, new) for old, new in names.items()})
+    if moved:
+        _add_moved_names(module, moved)
+    if "__all__" in vars(module):
+        vars(module)["__all__"] = [*module.__all__, *names, *moved]
+    for shim in shims:
+        import_module(f"mdcluster.compat.{shim}")
+
+
+def _add_moved_names(module: ModuleType, moved: Mapping[str, str]) -> None:
+    """Import a moved name only when it is used, since its new module may import this one."""
+
+    def attribute(name: str) -> Any:
+        if name == "__all__":  # for `import *`
+            return [name for name in (*vars(module), *moved) if not name.startswith("_")]
+        if name not in moved:
+            raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+        home, _, new = moved[name].partition(":")
+        return getattr(import_module(f"mdcluster.{home}"), new or name)
+
+    vars(module)["__getattr__"] = attribute
+
+
+def accept_keywords(owner: Any, name: str, renamed: Mapping[str, str]) -> None:
+    """Let a function or method also take the old keywords in `renamed`."""
+    found = vars(owner).get(name) or getattr(owner, name)
+    kind = type(found) if isinstance(found, staticmethod | classmethod) else None
+    function: Callable[..., Any] = found.__func__ if kind else found
+
+    @wraps(function)
+    def call(*args: Any, **named: Any) -> Any:
+        # The old keyword wins, because `dataclasses.replace` also passes the new one.
+        named.update({new: named.pop(old) for old, new in renamed.items() if old in named})
+        return function(*args, **named)
+
+    vars(call)["old_keywords"] = {**getattr(function, "old_keywords", {}), **renamed}
+    setattr(owner, name, kind(call) if kind else call)
+
+
+def add_old_members(cls: type, renamed: Mapping[str, str]) -> None:
+    """Give a class its old attributes. A new name may be a dotted path through its parts."""
+    fields = getattr(cls, "_fields", None) or getattr(cls, "__dataclass_fields__", ())
+    if old_fields := {old: new for old, new in renamed.items() if new in fields}:
+        for name in ("__new__", "_replace") if issubclass(cls, tuple) else ("__init__",):
+            accept_keywords(cls, name, old_fields)
+    methods = {}
+    for old, new in renamed.items():
+        found = next((vars(base)[new] for base in cls.__mro__ if new in vars(base)), None)
+        if issubclass(cls, Enum) and new in cls.__members__:
+            setattr(cls, old, cls[new])
+            cls._member_map_[old] = cls[new]
+        elif isinstance(found, FunctionType | staticmethod | classmethod) and new not in fields:
+            setattr(cls, old, found)
+            methods[old] = new
+        else:
+            setattr(cls, old, _Forwarder(new))
+    if methods and not issubclass(cls, Enum):
+        _redirect_overrides(cls, methods)
+
+
+class _Forwarder:
+    """An attribute that stands for another, which `path` names."""
+
+    def __init__(self, path: str) -> None:
+        self._path, self._get = path, attrgetter(path)
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        return getattr(owner, self._path, self) if instance is None else self._get(instance)
+
+    def __set__(self, instance: object, value: object) -> None:
+        part, _, name = self._path.rpartition(".")
+        setattr(attrgetter(part)(instance) if part else instance, name, value)
+
+
+def _redirect_overrides(cls: Any, methods: Mapping[str, str]) -> None:
+    """Make mdcluster call a subclass's method that overrides an old name."""
+
+    def on_subclass(subclass: Any, /, **options: Any) -> None:
+        super(cls, subclass).__init_subclass__(**options)
+        for old, new in methods.items():
+            if old in vars(subclass) and new not in vars(subclass):
+                setattr(subclass, new, vars(subclass)[old])
+
+    cls.__init_subclass__ = classmethod(on_subclass)

@@ -1,0 +1,186 @@
+"""Rendering of cluster arrays in the exact format of /proc/mdstat, which monitoring tools parse.
+
+Source: linux drivers/md/md.c (md_seq_show, status_resync), raid1.c and raid10.c (status),
+md-bitmap.c (md_bitmap_status).
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Container, Iterator, Sequence
+from typing import Final
+
+from mdcluster.control.arrays import (
+    ArrayStateName,
+    BitmapInfo,
+    MdstatArray,
+    MemberInfo,
+    MemberStateName,
+    SyncInfo,
+    SyncKindName,
+    SyncState,
+)
+from mdcluster.devnames import kernel_names
+from mdcluster.formatting import printable
+
+_PERSONALITIES: Final = ("raid1", "raid10")
+_SYNC_LABELS: Final = {
+    SyncKindName.RESYNC: "resync",
+    SyncKindName.BITMAP: "resync",
+    SyncKindName.REPAIR: "resync",
+    SyncKindName.RECOVER: "recovery",
+    SyncKindName.CHECK: "check",
+}
+_BITS_PER_PAGE: Final = 2048  # PAGE_COUNTER_RATIO of md-bitmap.h
+
+
+_HEAD: Final = "Personalities :"
+_TAIL: Final = "unused devices:"
+_CLUSTER_MARKER: Final = "super external:mdcluster "
+
+
+def mdstat(arrays: Sequence[MdstatArray], kernel: str = "") -> str:
+    """Return the whole mdstat text, ending in a newline.
+
+    `kernel` is the text of this host's own /proc/mdstat. Its non-cluster arrays come first,
+    unchanged. Its cluster arrays are replaced by the cluster's view of them.
+    """
+    return MdstatRenderer().render(arrays, kernel)
+
+
+class MdstatRenderer:
+    """Renders mdstat repeatedly, and reuses the text of each array object that it saw last time."""
+
+    def __init__(self) -> None:
+        self._kernel = self._text = ""
+        self._arrays: tuple[MdstatArray, ...] | None = None
+        self._texts: dict[int, tuple[MdstatArray, str, str]] = {}  # id() -> (array, device, text)
+
+    def render(self, arrays: Sequence[MdstatArray], kernel: str) -> str:
+        if (tuple(arrays), kernel) != (self._arrays, self._kernel):
+            self._text, self._arrays = self._render(arrays, kernel), tuple(arrays)
+        return self._text
+
+    def _render(self, arrays: Sequence[MdstatArray], kernel: str) -> str:
+        known = self._texts if kernel == self._kernel else {}
+        seconds = dict(re.findall(r"^(\S+) : .*\n(?=(.*))", kernel, re.MULTILINE))
+        texts = [known.get(id(array)) or _rendered(array, seconds) for array in arrays]
+        self._kernel, self._texts = kernel, {id(one[0]): one for one in texts}
+        names, others, unused = _parse_kernel_text(kernel, {device for _, device, _ in texts})
+        needed = [f"raid{array.level}" for array in arrays] if names else _PERSONALITIES
+        names += [name for name in dict.fromkeys(needed) if name not in names]
+        head = f"{_HEAD} {''.join(f'[{name}] ' for name in names)}"
+        return "\n".join([head, *others, *[text for _, _, text in texts], unused]) + "\n"
+
+
+def _rendered(array: MdstatArray, second_lines: dict[str, str]) -> tuple[MdstatArray, str, str]:
+    device = _device(array, second_lines)
+    return array, device, "\n".join(_array_lines(array._replace(device=device)))
+
+
+def _device(array: MdstatArray, second_lines: dict[str, str]) -> str:
+    """Return the array's kernel name. Array 0 is `md_0` on a host that has or had its own `md0`.
+
+    `second_lines` maps each device in the kernel's file to the second line of its entry.
+    """
+    fallback = kernel_names(array.name)[-1]
+    if not array.name or array.device == fallback:
+        return array.device
+    taken = array.device in second_lines and _CLUSTER_MARKER not in f"{second_lines[array.device]} "
+    return fallback if taken or fallback in second_lines else array.device
+
+
+def _parse_kernel_text(kernel: str, ours: Container[str]) -> tuple[list[str], list[str], str]:
+    """Parse the kernel's text into personalities, non-cluster array lines and the "unused" line."""
+    names: list[str] = []
+    unused = f"{_TAIL} <none>"
+    arrays: list[list[str]] = []
+    for line in kernel.splitlines():
+        if line.startswith(_HEAD):
+            names = re.findall(r"\[([^]]+)\]", line)
+        elif line.startswith(_TAIL):
+            unused = line
+        elif re.match(r"\S+ : ", line):
+            arrays.append([line])
+        elif arrays:
+            arrays[-1].append(line)
+    others = (array for array in arrays if not (_name(array) in ours and _is_cluster_array(array)))
+    return names, [line for array in others for line in array], unused
+
+
+def _name(array: list[str]) -> str:
+    return array[0].split(" ", 1)[0]
+
+
+def _is_cluster_array(array: list[str]) -> bool:
+    return any(_CLUSTER_MARKER in f"{line} " for line in array[1:2])
+
+
+def _array_lines(array: MdstatArray) -> Iterator[str]:
+    running = array.state is not ArrayStateName.INACTIVE
+    level = f"{' (read-only)' * array.readonly} raid{array.level}" if running else ""
+    members = "".join(f" {_member(member)}" for member in array.members)
+    yield f"{array.device} : {'' if running else 'in'}active{level}{members}"
+    blocks = f"      {array.array_sectors // 2} blocks super 1.2"
+    # Print only fixed cause codes, since parsers search here for "resync", "recovery" and "check".
+    causes = ", ".join(cause for cause in array.causes if cause != "degraded" or not running)
+    health = [f"      {array.health}: {causes} (see mdcadm --why)"] if causes else []
+    if not running:
+        yield blocks
+        yield from health
+        yield "       "
+        return
+    yield f"{blocks}{_geometry_text(array)} {_roles(array)}"
+    if array.sync is not None:
+        yield f"      {sync_line(array.sync)}"
+    bitmap = [] if array.bitmap is None else [f"      {_bitmap(array.bitmap)}"]
+    yield from [*bitmap, *health] or ["      "]
+    yield ""
+
+
+def _member(member: MemberInfo) -> str:
+    name = printable(os.path.basename(member.path)) or f"missing-{member.number}"
+    name = "".join("_" if char.isspace() or char in "[]()" else char for char in name)
+    flag = ""
+    if member.state is MemberStateName.FAULTY:
+        flag = "(F)"
+    elif member.role < 0:
+        flag = "(S)"
+    elif member.replacement:
+        flag = "(R)"
+    return f"{name}[{member.number}]{flag}"
+
+
+def _geometry_text(array: MdstatArray) -> str:
+    if array.level != 10:
+        return ""
+    return f" {array.chunk_sectors // 2}K chunks {array.layout & 255} near-copies"
+
+
+def _roles(array: MdstatArray) -> str:
+    in_sync = {member.role for member in array.members if member.state is MemberStateName.IN_SYNC}
+    flags = "".join("U" if role in in_sync else "_" for role in range(array.raid_disks))
+    return f"[{array.raid_disks}/{flags.count('U')}] [{flags}]"
+
+
+def sync_line(sync: SyncInfo) -> str:
+    """Format md's progress bar line, or a line such as `resync=PENDING` if the sync is idle."""
+    if sync.state is not SyncState.RUNNING:
+        return f"\t{_SYNC_LABELS[sync.kind]}={sync.state.upper()}"
+    milli = min(sync.position_sectors * 1000 // max(sync.end_sectors, 1), 1000)
+    bar = "=" * (milli // 50) + ">" + "." * (20 - milli // 50)
+    done_kib, end_kib = sync.position_sectors // 2, sync.end_sectors // 2
+    eta_s = sync.eta_s
+    if eta_s is None:
+        eta_s = max(end_kib - done_kib, 0) // max(sync.speed_kib, 1)
+    return (
+        f"[{bar}]  {_SYNC_LABELS[sync.kind]} ={milli // 10:3d}.{milli % 10}% ({done_kib}/{end_kib})"
+        f" finish={eta_s // 60}.{eta_s % 60 // 6}min speed={sync.speed_kib}K/sec"
+    )
+
+
+def _bitmap(bitmap: BitmapInfo) -> str:
+    """Format md's bitmap line. The count of pages in memory is per host, so it is shown as 0."""
+    pages = -(-bitmap.chunks // _BITS_PER_PAGE)
+    return f"bitmap: 0/{pages} pages [0KB], {bitmap.chunk_sectors // 2}KB chunk"

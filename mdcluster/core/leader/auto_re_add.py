@@ -1,0 +1,93 @@
+"""Automatic re-adds of members that failed with I/O errors.
+
+`[policy] auto_re_add` covers all such members. `re_add_after_site_loss` covers members that have a
+site, or were lost with a node or a site link. A member that md failed for a bad sector is always
+re-added soon, because its mirror may have bad sectors too. If that member stays away or keeps
+failing, a spare replaces it.
+
+Each attempt is an ordinary `ReAddMember`, with the usual checks. The backoff is not replicated, so
+a new writer starts with the shortest delay.
+"""
+
+from dataclasses import dataclass
+
+from mdcluster.core.env import Env
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.changes import FailMember, ReAddMember
+from mdcluster.core.model.ids import CommitVersion, DeviceId
+from mdcluster.core.rules.sync.bad_sectors import awaits_bad_sector_re_add
+
+BAD_SECTOR_DELAY_MS = 1000
+SPARE_WAIT_MS = 16_000
+"""Once the backoff exceeds this, a spare replaces a member that failed for a bad sector."""
+RETRY_MAX_MS = 60_000
+"""Longest interval between attempts while a member is unreachable."""
+DELAY_MAX_MS = 3_600_000
+"""Longest delay for a flapping member. The delay resets once the member has worked this long."""
+
+
+@dataclass(slots=True)
+class _Backoff:
+    failure: CommitVersion  # the value of `Member.version_at_failure`, which identifies the failure
+    delay_ms: int
+    retry_ms: int
+    due_ms: int | None  # None means no further attempts
+    last_faulty_ms: int
+
+
+class ReAdder:
+    """Schedules the automatic re-adds of all arrays."""
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self._backoffs: dict[DeviceId, _Backoff] = {}
+        self.delay_ms: int | None = None  # delay of the first attempt; None disables the policy
+        self.only_after_site_loss = False
+
+    def next_attempt(
+        self, state: ArrayState, *, unowned: bool = False
+    ) -> ReAddMember | FailMember | None:
+        """Return the proposal that is due now, if any, and count it as an attempt."""
+        if state.sync_blocked or not (state.running or unowned):
+            return None
+        now_ms = self._env.now_ms
+        for member in state.members:
+            if (delay_ms := self._first_delay_ms(member)) is None:
+                continue
+            backoff = self._backoffs.get(member.device)
+            if backoff is None or backoff.failure != member.version_at_failure:
+                backoff = self._schedule(state, member, delay_ms)
+            backoff.last_faulty_ms = now_ms
+            overdue = max(backoff.delay_ms, backoff.retry_ms) > SPARE_WAIT_MS
+            spare = any(m.state is MemberState.SPARE for m in state.members)
+            if overdue and spare and awaits_bad_sector_re_add(member):
+                return FailMember(state.uuid, member.device, "a spare replaces it")
+            if backoff.due_ms is not None and now_ms >= backoff.due_ms:
+                backoff.retry_ms = min(2 * backoff.retry_ms, RETRY_MAX_MS)
+                # Without bitmap coverage, try only once: the refusal advises the administrator.
+                backoff.due_ms = now_ms + backoff.retry_ms if member.bitmap_covered else None
+                return ReAddMember(state.uuid, member.device, "", automatic=True)
+        return None
+
+    def _first_delay_ms(self, member: Member) -> int | None:
+        if member.io_error and member.bad_sectors:
+            return BAD_SECTOR_DELAY_MS
+        covered = member.site or member.site_loss or not self.only_after_site_loss
+        return self.delay_ms if member.io_error and covered else None
+
+    def _schedule(self, state: ArrayState, member: Member, first_ms: int) -> _Backoff:
+        now_ms = self._env.now_ms
+        self._backoffs = {
+            device: backoff
+            for device, backoff in self._backoffs.items()
+            if now_ms - backoff.last_faulty_ms < DELAY_MAX_MS
+        }
+        before = self._backoffs.get(member.device)
+        delay_ms = first_ms if before is None else min(2 * before.delay_ms, DELAY_MAX_MS)
+        backoff = _Backoff(member.version_at_failure, delay_ms, first_ms, now_ms + delay_ms, now_ms)
+        self._backoffs[member.device] = backoff
+        if member.bitmap_covered:
+            self._env.notify(
+                "re_add_scheduled", array=state.uuid, device=member.device, delay_ms=delay_ms
+            )
+        return backoff

@@ -1,0 +1,187 @@
+"""Dry runs on the writer: the effects that changes would have, without committing them.
+
+A dry run evaluates the committed state with the same code as a real proposal. The only round that
+it runs opens the members for a start, which changes nothing. The plan merely lists other rounds, so
+a dry run cannot detect that a node misses a new device or has the array in use.
+"""
+
+from collections.abc import Callable
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader.commit.commits import Commits, key_of
+from mdcluster.core.leader.commit.evaluation import committed_state
+from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal, Stage
+from mdcluster.core.leader.commit.round_planner import OpenResult, RoundPlanner
+from mdcluster.core.messages import DryRun, DryRunReply
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import (
+    AdoptArray,
+    Change,
+    CreateArray,
+    DryRunPlan,
+    PlannedChange,
+    StartArray,
+    StopArray,
+)
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cures import cures_of
+from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
+from mdcluster.core.model.reasons import Code, Reason, reason_of
+from mdcluster.core.model.waits import Wait
+from mdcluster.core.rules.arrays import Refused
+from mdcluster.core.rules.sync.unowned import needs_stopped, reported_state
+
+DryRunCallback = Callable[[DryRunPlan | str], None]
+"""Callback that receives the plan, or the reason for a refusal."""
+
+
+class DryRunner:
+    """Answers dry-run requests. `waiting` returns the writer's current `--why` records."""
+
+    def __init__(
+        self,
+        env: Env,
+        commits: Commits,
+        planner: RoundPlanner,
+        waiting: Callable[[], list[Wait]],
+    ) -> None:
+        self._env = env
+        self._commits = commits
+        self._preparing = planner
+        self._waiting = waiting
+        self._opening: set[str] = set()  # IDs of the dry runs whose open round is running
+
+    def end_term(self) -> None:
+        self._opening.clear()
+
+    def on_dry_run(self, sender: Incarnation, msg: DryRun) -> None:
+        """Answer a dry-run request. A start is answered after the nodes have opened the members."""
+
+        def advise(found: DryRunPlan | str) -> None:
+            plan, refusal = (None, found) if isinstance(found, str) else (found, "")
+            code = reason_of(refusal, Code.CONFLICT).code if refusal else ""
+            reply = DryRunReply(msg.term, msg.proposal, str(refusal), plan, code, cures_of(refusal))
+            self._env.send(sender.node, reply)
+
+        proposer = [Proposal(msg.proposal, change, msg.force, None) for change in msg.changes]
+        first = proposer[0].change if proposer else None
+        pipeline = self._commits.pipelines.get(key_of(first)) if first is not None else None
+        if len({key_of(proposal.change) for proposal in proposer} - {CLUSTER_KEY}) > 1:
+            advise(Reason(Code.INVALID, "a request can change only one array"))
+        elif refusal := self._commits.capacity_refusal(pipeline):
+            advise(refusal)
+        elif isinstance(first, StartArray):
+            self._start(pipeline, proposer, first, advise)
+        else:
+            advise(self._plan(pipeline, proposer))
+
+    def _start(
+        self,
+        pipeline: Pipeline | None,
+        proposer: list[Proposal],
+        change: StartArray,
+        to: DryRunCallback,
+    ) -> None:
+        state = pipeline.committed.state if pipeline and pipeline.committed else None
+        state = reported_state(state) if isinstance(state, ArrayState) else None
+        refusal = self._plan(pipeline, proposer)
+        if (
+            isinstance(refusal, str)
+            or state is None
+            or (state.running and (not state.exclusive or change.node in state.started_on))
+        ):
+            to(refusal)
+            return
+
+        if (stop := self._stop_before(change)) is not None and stop.node == change.node:
+            runner = tuple(x for x in self._preparing.candidates() if x.node == stop.node)
+            to(
+                self._plan(pipeline, proposer, OpenResult(runner, ()))
+            )  # the node has all members open already
+            return
+        if proposer[0].proposal_id in self._opening:
+            return
+        self._opening.add(proposer[0].proposal_id)
+
+        def opened(found: OpenResult | str) -> None:
+            self._opening.discard(proposer[0].proposal_id)
+            if isinstance(found, str):
+                to(reason_of(found, Code.PREPARE_FAILED))
+            else:
+                to(self._plan(pipeline, proposer, found))
+
+        self._preparing.try_open(change, state, proposer[0].force and not state.running, opened)
+
+    def _plan(
+        self, pipeline: Pipeline | None, proposer: list[Proposal], result: OpenResult | None = None
+    ) -> DryRunPlan | str:
+        """Evaluate the changes in sequence, each on the state that its predecessors produce."""
+        pipeline = pipeline or Pipeline(key_of(proposer[0].change) if proposer else "")
+        states: dict[str, ArrayState | ClusterState] = {}
+        made: list[Change] = list(result.failures) if result else []
+        outlooks = []
+        for proposal in proposer:
+            key = key_of(proposal.change)
+            about = (
+                pipeline
+                if pipeline.key == key
+                else self._commits.pipelines.get(key) or Pipeline(key)
+            )
+            outlook = self._plan_change(
+                about, proposal, states.get(key, committed_state(about)), made, result
+            )
+            if isinstance(outlook, str):
+                return outlook
+            outlooks.append(outlook)
+            states[key] = outlook.after
+            made.append(proposal.change)
+        return DryRunPlan(tuple(outlooks), tuple(self._waits(pipeline, proposer)))
+
+    def _plan_change(
+        self,
+        pipeline: Pipeline,
+        proposal: Proposal,
+        before: ArrayState | ClusterState | None,
+        made: list[Change],
+        result: OpenResult | None,
+    ) -> PlannedChange | str:
+        if (stop := self._stop_before(proposal.change)) is not None:
+            made = [stop, *made]
+            before = reported_state(before) if isinstance(before, ArrayState) else before
+        state = before if isinstance(before, ArrayState) else None
+        kind, asked = self._preparing.required_round(proposal.change, state) or ("", set())
+        running_nodes = result.nodes if result else ()
+        if isinstance(proposal.change, CreateArray | AdoptArray):
+            running_nodes = tuple(sorted(asked))
+        after = self._commits.evaluation.evaluate(pipeline, proposal, running_nodes, made)
+        if isinstance(after, Refused):
+            early = self._commits.evaluation.apply_wait(pipeline, proposal.change)
+            return Reason(Code.BUSY, early) if early else after.why
+        must = {
+            incarnation
+            for s in (before, after)
+            if isinstance(s, ArrayState)
+            for incarnation in s.running
+        }
+        return PlannedChange(before, after, str(kind), tuple(sorted(asked)), tuple(sorted(must)))
+
+    def _stop_before(self, change: Change) -> StopArray | None:
+        """Return the stop that must precede the change if the array runs only for a sync."""
+        pipeline = self._commits.pipelines.get(getattr(change, "array", ""))
+        state = committed_state(pipeline) if pipeline else None
+        if isinstance(state, ArrayState) and state.sync_only and needs_stopped(change):
+            return StopArray(state.uuid, state.running[0].node)
+        return None
+
+    def _waits(self, pipeline: Pipeline, proposer: list[Proposal]) -> list[str]:
+        """Describe everything that the first change would have to wait for."""
+        waits = [wait.text for wait in self._waiting() if wait.key == pipeline.key]
+        busy = len(pipeline.queue) + (pipeline.stage is not Stage.IDLE)
+        if busy:
+            waits.append(f"{busy} earlier change(s) in the queue")
+        for proposal in proposer:
+            if early := self._commits.evaluation.apply_wait(pipeline, proposal.change):
+                waits.append(early)
+            if term := self._commits.evaluation.term_needed(proposal.change):
+                waits.append(f"an election for a term above {term}: the writer steps down first")
+        return list(dict.fromkeys(waits))

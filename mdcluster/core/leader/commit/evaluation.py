@@ -1,0 +1,530 @@
+"""Evaluation of proposals, for commits and dry runs. It has no side effects.
+
+`rules/arrays.py` computes an array's new state. This module adds the checks that need more context:
+voters, fenced incarnations, other arrays, sync progress and lagging nodes.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader.commit.activation import activation_wait
+from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal, Stage, UnappliedCommit
+from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.model.array import ArrayState, BitmapMode
+from mdcluster.core.model.changes import (
+    AddRunningNode,
+    AdoptArray,
+    ArrayChange,
+    BeginSync,
+    BindVoter,
+    BumpEventCount,
+    Change,
+    Checkpoint,
+    EndIncarnation,
+    EndSync,
+    EraseDevice,
+    FailMember,
+    ForgetArray,
+    ForgetWriter,
+    Reconfigure,
+    RemoveMember,
+    RemoveRunningNode,
+    SetRestart,
+    StartArray,
+    StopArray,
+    TransferWriter,
+    VoterChange,
+)
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cures import Hint, run_first, stop_arguments
+from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, DeviceId, Incarnation
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.quorum.stable_state import (
+    StableState,
+    is_quorum,
+    last_serial,
+    tombstone_version,
+)
+from mdcluster.core.rules.adoption import EVENTS_MAX
+from mdcluster.core.rules.arrays import Refused, apply_change, has_merged_bits
+from mdcluster.core.rules.cluster import capacity
+from mdcluster.core.rules.cluster.voters import (
+    change_voters,
+    forget_array,
+    with_restart,
+    with_writer,
+)
+from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.exclusive import start_refusal
+from mdcluster.core.rules.forks import keeps_other_half
+from mdcluster.core.rules.placement import is_last_node
+from mdcluster.core.rules.policy import Policy, policy_of
+from mdcluster.core.rules.snapshots import snapshot_conflict
+from mdcluster.core.rules.sync.crash_repair import is_repairing
+from mdcluster.core.rules.sync.unowned import starts_for_check
+from mdcluster.core.upgrade import Upgrade, level_refusal
+
+_SELF_CONTAINED = (
+    BumpEventCount,
+    AddRunningNode,
+    RemoveRunningNode,
+    EndIncarnation,
+    BeginSync,
+    Checkpoint,
+    EndSync,
+)
+"""Changes that can arrive for all arrays at once, and whose rules depend on no other array."""
+
+
+class ProposalEvaluator:
+    """Computes the outcome of a proposal from the current state of the writer's pipelines."""
+
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        membership: Membership,
+        *,
+        pipelines: Callable[[], Mapping[str, Pipeline]],
+        lagging: Callable[[Pipeline, UnappliedCommit], list[Incarnation]],
+        progress: Callable[[ArrayState], Checkpoint | None],
+        upgrade: Upgrade | None = None,
+        has_reachable_quorum: Callable[[ClusterState], bool] = lambda _: True,
+    ) -> None:
+        """`upgrade` and `has_reachable_quorum` have defaults for compatibility with version 0.2."""
+        self._upgrade = upgrade
+        self._has_reachable_quorum = has_reachable_quorum
+        self._env = env
+        self._stable_state = stable_state
+        self._membership = membership
+        self._pipelines = pipelines
+        self._lagging = lagging
+        self._progress = progress
+
+    def evaluate(
+        self,
+        pipeline: Pipeline,
+        proposal: Proposal,
+        prepared: tuple[Incarnation, ...],
+        preceding: Iterable[Change] = (),
+    ) -> ArrayState | ClusterState | Refused:
+        """Return the proposal's new state or its refusal. `preceding` lists preceding changes."""
+        preceding = tuple(preceding)
+        after = self._outcome(pipeline, proposal, prepared, preceding)
+        if isinstance(after, Refused):
+            return after
+        why = self._over_capacity(pipeline, after, preceding)
+        return Refused(why) if why else after
+
+    def _over_capacity(
+        self, pipeline: Pipeline, after: ArrayState | ClusterState, first: tuple[Change, ...]
+    ) -> str:
+        """Return the limit that `after` exceeds, or ''. Commits in flight count towards limits."""
+        before, cluster = committed_state(pipeline), committed_state(self._pipelines()[CLUSTER_KEY])
+        assert isinstance(cluster, ClusterState)
+        if isinstance(after, ClusterState):
+            count = len(self.other_arrays(CLUSTER_KEY))
+            if after.witness is not None and cluster.witness is None:
+                return capacity.witness_problem(count)
+            grows = len(after.voters) > len(cluster.voters)
+            return capacity.voter_problem(len(after.voters), count) if grows else ""
+        if isinstance(before, ArrayState) and len(after.members) <= len(before.members):
+            return ""
+        arrays = (*self._remaining_arrays(pipeline.key, first), after)
+        for one in (cluster, self._stable_state.cluster) if before is None else ():
+            if why := capacity.array_problem(one, len(arrays)):
+                return why
+        return capacity.member_problem(arrays)
+
+    def _remaining_arrays(self, key: str, first: tuple[Change, ...]) -> tuple[ArrayState, ...]:
+        forgotten = {step.array for step in first if isinstance(step, ForgetArray)}
+        return tuple(other for other in self.other_arrays(key) if other.uuid not in forgotten)
+
+    def _outcome(
+        self,
+        pipeline: Pipeline,
+        proposal: Proposal,
+        running_nodes: tuple[Incarnation, ...],
+        first: tuple[Change, ...],
+    ) -> ArrayState | ClusterState | Refused:
+        state = committed_state(pipeline)
+        change = proposal.change
+        cluster = committed_state(self._pipelines()[CLUSTER_KEY])
+        assert isinstance(cluster, ClusterState)
+        refusal = self._upgrade.refusal if self._upgrade else level_refusal
+        if why := refusal((change,), cluster):
+            return Refused(why)
+        if isinstance(change, Reconfigure):
+            changed = replace(
+                cluster, level=change.level, timing=change.timing, next_timing=change.next_timing
+            )
+            return with_writer(changed, self._env.me)
+        if isinstance(change, ForgetWriter):
+            return replace(
+                cluster, writers=tuple(x for x in cluster.writers if x != change.incarnation)
+            )
+        if isinstance(change, SetRestart):
+            return with_restart(cluster, change)
+        if isinstance(change, FailMember) and cluster.level < 4:
+            change = replace(change, io_error=False)  # older nodes cannot store this flag
+        if isinstance(change, AdoptArray):
+            serial = last_serial(self._stable_state.cluster, change.array)
+            change = replace(change, state=replace(change.state, last_sync_serial=serial))
+        if isinstance(change, VoterChange):
+            assert isinstance(state, ClusterState)
+            return change_voters(state, change)
+        if isinstance(change, ForgetArray):
+            assert isinstance(state, ClusterState)
+            stopped = any(isinstance(step, StopArray) for step in first)
+            return self._forget(state, change, stopped=stopped)
+        if isinstance(change, TransferWriter):
+            assert state is not None
+            return self._transfer_refusal(change) or state
+        if isinstance(change, EraseDevice):
+            assert state is not None
+            return self._erase_refusal(change, tuple(first)) or state
+        if isinstance(state, ClusterState):
+            return Refused(Reason(Code.NOT_FOUND, f"{pipeline.key} is not an array"))
+        return self._array_outcome(pipeline, change, proposal.force, running_nodes, first)
+
+    def _array_outcome(
+        self,
+        pipeline: Pipeline,
+        change: ArrayChange,
+        force: bool,
+        running_nodes: tuple[Incarnation, ...],
+        first: tuple[Change, ...],
+    ) -> ArrayState | Refused:
+        state, cluster = committed_state(pipeline), committed_state(self._pipelines()[CLUSTER_KEY])
+        assert isinstance(cluster, ClusterState) and not isinstance(state, ClusterState)
+        if state is not None and self._is_being_forgotten(pipeline):
+            return Refused(f"{state.name} is being removed from the cluster")
+        alone = not first and isinstance(change, _SELF_CONTAINED)
+        others = () if alone else self._remaining_arrays(pipeline.key, first)
+        on_members = self._stable_state.version_on_members(pipeline.key)
+        before = (step for step in first if isinstance(step, ArrayChange))
+        endings = self._fenced_endings(state)
+        for step in (*self._checkpoints(state, (*endings, change)), *endings, *before):
+            judged = self._with_crash_details(pipeline, step)
+            result = apply_change(
+                state, judged, others=others, on_members=on_members, level=cluster.level
+            )
+            if isinstance(result, Refused):
+                return result
+            state = result
+        if starts_for_check(state, change, cluster.level):
+            start = StartArray(change.array, node=self._env.me.node, sync_only=True)
+            result = apply_change(state, start, others=others, prepared=(self._env.me,))
+            if isinstance(result, Refused):
+                return result
+            state = result
+        if state is not None and (why := start_refusal(state, change, self._env.name_of)):
+            return Refused(why)
+        return apply_change(
+            state,
+            _widen_last_stop(self._with_crash_details(pipeline, change), state, cluster),
+            others=others,
+            prepared=running_nodes,
+            force=force,
+            on_members=on_members,
+            level=cluster.level,
+        )
+
+    def _with_crash_details(self, pipeline: Pipeline, change: ArrayChange) -> ArrayChange:
+        """Add to an `EndIncarnation` whether the node may have lost bits, and the failures it missed."""
+        cluster = committed_state(self._pipelines()[CLUSTER_KEY])
+        assert isinstance(cluster, ClusterState)
+        if not isinstance(change, EndIncarnation) or cluster.level < 5:
+            return change
+        lost_bits = self._env.may_lose_bits(change.incarnation)
+        return replace(
+            change,
+            lost_bits=lost_bits,
+            unsent_failures=pipeline.unsent_failures(change.incarnation),
+        )
+
+    def refusal(self, pipeline: Pipeline, proposal: Proposal) -> str:
+        result = self.evaluate(pipeline, proposal, ())
+        return result.why if isinstance(result, Refused) else ""
+
+    def other_arrays(self, key: str) -> tuple[ArrayState, ...]:
+        """Return the states of all other arrays, including states that are not committed yet."""
+        states = []
+        for pipeline in self._pipelines().values():
+            entry = pipeline.entry or pipeline.committed
+            if pipeline.key != key and entry and isinstance(entry.state, ArrayState):
+                states.append(entry.state)
+        return tuple(states)
+
+    def apply_wait(self, pipeline: Pipeline, change: Change) -> str:
+        """Return why the change must wait for nodes to apply earlier commits, or ''.
+
+        A reshape must start from a state that every node has (see `reshape.py`). A device may be
+        erased only when no node can still use it as a member.
+        """
+        why = activation_wait(self._env, self._membership, committed_state(pipeline), change)
+        if why := why or self._forget_wait(change):
+            return why  # only dry runs get here, since real proposals wait in `retry_reason`
+        about: Pipeline | None = pipeline
+        if isinstance(change, EraseDevice):
+            about = self._pipelines().get(change.array)
+            early = about is not None and self._may_use(about, change.device)
+        elif isinstance(change, StartArray | AddRunningNode) or self._starts_for_check(
+            pipeline, change
+        ):
+            early = self._is_stopping(pipeline)
+        else:
+            unapplied = not all(c.is_version_bump for c in pipeline.unapplied)
+            early = unapplied and Policy.NEEDS_APPLIED in policy_of(change)
+        if not early or about is None or about.committed is None:
+            return ""
+        name = about.committed.state.name
+        return f"{name}: waiting for every node to apply the previous change"
+
+    def _starts_for_check(self, pipeline: Pipeline, change: Change) -> bool:
+        state, level = committed_state(pipeline), self._stable_state.cluster.level
+        return isinstance(state, ArrayState) and starts_for_check(state, change, level)
+
+    def _is_stopping(self, pipeline: Pipeline) -> bool:
+        """Return whether a live node has yet to apply a commit that stops the array on it.
+
+        If a start overtook the stop, the node would keep its old bitmap slot. The former owner of
+        an exclusive array counts even if it is silent.
+        """
+        return any(
+            incarnation not in commit.entry.state.running
+            and (commit.entry.state.exclusive or self._membership.alive(incarnation.node))
+            for commit in pipeline.unapplied
+            if isinstance(commit.entry.state, ArrayState)
+            for incarnation in self._lagging(pipeline, commit)
+        )
+
+    def _may_use(self, pipeline: Pipeline, device: DeviceId) -> bool:
+        return any(
+            self._lagging(pipeline, commit)
+            for commit in pipeline.unapplied
+            if commit.removed is None or device in commit.removed
+        )
+
+    def retry_reason(self, pipeline: Pipeline, change: Change) -> str:
+        """Return why the proposer must retry later, or '' if the change can be decided now."""
+        state = committed_state(pipeline)
+        if isinstance(state, ClusterState):
+            return self._voter_change_wait(state, change) or self._forget_wait(change)
+        return (
+            activation_wait(self._env, self._membership, state, change)
+            or self._silent_node_wait(state, change)
+            or _resize_wait(state, change)
+            or _pending_bitmap_wait(state, change)
+            or _bitmap_resync_wait(state, change)
+            or _repair_wait(state, change)
+        )
+
+    def _silent_node_wait(self, state: ArrayState | None, change: Change) -> str:
+        """Return why a start must wait for an answer from a node, or ''."""
+        node = change.node if isinstance(change, StartArray) else None
+        if node is not None and node in self._membership.up and not self._membership.alive(node):
+            return f"waiting for a heartbeat from {self._env.name_of(node)}"
+        if not (isinstance(change, StartArray) and state is not None and state.running):
+            return ""
+        if any(self._membership.has_reported(incarnation) for incarnation in state.running):
+            return ""
+        names = sorted({self._env.name_of(incarnation.node) for incarnation in state.running})
+        return (
+            f"{state.name}: listed as running on {', '.join(names)}; waiting until one of these "
+            "nodes answers or all are fenced"
+        )
+
+    def term_needed(self, change: Change) -> int:
+        """Return the term that the next writer must exceed for this change, or 0 if none.
+
+        An adopted array needs commit versions above its event count.
+        """
+        if not isinstance(change, AdoptArray):
+            return 0
+        if change.array in self._pipelines() and not keeps_other_half(change):
+            return 0
+        if (
+            self._stable_state.version(change.array).next(self._stable_state.term).events
+            > change.events
+        ):
+            return 0
+        if change.events >= EVENTS_MAX:
+            return 0  # `adoption_problem` refuses such an event count
+        return max(change.events >> 32, self._stable_state.term)
+
+    def _forget(
+        self, state: ClusterState, change: ForgetArray, *, stopped: bool = False
+    ) -> ClusterState | Refused:
+        """Add a tombstone, or refuse. `stopped` means that a dry run assumes an earlier stop."""
+        given_up = change.version == ZERO_VERSION
+        pipeline = self._pipelines().get(change.array)
+        entry = pipeline.committed if pipeline and given_up else None
+        if entry is not None and isinstance(entry.state, ArrayState):
+            if entry.state.snapshot is not None:
+                return Refused(snapshot_conflict(entry.state.snapshot))
+            change = replace(change, version=entry.version, serial=entry.state.last_sync_serial)
+        if stopped or self.may_forget(change):
+            return forget_array(state, change)
+        name = entry.state.name if entry else f"array {change.array}"
+        why = Hint(f"{name} is running or starting; ", run_first(*stop_arguments(name)))
+        return Refused(why) if given_up else state
+
+    def _forget_wait(self, change: Change) -> str:
+        """Return why `--forget` of a stopped or released array must wait, or ''."""
+        if not (isinstance(change, ForgetArray) and change.lost):
+            return ""
+        pipeline = self._pipelines().get(change.array)
+        entry = pipeline.committed if pipeline else None
+        if entry is None or not isinstance(entry.state, ArrayState):
+            return ""
+        runs = not entry.state.released and not self._is_out_of_use(entry.state, entry.version)
+        if runs or self.may_forget(replace(change, version=entry.version)):
+            return ""
+        return f"{entry.state.name}: waiting for every node to apply the previous change"
+
+    def _is_being_forgotten(self, pipeline: Pipeline) -> bool:
+        """Return whether the array's tombstone is being committed, which bars further changes."""
+        cluster = self._pipelines().get(CLUSTER_KEY)
+        entry = cluster.entry if cluster else None
+        if entry is None or pipeline.committed is None or not isinstance(entry.state, ClusterState):
+            return False
+        return tombstone_version(entry.state, pipeline.key) >= pipeline.committed.version
+
+    def may_forget(self, change: ForgetArray) -> bool:
+        """Return whether the array is out of use and every node has applied its commits.
+
+        A released array also needs plain superblocks on all members, unless the members are lost.
+        """
+        pipeline = self._pipelines().get(change.array)
+        entry = pipeline.committed if pipeline else None
+        return (
+            pipeline is not None
+            and entry is not None
+            and entry.version == change.version
+            and isinstance(entry.state, ArrayState)
+            and (
+                pipeline.stage is Stage.IDLE
+                or (change.lost and pipeline.stage is Stage.WRITING_SUPERBLOCKS)
+            )
+            and (
+                self._is_out_of_use(entry.state, entry.version)
+                or (change.lost and entry.state.released)
+            )
+            and not any(self._lagging(pipeline, commit) for commit in pipeline.unapplied)
+        )
+
+    def _is_out_of_use(self, state: ArrayState, version: CommitVersion) -> bool:
+        if state.released:
+            return self._stable_state.version_on_members(state.uuid) >= version
+        return not (state.active or state.running)
+
+    def _voter_change_wait(self, state: ClusterState, change: Change) -> str:
+        """Return why a voter change must wait, or ''.
+
+        A quorum of the new voters must first store every committed entry. Quorums of consecutive
+        voter sets overlap, but after two changes they need not, and an entry that only some of the
+        first set have stored could be lost (docs/adr/0008).
+        """
+        if Policy.CHANGES_VOTERS not in policy_of(change):
+            return ""
+        assert isinstance(change, VoterChange)
+        voters = change_voters(state, change)
+        if isinstance(voters, Refused) or voters == state:
+            return ""
+        if not self._has_reachable_quorum(voters):
+            return "the new voters would have no quorum; bring back the witness or another node"
+        joins = isinstance(change, BindVoter) and voters.voter(change.node)
+        if joins and joins.node and self._upgrade and not self._upgrade.has_stored(joins.node):
+            return f"{joins.name} gets its vote once it has stored the cluster's timings"
+        for pipeline in self._pipelines().values():
+            if pipeline.key == CLUSTER_KEY or pipeline.committed is None:
+                continue
+            if not is_quorum(voters, pipeline.stored_by, self._env.names):
+                return (
+                    "waiting for a quorum of the new voters to store the latest commit of "
+                    f"{pipeline.committed.state.name}"
+                )
+        return ""
+
+    def _fenced_endings(self, state: ArrayState | None) -> list[EndIncarnation]:
+        """Return an `EndIncarnation` for each fenced incarnation, so that no stop counts it as clean."""
+        running = state.running if state is not None else ()
+        return [
+            EndIncarnation(state.uuid, x) for x in running if x in self._membership.fenced and state
+        ]
+
+    def _checkpoints(
+        self, state: ArrayState | None, changes: Iterable[Change]
+    ) -> tuple[Checkpoint, ...]:
+        """Return a checkpoint if the changes may interrupt the sync, so that it can resume."""
+        ends = any(Policy.SAVES_CHECKPOINT in policy_of(x) for x in changes)
+        found = self._progress(state) if state is not None and ends else None
+        return (found,) if found is not None else ()
+
+    def _transfer_refusal(self, change: TransferWriter) -> Refused | None:
+        name = self._env.name_of(change.target)
+        if self._stable_state.cluster.voter(change.target) is None:
+            return Refused(f"cannot transfer the writer role to {name}: it is not a voter")
+        if not self._membership.alive(change.target):
+            return Refused(f"cannot transfer the writer role to {name}: it does not answer")
+        return None
+
+    def _erase_refusal(self, change: EraseDevice, first: tuple[Change, ...]) -> Refused | None:
+        """Refuse to erase a member, unless a change in `first` removes it or forgets its array."""
+        if any(isinstance(c, RemoveMember) and c.device == change.device for c in first):
+            return None
+        forgotten = {c.array for c in first if isinstance(c, ForgetArray)}
+        pipelines = (t for t in self._pipelines().values() if t.key not in forgotten)
+        entries = (e for t in pipelines for e in (t.committed, t.entry) if e is not None)
+        states = [e.state for e in entries if isinstance(e.state, ArrayState)]
+        problem = erase_problem(change.device, change.path, states)
+        return Refused(problem) if problem else None
+
+
+def _resize_wait(state: ArrayState | None, change: Change) -> str:
+    """Return why the change must wait until the current resize has reached every node, or ''."""
+    if state is None or state.old_size_sectors is None:
+        return ""
+    if Policy.NEEDS_SETTLED_SIZE not in policy_of(change):
+        return ""
+    return f"{state.name}: waiting for every node to apply the new size"
+
+
+def _pending_bitmap_wait(state: ArrayState | None, change: Change) -> str:
+    pending = state is not None and state.bitmap is BitmapMode.PENDING
+    if state is None or not pending or Policy.NEEDS_SETTLED_SIZE not in policy_of(change):
+        return ""
+    return f"{state.name}: waiting until every node has added its bitmap"
+
+
+def _widen_last_stop(
+    change: ArrayChange, state: ArrayState | None, cluster: ClusterState
+) -> ArrayChange:
+    """Turn a stop on the last node into a full stop, so that the members can be reused."""
+    shared = state is not None and not state.exclusive
+    if isinstance(change, StopArray) and change.node is not None and state and shared:
+        nodes = (voter.node for voter in cluster.voters if voter.node is not None)
+        if is_last_node(state, change.node, nodes):
+            return StopArray(change.array)
+    return change
+
+
+def _bitmap_resync_wait(state: ArrayState | None, change: Change) -> str:
+    """Return why a pause or `--readonly` must wait for a bitmap resync (see `arrays.py`), or ''."""
+    stills = Policy.STOPS_SYNC in policy_of(change)
+    if not stills or state is None or not has_merged_bits(state):
+        return ""
+    return f"{state.name}: waiting for the bitmap resync that follows a node failure"
+
+
+def _repair_wait(state: ArrayState | None, change: Change) -> str:
+    """Return why the change must wait until `Reconciler` has interrupted a background repair, or ''."""
+    if state is None or not is_repairing(state) or Policy.NEEDS_IDLE not in policy_of(change):
+        return ""
+    return f"{state.name}: interrupting the background repair"
+
+
+def committed_state(pipeline: Pipeline) -> ArrayState | ClusterState | None:
+    return pipeline.committed.state if pipeline.committed else None

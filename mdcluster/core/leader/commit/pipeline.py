@@ -1,0 +1,131 @@
+"""Data of a commit pipeline: queued proposals, the current stage and each node's progress."""
+
+from collections import deque
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from mdcluster.core.model.array import ArrayState, LeaveRecord
+from mdcluster.core.model.changes import BumpEventCount, Change
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId, Incarnation, NodeId
+from mdcluster.core.rules.old_copies import AcceptedCopies
+
+QUEUE_MAX = 64
+"""Most proposals that may be queued for one entry. Further proposals are refused."""
+
+UNAPPLIED_MAX = 64
+"""Most commits of one entry that may be waiting for nodes to apply them."""
+
+
+@dataclass(slots=True)
+class Proposal:
+    """A proposal that the writer has received or made."""
+
+    proposal_id: str
+    change: Change
+    force: bool
+    origin: NodeId | None  # the node that gets the reply; None for the writer's own proposals
+    old_copies: AcceptedCopies = ()  # the outdated members that a forced start accepts
+
+
+class Stage(StrEnum):
+    IDLE = "idle"
+    ROUND = "waiting for nodes to prepare"
+    REPLICATING = "waiting for a quorum to store the change"
+    WRITING_SUPERBLOCKS = "waiting for superblock writes"
+
+
+@dataclass(slots=True)
+class UnappliedCommit:
+    """A committed entry that not every node has applied yet.
+
+    `must_apply` lists the incarnations that have to apply it. `removed` lists the devices that it takes
+    out of the array, or is None if they are unknown. `first_applied_ms` is when the first node applied
+    it. While that is None, the commit may be impossible to apply, so no deadline runs.
+    """
+
+    entry: Entry
+    must_apply: frozenset[Incarnation]
+    proposal: Proposal | None
+    removed: frozenset[DeviceId] | None = None
+    first_applied_ms: int | None = None
+
+    @property
+    def is_version_bump(self) -> bool:
+        """Whether the commit only advances the commit version and leaves the state unchanged."""
+        return self.proposal is not None and isinstance(self.proposal.change, BumpEventCount)
+
+
+@dataclass(slots=True)
+class Pipeline:
+    """The commit pipeline of one entry."""
+
+    key: str
+    queue: deque[Proposal] = field(default_factory=deque)
+    stage: Stage = Stage.IDLE
+    proposal: Proposal | None = None
+    entry: Entry | None = None  # the entry being replicated or written to the superblocks
+    before: ArrayState | ClusterState | None = None
+    acks: set[NodeId] = field(default_factory=set)
+    committed: Entry | None = None  # the newest entry committed in this term
+    stored_by: set[NodeId] = field(
+        default_factory=set
+    )  # the nodes known to have stored `committed`
+    unapplied: list[UnappliedCommit] = field(default_factory=list)
+    awaiting_tombstone: list[Proposal] = field(
+        default_factory=list
+    )  # answered when the array is forgotten
+    applied_by: dict[Incarnation, CommitVersion] = field(default_factory=dict)
+    problems: dict[Incarnation, str] = field(default_factory=dict)
+    applying: dict[Incarnation, CommitVersion] = field(
+        default_factory=dict
+    )  # the commit each node is applying
+    progress_reported_ms: dict[Incarnation, int] = field(
+        default_factory=dict
+    )  # time of each node's progress report
+    unblocked: CommitVersion = ZERO_VERSION
+    blocks_writes: bool = False  # a node may suspend writes until all open commits are applied
+    rewrite_superblocks: bool = False
+    superblock_retry_ms: int = 0  # current backoff for retrying failed superblock writes
+    writing_superblocks: bool = False  # superblocks are being written
+    stall_reason: str = ""  # the reason why the superblock writes are stalled
+    resend_ms: int = 0  # current backoff for resending messages
+    # For each member that failed in this term, the commit that failed it.
+    failed_at: dict[DeviceId, CommitVersion] = field(default_factory=dict)
+    sent: dict[Incarnation, CommitVersion] = field(
+        default_factory=dict
+    )  # the newest commit sent to each node
+    leave_records: dict[Incarnation, LeaveRecord] = field(default_factory=dict)
+    superblock_errors: tuple[
+        tuple[DeviceId, str], ...
+    ] = ()  # errors of the latest superblock writes
+
+    def awaits(self, incarnation: Incarnation, state: ArrayState) -> bool:
+        """Return False if a leave record shows that the incarnation has stopped the array."""
+        return incarnation not in self.leave_records or not self.leave_records[
+            incarnation
+        ].applies_to(state)
+
+    def unsent_failures(self, incarnation: Incarnation) -> tuple[DeviceId, ...]:
+        """Return the failed members whose failure was never sent to the incarnation."""
+        sent = self.sent.get(incarnation, ZERO_VERSION)
+        return tuple(sorted(device for device, at in self.failed_at.items() if at > sent))
+
+    def note_failures(self, before: ArrayState, entry: Entry) -> None:
+        assert isinstance(entry.state, ArrayState)
+        was, now = ({m.device for m in state.writable} for state in (before, entry.state))
+        known = {m.device for m in (*entry.state.members, *entry.state.removed)} - now
+        self.failed_at = {d: at for d, at in self.failed_at.items() if d in known}
+        self.failed_at |= {
+            m.device: entry.version for m in before.in_sync if m.device in known & was
+        }
+        self.sent = {
+            incarnation: at
+            for incarnation, at in self.sent.items()
+            if incarnation in before.running
+        }
+
+    @property
+    def is_distributed(self) -> bool:
+        """Whether the newest commit has been sent to all nodes and no later commit is in flight."""
+        return self.committed is not None and self.stage in (Stage.IDLE, Stage.ROUND)

@@ -1,0 +1,657 @@
+"""The choice of the round that precedes a commit, and the evaluation of the nodes' replies.
+
+* A new device is used only after every node that will use it has read the writer's nonce from it.
+* A member is re-added only if its superblock is at least as new as when it failed.
+* A node runs an array only after it has opened every member and found none outdated.
+* A stop is committed only after every affected node has stopped the array.
+* When one node reports a failed member, the other nodes probe the member first.
+* An array is reshaped only while no member is blocking a node.
+* An erasure is committed only after the writer has erased the device.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader.commit.commits import Commits
+from mdcluster.core.leader.commit.evaluation import committed_state
+from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal
+from mdcluster.core.leader.commit.rounds import OnRoundDone, Round, RoundKind, RoundReply, Rounds
+from mdcluster.core.leader.commit.site_tie_break import SiteTieBreaker, StrandedNodes
+from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.changes import (
+    AddMember,
+    AddRunningNode,
+    AdoptArray,
+    Change,
+    CompactRoles,
+    CompleteSplit,
+    CreateArray,
+    EraseDevice,
+    FailMember,
+    ForgetArray,
+    NewMember,
+    ReAddMember,
+    ReleaseArray,
+    RestoreSuperblocks,
+    SetBitmap,
+    SetRaidDisks,
+    SetReadonly,
+    SetSize,
+    SplitMember,
+    StartArray,
+    StopArray,
+    TrustBitmap,
+)
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, Incarnation, NodeId
+from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.quorum.stable_state import StableState, may_vote
+from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.exclusive import nodes_to_stop
+from mdcluster.core.rules.geometry import survives_without
+from mdcluster.core.rules.hints import destroy_hint
+from mdcluster.core.rules.old_copies import AcceptedCopies
+from mdcluster.core.rules.re_add import SITES_LEVEL, needs_add_refusal
+from mdcluster.core.rules.sync.unowned import starts_for_check
+
+MissingDevices = dict[DeviceId, str]
+StartRound = Callable[[ArrayId, set[Incarnation], OnRoundDone], None]
+
+
+@dataclass(frozen=True, slots=True)
+class OpenResult:
+    """The nodes that can run an array, and the member failures that the start must include."""
+
+    nodes: tuple[Incarnation, ...]
+    failures: tuple[FailMember, ...]
+
+
+class RoundPlanner:
+    """Starts the round that a proposal needs, and reports the result to `Commits`."""
+
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        membership: Membership,
+        rounds: Rounds,
+        *,
+        local_fault: str,
+        note_missing: Callable[[str, Incarnation, MissingDevices, str], None],
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._membership = membership
+        self._rounds = rounds
+        self._local_fault = local_fault
+        self._note_missing = note_missing
+        # `Node` sets these three attributes later, because the parts refer to each other.
+        self.commits: Commits
+        self.degraded_wait_ms: Callable[[], int] = lambda: 0
+        self.former_writers_writing: Callable[[], set[Incarnation]] = set
+        self._ties = SiteTieBreaker(env, rounds)
+        # For each start that waits for members: its proposal ID, and when the wait began.
+        self._member_waits: dict[ArrayId, tuple[str, int]] = {}
+        rounds.version_on_members = stable_state.version_on_members
+        rounds.missed_stop = self._missed_stop
+        rounds.awaits_readonly = self._awaits_readonly
+
+    def _awaits_readonly(self, array: ArrayId, incarnation: Incarnation) -> bool:
+        pipeline, entry = self.commits.pipelines.get(array), self._stable_state.entries.get(array)
+        if pipeline is None or entry is None or not isinstance(entry.state, ArrayState):
+            return False
+        return (
+            entry.state.readonly
+            and pipeline.applied_by.get(incarnation, ZERO_VERSION) < entry.version
+        )
+
+    def _missed_stop(self, array: ArrayId, incarnation: Incarnation) -> bool:
+        pipeline = self.commits.pipelines.get(array)
+        return pipeline is not None and self.commits.applied.missed_stop(pipeline, incarnation)
+
+    def start(self, pipeline: Pipeline, proposal: Proposal) -> bool:
+        """Start the round that this proposal needs. Return False if it needs none."""
+        newest = committed_state(pipeline)
+        state = newest if isinstance(newest, ArrayState) else None
+        if isinstance(proposal.change, StartArray) and state is not None and state.running:
+            proposal.force = False  # an old copy must never join members that are in use
+        need = self.required_round(proposal.change, state)
+        if need is not None:
+            self._begin(pipeline, proposal, state, *need)
+        return need is not None
+
+    def required_round(
+        self, change: Change, state: ArrayState | None
+    ) -> tuple[RoundKind, set[Incarnation]] | None:
+        """Return the kind of round that the change needs and its participants, or None."""
+        if isinstance(change, CreateArray | AdoptArray):
+            return RoundKind.CLAIM, self.candidates()
+        if isinstance(change, EraseDevice):
+            return RoundKind.ERASE, {self._env.me}
+        if isinstance(change, ForgetArray) and change.lost:
+            return RoundKind.OPEN, self.candidates()
+        if state is None:
+            return None
+        if isinstance(change, AddMember | ReAddMember | RestoreSuperblocks):
+            return RoundKind.CLAIM, self._users(state)
+        if isinstance(change, StartArray) and not _on_node(set(state.running), change.node):
+            return RoundKind.OPEN, _on_node(self.candidates(), change.node)
+        if isinstance(change, AddRunningNode) and change.incarnation not in self._running(state):
+            return RoundKind.OPEN, {change.incarnation}
+        if isinstance(change, SetSize) and change.data_sizes:
+            return RoundKind.RESHAPE, self._users(state)
+        return self._round_among_running(change, state)
+
+    def _round_among_running(
+        self, change: Change, state: ArrayState
+    ) -> tuple[RoundKind, set[Incarnation]] | None:
+        if starts_for_check(state, change, self._stable_state.cluster.level):
+            return RoundKind.OPEN, {self._env.me}
+        if isinstance(change, SplitMember | CompleteSplit) and self._running(state):
+            return RoundKind.SPLIT, self._running(state)
+        # `TrustBitmap` needs the round because a node that left uncleanly still acknowledges
+        # commits, but refuses a reshape.
+        reshapes = isinstance(
+            change, SetRaidDisks | CompactRoles | SetSize | SetBitmap | TrustBitmap
+        )
+        if reshapes and self._running(state):
+            return RoundKind.RESHAPE, self._running(state)
+        if isinstance(change, StopArray) and (
+            incarnations := _on_node(self._running(state), change.node)
+        ):
+            return RoundKind.STOP, incarnations
+        if incarnations := self._running(state).intersection(nodes_to_stop(state, change)):
+            return RoundKind.STOP, incarnations
+        if isinstance(change, ReleaseArray) and self._running(state):
+            return RoundKind.STOP, self._running(state)
+        if isinstance(change, SetReadonly) and change.on and self._running(state):
+            return RoundKind.READONLY, self._running(state)
+        if isinstance(change, FailMember) and (others := self._probers(state, change)):
+            return RoundKind.PROBE, others
+        return None
+
+    def _begin(
+        self,
+        pipeline: Pipeline,
+        proposal: Proposal,
+        state: ArrayState | None,
+        kind: RoundKind,
+        incarnations: set[Incarnation],
+    ) -> None:
+        change = proposal.change
+        if isinstance(change, CreateArray | AdoptArray | RestoreSuperblocks):
+            self._claim(pipeline, proposal, change.members, incarnations)
+            return
+        if isinstance(change, EraseDevice):
+            self._erase(pipeline, proposal, change)
+            return
+        if isinstance(change, ForgetArray):
+            self._search_members(pipeline, change, incarnations)
+            return
+        assert state is not None
+        if isinstance(change, AddMember):
+            self._claim(pipeline, proposal, (change.member,), incarnations)
+        elif isinstance(change, ReAddMember):
+            self._claim(pipeline, proposal, (_as_new_member(state, change),), incarnations)
+        elif kind is RoundKind.OPEN:
+            self._open(pipeline, proposal, state, incarnations)
+        elif kind is RoundKind.SPLIT:
+            self._run_round(pipeline, state, "split", self._split_round(proposal), incarnations)
+        elif kind is RoundKind.RESHAPE:
+            size = change.size_sectors if isinstance(change, SetSize) and change.data_sizes else 0
+            reshape = partial(self._rounds.reshape, size_sectors=size)
+            self._run_round(pipeline, state, "reshape", reshape, incarnations)
+        elif kind is RoundKind.STOP:
+            verb = "release" if isinstance(change, ReleaseArray) else "stop"
+            self._run_round(pipeline, state, verb, self._if_unused(self._rounds.stop), incarnations)
+        elif kind is RoundKind.READONLY:
+            self._run_round(
+                pipeline,
+                state,
+                "make read-only",
+                self._if_unused(self._rounds.make_readonly),
+                incarnations,
+            )
+        else:
+            assert isinstance(change, FailMember)
+            self._probe(pipeline, proposal, state, change, incarnations)
+
+    # --- participants of rounds -----------------------------------------------------------
+
+    def candidates(self) -> set[Incarnation]:
+        """Return the incarnations that could run an array: connected, live, unfenced voters."""
+        incarnations, there = {self._env.me}, self._membership
+        for node, incarnation in there.incarnations.items():
+            heard = node in there.up and there.alive(node)
+            if heard and may_vote(self._stable_state.cluster, node, None):
+                incarnations.add(incarnation)
+        return {x for x in incarnations if x not in there.fenced}
+
+    def _running(self, state: ArrayState) -> set[Incarnation]:
+        return {x for x in state.running if x not in self._membership.fenced}
+
+    def _users(self, state: ArrayState) -> set[Incarnation]:
+        """Return the incarnations that run the array, or all candidates if none does."""
+        return self._running(state) or self.candidates()
+
+    # --- claiming, erasing and searching for devices --------------------------------------
+
+    def _claim(
+        self,
+        pipeline: Pipeline,
+        proposal: Proposal,
+        members: tuple[NewMember, ...],
+        incarnations: set[Incarnation],
+    ) -> None:
+        def done(round_: Round, why: str) -> None:
+            if why and round_.message is not None and isinstance(proposal.change, ReAddMember):
+                why += (
+                    "; a member cannot be re-added until every node has applied its failure, see "
+                    "--why"
+                )
+            problem = (
+                why or self._problem(round_) or self._old_copy(pipeline, proposal.change, round_)
+            )
+            if problem:
+                self._rounds.abandon(round_)
+                self.commits.round_failed(pipeline, "refused", problem)
+            elif not self.commits.round_done(
+                pipeline, tuple(sorted(incarnations & set(round_.replies)))
+            ):
+                self._rounds.abandon(round_)
+
+        adopt = proposal.change if isinstance(proposal.change, AdoptArray) else None
+        array = proposal.change.array  # type: ignore[union-attr]
+        asked = incarnations | self._requesting_node(proposal)
+        if not isinstance(proposal.change, ReAddMember):
+            asked |= self.former_writers_writing()
+        self._rounds.claim(array, members, asked, proposal.origin, proposal.force, done, adopt)
+
+    def _requesting_node(self, proposal: Proposal) -> set[Incarnation]:
+        """Return the incarnation on which the user named the devices, as a set of at most one."""
+        if proposal.origin in (None, self._env.me.node):
+            return {self._env.me} if proposal.origin else set()
+        incarnation = self._membership.incarnations.get(proposal.origin)
+        return set() if incarnation is None else {incarnation}
+
+    def _problem(self, round_: Round) -> str:
+        """Return the first error in the round's replies, with the node's name, or ''."""
+        if round_.named_on and round_.named_on not in {
+            incarnation.node for incarnation in round_.replies
+        }:
+            name = self._env.name_of(round_.named_on)
+            return f"lost the connection to node {name}, where the devices were named; try again"
+        for incarnation, reply in sorted(round_.replies.items()):
+            name = self._env.name_of(incarnation.node)
+            if reply.problem:
+                return f"node {name}: {reply.problem}"
+            for device, why in reply.missing:
+                return f"node {name} cannot use device {device}: {why}"
+        return ""
+
+    def _old_copy(self, pipeline: Pipeline, change: Change, round_: Round) -> str:
+        """Refuse to re-add an old copy of a member. The bitmaps cover only later writes."""
+        if not isinstance(change, ReAddMember):
+            return ""
+        assert pipeline.committed is not None and isinstance(pipeline.committed.state, ArrayState)
+        member = _returning_member(pipeline.committed.state, change.device)
+        for reply in round_.replies.values():
+            for device, version in reply.found:
+                if device == member.device and version < member.version_at_failure:
+                    cause = (
+                        f"{change.path or device} is an old copy of the member: it has events "
+                        f"{version.events}, but the member had events {member.version_at_failure.events} when "
+                        "it failed"
+                    )
+                    return Hint(needs_add_refusal(pipeline.committed.state, device, cause))
+        return ""
+
+    def _erase(self, pipeline: Pipeline, proposal: Proposal, change: EraseDevice) -> None:
+        def done(round_: Round, why: str) -> None:
+            if why:
+                self.commits.round_failed(pipeline, "refused", why)
+            else:
+                self.commits.round_done(pipeline, ())
+
+        self._rounds.erase(change, proposal.force, self._env.me, done)
+
+    def _search_members(
+        self, pipeline: Pipeline, change: ForgetArray, incarnations: set[Incarnation]
+    ) -> None:
+        """Let `--forget` proceed only if no node can find any member of the array."""
+        about = self.commits.pipelines.get(change.array)
+        state = about.committed.state if about is not None and about.committed else None
+        assert isinstance(state, ArrayState)
+
+        def done(round_: Round, why: str) -> None:
+            self._rounds.abandon(round_)
+            replies = sorted(round_.replies.items())
+            found = [
+                (incarnation, device) for incarnation, reply in replies for device, _ in reply.found
+            ]
+            problem = why or next((reply.problem for _, reply in replies if reply.problem), "")
+            if found:
+                incarnation, device = found[0]
+                cause = f"node {self._env.name_of(incarnation.node)} still sees member {device}"
+                problem = Hint(cause, "; ", destroy_hint(state.name))
+            if problem:
+                self.commits.round_failed(pipeline, "refused", prefixed(state.name, problem))
+            elif busy := self.commits.evaluation.retry_reason(pipeline, change):
+                self.commits.round_failed(pipeline, "waiting", busy)
+            else:
+                self.commits.round_done(pipeline, ())
+
+        self._rounds.open(state.uuid, _openable(state), incarnations, done, scan_only=True)
+
+    # --- opening the members for a start or a join ----------------------------------------
+
+    def _open(
+        self,
+        pipeline: Pipeline,
+        proposal: Proposal,
+        state: ArrayState,
+        incarnations: set[Incarnation],
+    ) -> None:
+        def done(round_: Round, why: str) -> None:
+            missing = self._missing(round_, proposal.force)
+            for incarnation, reply in round_.replies.items():
+                self._note_missing(
+                    round_.array, incarnation, missing.get(incarnation, {}), reply.problem
+                )
+            found = self._open_result(proposal.change, state, round_, why, proposal.force)
+            if isinstance(found, OpenResult) and (waits := self._wait_for_members(proposal, found)):
+                self._rounds.abandon(round_)
+                self.commits.round_failed(pipeline, "waiting", f"{state.name}: {waits}")
+            elif isinstance(found, OpenResult):
+                proposal.old_copies = self._old_copies(round_) if proposal.force else ()
+                self.commits.round_done(pipeline, found.nodes, found.failures)
+            else:
+                self._rounds.abandon(round_)
+                self.commits.round_failed(pipeline, "refused", found)
+
+        self._rounds.open(state.uuid, _openable(state), incarnations, done)
+
+    def _wait_for_members(self, ask: Proposal, found: OpenResult) -> str:
+        """Return why the start still waits for missing members (`degraded_wait_ms`), or ''."""
+        change, now_ms = ask.change, self._env.now_ms
+        if not isinstance(change, StartArray) or change.run or not change.run_after_wait:
+            return ""
+        proposal, since_ms = self._member_waits.pop(change.array, ("", 0))
+        since_ms = since_ms if proposal == ask.proposal_id else now_ms
+        if not found.failures or now_ms - since_ms >= self.degraded_wait_ms():
+            return ""
+        self._member_waits[change.array] = ask.proposal_id, since_ms
+        missing = ", ".join(failure.device for failure in found.failures)
+        return f"waiting up to {self.degraded_wait_ms()} ms (degraded_wait_ms) for {missing}"
+
+    def _old_copies(self, round_: Round) -> AcceptedCopies:
+        """Return the outdated members, each with the oldest commit version that a node saw."""
+        shown = {pair for reply in round_.replies.values() for pair in reply.found}
+        oldest = dict(sorted(shown, reverse=True))
+        return tuple(sorted(pair for pair in oldest.items() if pair[1] < round_.on_members))
+
+    def try_open(
+        self,
+        change: StartArray,
+        state: ArrayState,
+        force: bool,
+        done: Callable[["OpenResult | str"], None],
+    ) -> None:
+        """Dry-run a start: the nodes open the members and then close them again."""
+
+        def tried(round_: Round, why: str) -> None:
+            self._rounds.abandon(round_)
+            done(self._open_result(change, state, round_, why, force))
+
+        self._rounds.open(
+            state.uuid, _openable(state), _on_node(self.candidates(), change.node), tried
+        )
+
+    def _open_result(
+        self, change: Change, state: ArrayState, round_: Round, why: str, force: bool
+    ) -> "OpenResult | str":
+        """Turn the replies of an open round into an `OpenResult`, or into the reason for a refusal."""
+        unlisted = _unlisted(change, state)
+        found = {
+            incarnation: unlisted | lacks
+            for incarnation, lacks in self._missing(round_, force).items()
+        }
+        able = tuple(sorted(incarnation for incarnation, missing in found.items() if not missing))
+        if able and isinstance(change, StartArray) and state.running and not state.exclusive:
+            return OpenResult((), ())  # `Reconciler` adds the node later, between two sync windows
+        if able:
+            return OpenResult(able, self._outdated_failures(state, round_) if force else ())
+        gone = _missing_everywhere(list(found.values())) if found else {}
+        text = why or _describe_missing(found, self._env) or self._problem(round_)
+        if unlisted and gone == unlisted:
+            text = f"members not among the devices given: {', '.join(unlisted)}"
+        text = text or "the node is not connected to the writer"
+        if not isinstance(change, StartArray) or state.running or not round_.participants:
+            return text
+        failures = _failures(state, gone)
+        if change.run_after_wait and not change.run and self._stable_state.cluster.level >= 4:
+            failures = tuple(replace(failure, io_error=True) for failure in failures)
+        if failures and (change.run or change.run_after_wait):
+            running_nodes = [x for x, m in found.items() if set(m) <= set(gone)]
+            if force:
+                failures += self._outdated_failures(state, round_, failures)
+            return OpenResult(tuple(sorted(running_nodes)), failures)
+        cure = mdcadm("--assemble", *["--local"] * state.exclusive, "--run", state.name)
+        hint: str = Hint("to start it without them, run ", cure)
+        if found and not failures:
+            hint = "no node can start it without them"
+        return Hint(f"{state.name}: {text}; ", hint)
+
+    def _outdated_failures(
+        self, state: ArrayState, round_: Round, first: tuple[FailMember, ...] = ()
+    ) -> tuple[FailMember, ...]:
+        """Return failures for the outdated members that a forced start can omit, oldest first."""
+        for failure in first:
+            after = apply_change(state, failure, others=())
+            assert not isinstance(after, Refused)  # `_failures` has checked each failure
+            state = after
+        shown = {pair for reply in round_.replies.values() for pair in reply.found}
+        failures = []
+        for device, version in sorted(shown, key=lambda pair: (pair[1], pair[0])):
+            member = state.member(device)
+            if version >= round_.on_members or member is None or member.state is MemberState.SPARE:
+                continue
+            failure = FailMember(state.uuid, device, "outdated; other members have newer data")
+            after = apply_change(state, failure, others=())
+            if not isinstance(after, Refused):
+                state = after
+                failures.append(failure)
+        return tuple(failures)
+
+    def _missing(self, round_: Round, force: bool) -> dict[Incarnation, MissingDevices]:
+        """Return the members that each node lacks, omitting nodes that replied with an error."""
+        return {
+            incarnation: self._unusable_members(round_, reply, force)
+            for incarnation, reply in sorted(round_.replies.items())
+            if not reply.problem
+        }
+
+    def _unusable_members(self, round_: Round, reply: RoundReply, force: bool) -> MissingDevices:
+        """Return the members that a node cannot use. Outdated members count, unless `force`."""
+        missing = dict(reply.missing)
+        for device, version in reply.found:
+            if version < round_.on_members and not force:
+                missing[device] = (
+                    f"it is an old copy: its superblock has events {version.events}, expected at "
+                    f"least {round_.on_members.events}"
+                )
+        return missing
+
+    # --- stop, read-only, split and reshape rounds ----------------------------------------
+
+    def _if_unused(self, ask: StartRound) -> StartRound:
+        """Precede a round with a check that the array is not open, so a refusal stops no node."""
+
+        def check(array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
+            def checked(round_: Round, why: str) -> None:
+                if why or self._problem(round_):
+                    done(round_, why)
+                else:
+                    ask(array, round_.participants, done)
+
+            if self._stable_state.cluster.level >= 3:
+                self._rounds.check_unused(array, incarnations, checked)
+            else:
+                ask(array, incarnations, done)
+
+        return check
+
+    def _split_round(self, proposal: Proposal) -> StartRound:
+        """Return a split round that records the longest write suspension in `CompleteSplit`."""
+
+        def begin(array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
+            def answered(round_: Round, why: str) -> None:
+                if isinstance(proposal.change, CompleteSplit):
+                    pauses_ms = (reply.pause_ms for reply in round_.replies.values())
+                    proposal.change = replace(proposal.change, pause_ms=max(pauses_ms, default=0))
+                done(round_, why)
+
+            self._rounds.split(array, incarnations, answered)
+
+        return begin
+
+    def _run_round(
+        self,
+        pipeline: Pipeline,
+        state: ArrayState,
+        verb: str,
+        ask: StartRound,
+        incarnations: set[Incarnation],
+    ) -> None:
+        def done(round_: Round, why: str) -> None:
+            problem = why or self._problem(round_)
+            if problem:
+                self._rounds.abandon(round_)
+                self.commits.round_failed(
+                    pipeline, "refused", f"cannot {verb} {state.name}: {problem}"
+                )
+            elif not self.commits.round_done(pipeline, ()):
+                self._rounds.abandon(round_)  # the change was refused, so the nodes undo the round
+
+        ask(state.uuid, incarnations, done)
+
+    # --- probing a failed member ----------------------------------------------------------
+
+    def _probers(self, state: ArrayState, change: FailMember) -> set[Incarnation]:
+        """Return the other nodes that should probe the member before it is failed, if any."""
+        member = state.member(change.device)
+        if change.seen_by is None or member is None or member.state is MemberState.FAULTY:
+            return set()
+        answering = self._running(state) - self._membership.fencing.keys()
+        return {x for x in answering if x.node != change.seen_by}
+
+    def _probe(
+        self,
+        pipeline: Pipeline,
+        proposal: Proposal,
+        state: ArrayState,
+        change: FailMember,
+        others: set[Incarnation],
+    ) -> None:
+        last = not survives_without(state, change.device)
+        in_sync = any(member.device == change.device for member in state.in_sync)
+
+        def probed(round_: Round, why: str) -> None:
+            users = {
+                incarnation for incarnation, reply in round_.replies.items() if not reply.problem
+            }
+            fine = not why and bool(users) and len(users) == len(round_.replies)
+            if users and change.unreachable and in_sync and not last:
+                self._ties.find_stranded(state, change.device, users, lambda x: decide(fine, x))
+            else:
+                decide(fine, {})
+
+        def decide(fine: bool, stranded: StrandedNodes) -> None:
+            referee = self._ties.writer_site_node(
+                self._running(state) - self._membership.fencing.keys()
+            )
+            if referee in stranded:
+                self._keep_for_writer_site(pipeline, state, referee, stranded[referee])
+                return
+            self._ties.note_no_tie(state.uuid)
+            if stranded and self._stable_state.cluster.level >= SITES_LEVEL:
+                proposal.change = replace(change, site_loss=True)
+            if fine and not stranded and (last or self._local_fault == "leave"):
+                reason = "it is the last good member" if last else "policy local_fault = leave"
+                text = f"the other nodes can use {change.device}, and {reason}"
+                self.commits.round_failed(pipeline, "refused", Reason(Code.LEAVE_ARRAY, text))
+            else:
+                self.commits.round_done(pipeline, ())
+
+        self._rounds.probe(state.uuid, change.device, others, probed)
+
+    def _keep_for_writer_site(
+        self, pipeline: Pipeline, state: ArrayState, referee: Incarnation, lost: frozenset[DeviceId]
+    ) -> None:
+        """Refuse to fail a member that the writer's site needs as its last copy.
+
+        After `path_retry_ms`, fail the `lost` mirrors instead, which an idle site would not report.
+        """
+        name = self._env.name_of(referee.node)
+        if self._ties.note_tie(state.uuid) >= (self.commits.outages.retry_ms or 0):
+            for device in sorted(lost):
+                why = f"{name} cannot reach it"
+                self.commits.propose_internal(
+                    FailMember(state.uuid, device, why, referee.node, False, True, unreachable=True)
+                )
+        text = f"{name}, on the writer's side, can reach no other copy"
+        self.commits.round_failed(pipeline, "refused", Reason(Code.BUSY, text))
+
+
+def _on_node(incarnations: set[Incarnation], node: NodeId | None) -> set[Incarnation]:
+    return {incarnation for incarnation in incarnations if node in (None, incarnation.node)}
+
+
+def _openable(state: ArrayState) -> tuple[DeviceId, ...]:
+    return tuple(m.device for m in state.writable)
+
+
+def _unlisted(change: Change, state: ArrayState) -> MissingDevices:
+    omit = change.omit if isinstance(change, StartArray) else ()
+    return {device: "not listed in --assemble" for device in _openable(state) if device in omit}
+
+
+def _returning_member(state: ArrayState, device: DeviceId) -> Member:
+    member = state.member(device) or state.removed_member(device)
+    assert member is not None  # the change was validated against this state
+    return member
+
+
+def _as_new_member(state: ArrayState, change: ReAddMember) -> NewMember:
+    member = _returning_member(state, change.device)
+    return NewMember(
+        change.device, change.path, member.data_offset_sectors, member.data_size_sectors
+    )
+
+
+def _missing_everywhere(all_missing: list[MissingDevices]) -> MissingDevices:
+    first, *others = all_missing
+    return {d: why for d, why in first.items() if all(d in missing for missing in others)}
+
+
+def _failures(state: ArrayState, gone: MissingDevices) -> tuple[FailMember, ...]:
+    """Return a failure for each missing member, or () if the array cannot lose them all."""
+    failures = tuple(FailMember(state.uuid, d, why) for d, why in sorted(gone.items()))
+    for failure in failures:
+        after = apply_change(state, failure, others=())
+        if isinstance(after, Refused):
+            return ()
+        state = after
+    return failures
+
+
+def _describe_missing(missing: dict[Incarnation, MissingDevices], env: Env) -> str:
+    parts = [
+        f"node {env.name_of(incarnation.node)} is missing {device} ({why})"
+        for incarnation, gone in sorted(missing.items())
+        for device, why in sorted(gone.items())
+    ]
+    return "; ".join(parts[:4])

@@ -1,0 +1,383 @@
+"""Prepare and probe rounds, in which nodes act locally before a change is committed.
+
+* `CLAIM`: every node that will use a new device reads back the writer's nonce, which exposes clones
+  and wrong paths. So does the node where the user named it, since paths differ between hosts.
+* `OPEN`: a node opens the members of an array that it will run, and reports their commit versions.
+* `RESHAPE`: every node that runs the array checks that its md can reshape it now.
+* `SPLIT`: before and after a split, every node checks that no write is stuck on a member.
+* `UNUSED`: before a `STOP` or `READONLY` round, every node reports whether the array is open.
+* `STOP`: every node that runs the array stops it, or reports that it is in use.
+* `READONLY`: every node that runs the array admits no more writes, or reports that it is in use.
+* `PROBE`: the other nodes test a member that failed on one node.
+* `ERASE`: the writer erases the superblock of a device that is in no array.
+
+A round waits for its participants until its deadline, but not for fenced incarnations. A failed
+round is abandoned on all nodes, and its nonces are removed.
+
+A node gets no `Prepare` until it has applied any commit that stops the array there. Otherwise it
+would conclude that the stop was abandoned, and a delayed older commit could restart the array.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+
+from mdcluster.core.effects import DropNonces, EraseSuperblock, WriteNonces
+from mdcluster.core.env import Env
+from mdcluster.core.events import Erased, NoncesWritten
+from mdcluster.core.messages import Abandon, Prepare, PrepareReply, Probe, ProbeReply
+from mdcluster.core.model.changes import AdoptArray, DeviceClaim, EraseDevice, NewMember
+from mdcluster.core.model.ids import (
+    ARRAYS_MAX,
+    ZERO_VERSION,
+    ArrayId,
+    CommitVersion,
+    DeviceId,
+    Incarnation,
+    NodeId,
+)
+from mdcluster.core.model.reasons import prefixed
+
+TIMER = "round"
+ROUNDS_MAX = 4 * ARRAYS_MAX
+
+
+class RoundKind(StrEnum):
+    CLAIM = "claim"
+    OPEN = "open"
+    RESHAPE = "reshape"
+    SPLIT = "split"
+    UNUSED = "unused"
+    STOP = "stop"
+    READONLY = "readonly"
+    PROBE = "probe"
+    ERASE = "erase"
+
+
+@dataclass(frozen=True, slots=True)
+class RoundReply:
+    """One participant's reply: a problem, or the devices that it found and did not find."""
+
+    problem: str
+    found: tuple[tuple[DeviceId, CommitVersion], ...] = ()
+    missing: tuple[tuple[DeviceId, str], ...] = ()
+    pause_ms: int = 0
+
+
+@dataclass(slots=True)
+class Round:
+    op: int
+    kind: RoundKind
+    array: ArrayId
+    participants: set[Incarnation]
+    done: "OnRoundDone"
+    deadline_ms: int
+    resend_ms: int
+    message: Prepare | Probe | None = None
+    claims: tuple[DeviceClaim, ...] = ()
+    named_on: NodeId | None = None
+    replies: dict[Incarnation, RoundReply] = field(default_factory=dict)
+    on_members: CommitVersion = (
+        ZERO_VERSION  # the superblocks' version at the start; commits continue in a dry run
+    )
+
+
+OnRoundDone = Callable[[Round, str], None]
+"""A round's callback, called once with '' if all participants replied, or else with the reason."""
+
+
+class Rounds:
+    """The writer's rounds in progress, indexed by operation number (`op`)."""
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self.version_on_members: Callable[[ArrayId], CommitVersion] = lambda _array: ZERO_VERSION
+        self._term = 0
+        self._op = 0
+        self.rounds: dict[int, Round] = {}
+        self.missed_stop: Callable[[ArrayId, Incarnation], bool] = lambda _array, _incarnation: (
+            False
+        )
+        self.awaits_readonly: Callable[[ArrayId, Incarnation], bool] = lambda _array, _incarnation: (
+            False
+        )
+        # Abandoned rounds map to None, and ended read-only rounds to their array, oldest first.
+        self._abandoned: dict[int, ArrayId | None] = {}
+
+    def begin_term(self, term: int) -> None:
+        """Put `term` into the high bits of operation numbers, so that no two writers share one."""
+        self._term = term
+        self._op = term << 32
+        self._abandoned = {}
+
+    def end_term(self) -> None:
+        """Drop all rounds and remove their nonces, since this writer will commit nothing more."""
+        for round_ in self.rounds.values():
+            if round_.kind is RoundKind.CLAIM:
+                self._env.emit(DropNonces(round_.op))
+        self.rounds = {}
+        self._env.timers.cancel_all(TIMER)
+
+    # --- starting a round ----------------------------------------------------------------
+
+    def claim(
+        self,
+        array: ArrayId,
+        members: tuple[NewMember, ...],
+        incarnations: set[Incarnation],
+        named_on: NodeId | None,
+        force: bool,
+        done: OnRoundDone,
+        adopt: AdoptArray | None = None,
+    ) -> None:
+        """Write nonces to new devices, and then ask `incarnations` to find them.
+
+        `named_on` is the node on which the user gave the paths. With `adopt`, the devices must
+        still be the members of the plain array that it describes.
+        """
+        round_ = self._new(
+            RoundKind.CLAIM, array, incarnations, done, self._env.timing.prepare_deadline_ms
+        )
+        paths = {m.device: m.path for m in members}
+        round_.claims = tuple(DeviceClaim(d, p, b"") for d, p in paths.items())
+        round_.named_on = named_on
+        self._env.emit(WriteNonces(round_.op, array, members, force, adopt))
+
+    def open(
+        self,
+        array: ArrayId,
+        devices: tuple[DeviceId, ...],
+        incarnations: set[Incarnation],
+        done: OnRoundDone,
+        *,
+        scan_only: bool = False,
+    ) -> None:
+        """Ask `incarnations` to open known members. With `scan_only`, nodes that left also answer."""
+        round_ = self._new(
+            RoundKind.OPEN, array, incarnations, done, self._env.timing.prepare_deadline_ms
+        )
+        claims = tuple(DeviceClaim(d, "", b"") for d in devices)
+        self._send_to_all(
+            round_, Prepare(self._term, round_.op, array, claims, paths_are_local=scan_only)
+        )
+
+    def reshape(
+        self,
+        array: ArrayId,
+        incarnations: set[Incarnation],
+        done: OnRoundDone,
+        size_sectors: int = 0,
+    ) -> None:
+        """Ask `incarnations` whether the array can be reshaped, and the members fit `size_sectors`."""
+        round_ = self._new(
+            RoundKind.RESHAPE, array, incarnations, done, self._env.timing.prepare_deadline_ms
+        )
+        self._send_to_all(
+            round_, Prepare(self._term, round_.op, array, (), size_sectors=size_sectors)
+        )
+
+    def split(self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
+        """Ask `incarnations` to confirm that no write is stuck on a member."""
+        round_ = self._new(
+            RoundKind.SPLIT, array, incarnations, done, self._env.timing.prepare_deadline_ms
+        )
+        self._send_to_all(round_, Prepare(self._term, round_.op, array, ()))
+
+    def check_unused(
+        self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone
+    ) -> None:
+        """Ask `incarnations` whether the array is open, without changing anything."""
+        round_ = self._new(
+            RoundKind.UNUSED, array, incarnations, done, self._env.timing.prepare_deadline_ms
+        )
+        self._send_to_all(round_, Prepare(self._term, round_.op, array, (), check_unused=True))
+
+    def stop(self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
+        round_ = self._new(
+            RoundKind.STOP, array, incarnations, done, self._env.timing.prepare_deadline_ms
+        )
+        self._send_to_all(round_, Prepare(self._term, round_.op, array, (), stopping=True))
+
+    def make_readonly(
+        self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone
+    ) -> None:
+        """Ask `incarnations` to admit no more writes to the array."""
+        round_ = self._new(
+            RoundKind.READONLY, array, incarnations, done, self._env.timing.prepare_deadline_ms
+        )
+        self._send_to_all(round_, Prepare(self._term, round_.op, array, (), readonly=True))
+
+    def probe(
+        self, array: ArrayId, device: DeviceId, incarnations: set[Incarnation], done: OnRoundDone
+    ) -> None:
+        """Ask `incarnations` to test whether they can still write and read a member."""
+        round_ = self._new(
+            RoundKind.PROBE, array, incarnations, done, self._env.timing.probe_deadline_ms
+        )
+        self._send_to_all(round_, Probe(self._term, round_.op, array, device))
+
+    def erase(self, change: EraseDevice, force: bool, me: Incarnation, done: OnRoundDone) -> None:
+        """Erase a device's metadata on the writer itself."""
+        array, device, path = change.array, change.device, change.path
+        round_ = self._new(RoundKind.ERASE, array, {me}, done, self._env.timing.prepare_deadline_ms)
+        self._env.emit(EraseSuperblock(round_.op, array, device, path, force))
+
+    def _new(
+        self,
+        kind: RoundKind,
+        array: ArrayId,
+        incarnations: set[Incarnation],
+        done: OnRoundDone,
+        deadline_ms: int,
+    ) -> Round:
+        self._op += 1
+        wait_ms = 4 * self._env.timing.retry_min_ms
+        round_ = Round(
+            self._op, kind, array, set(incarnations), done, self._env.now_ms + deadline_ms, wait_ms
+        )
+        round_.on_members = self.version_on_members(array)
+        self.rounds[self._op] = round_
+        self._env.set_timer_in((TIMER, str(self._op)), min(wait_ms, deadline_ms))
+        return round_
+
+    def _send_to_all(self, round_: Round, message: Prepare | Probe) -> None:
+        round_.message = message
+        for incarnation in sorted(round_.participants):
+            self._send(round_, incarnation, message)
+        # The timer ends a round without participants, as `done` must not run before this returns.
+        if round_.participants:
+            self._end_if_complete(round_)
+
+    def _send(self, round_: Round, incarnation: Incarnation, message: Prepare | Probe) -> None:
+        if isinstance(message, Prepare) and self.missed_stop(round_.array, incarnation):
+            return  # the round's timer will retry
+        if isinstance(message, Prepare) and incarnation.node == round_.named_on:
+            message = replace(message, paths_are_local=True)
+        self._env.send(incarnation.node, message)
+
+    # --- replies and timeouts ------------------------------------------------------------
+
+    def on_nonces(self, ev: NoncesWritten) -> None:
+        round_ = self.rounds.get(ev.op)
+        if round_ is None:
+            self._env.emit(DropNonces(ev.op))
+            return
+        if ev.problem:
+            self._end(round_, prefixed(f"node {self._env.name}", ev.problem))
+            return
+        nonces = dict(ev.nonces)
+        claims = tuple(
+            DeviceClaim(c.device, c.path, nonces.get(c.device, b"")) for c in round_.claims
+        )
+        self._send_to_all(round_, Prepare(self._term, round_.op, round_.array, claims))
+
+    def on_erased(self, ev: Erased) -> None:
+        round_ = self.rounds.get(ev.op)
+        if round_ is not None:
+            self._end(round_, ev.problem and f"node {self._env.name}: {ev.problem}")
+
+    def on_prepare_reply(self, sender: Incarnation, msg: PrepareReply) -> None:
+        self._reply(sender, msg.op, RoundReply(msg.problem, msg.found, msg.missing, msg.pause_ms))
+
+    def on_probe_reply(self, sender: Incarnation, msg: ProbeReply) -> None:
+        self._reply(sender, msg.op, RoundReply(msg.problem))
+
+    def _reply(self, sender: Incarnation, op: int, reply: RoundReply) -> None:
+        round_ = self.rounds.get(op)
+        if round_ is not None and sender in round_.participants:
+            round_.replies[sender] = reply
+            self._end_if_complete(round_)
+        elif op in self._abandoned:
+            array = self._abandoned[op]
+            # `Abandon` would make a node admit writes just before it applies the read-only commit.
+            if array is None or not self.awaits_readonly(array, sender):
+                self._env.send(sender.node, Abandon(self._term, op))  # in case the first was lost
+
+    def on_fenced(self, incarnation: Incarnation) -> None:
+        self._skip(incarnation, list(self.rounds.values()))
+
+    def skip_in_probes(self, incarnation: Incarnation) -> None:
+        """Stop waiting for a node that is being fenced, since blocked writes wait for probes."""
+        self._skip(
+            incarnation, [one for one in self.rounds.values() if one.kind is RoundKind.PROBE]
+        )
+
+    def _skip(self, incarnation: Incarnation, rounds: list[Round]) -> None:
+        for round_ in rounds:
+            if incarnation in round_.participants and round_.op in self.rounds:
+                round_.participants.discard(incarnation)
+                if round_.message is not None:
+                    self._end_if_complete(round_)
+
+    def on_peer_down(self, node: NodeId) -> None:
+        """End the `OPEN` rounds that only this node takes part in. It can join when it is back."""
+        for round_ in list(self.rounds.values()):
+            if round_.kind is RoundKind.OPEN and {
+                incarnation.node for incarnation in round_.participants
+            } == {node}:
+                self._end(round_, f"node {self._env.name_of(node)} disconnected")
+
+    def on_timer(self, op: int) -> None:
+        """Resend the request with backoff, or end the round if its deadline has passed."""
+        round_ = self.rounds.get(op)
+        if round_ is None:
+            return
+        missing = sorted(round_.participants - set(round_.replies))
+        if self._env.now_ms >= round_.deadline_ms:
+            names = (
+                ", ".join(self._env.name_of(x.node) for x in missing) or "the writer's own disks"
+            )
+            self._end(round_, f"timed out waiting for {names}")
+            return
+        if round_.message is not None:
+            for incarnation in missing:
+                self._send(round_, incarnation, round_.message)
+            if not missing:
+                self._end(round_, "")
+                return
+        round_.resend_ms *= 2
+        left_ms = round_.deadline_ms - self._env.now_ms
+        self._env.set_timer_in((TIMER, str(op)), min(round_.resend_ms, left_ms))
+
+    def _end_if_complete(self, round_: Round) -> None:
+        if round_.participants <= set(round_.replies):
+            self._end(round_, "")
+
+    def _end(self, round_: Round, why: str) -> None:
+        del self.rounds[round_.op]
+        self._env.timers.cancel((TIMER, str(round_.op)))
+        if round_.kind is RoundKind.READONLY:
+            self._remember_ended(
+                round_.op, round_.array
+            )  # a much later reply will get an `Abandon`
+        round_.done(round_, why)
+
+    def awaited(self, array: str) -> list[str]:
+        """Return the names of the nodes that have not replied in this array's rounds."""
+        incarnations = {
+            incarnation
+            for round_ in self.rounds.values()
+            if round_.array == array
+            for incarnation in round_.participants - set(round_.replies)
+        }
+        return sorted(self._env.name_of(incarnation.node) for incarnation in incarnations)
+
+    def interrupt_for_failure(self, array: ArrayId) -> None:
+        """End the array's `OPEN` and `SPLIT` rounds, so that a member failure commits first."""
+        for round_ in list(self.rounds.values()):
+            if round_.array == array and round_.kind in (RoundKind.OPEN, RoundKind.SPLIT):
+                self._end(round_, "interrupted by a member failure")
+
+    def _remember_ended(self, op: int, array: ArrayId | None = None) -> None:
+        self._abandoned[op] = array
+        if len(self._abandoned) > ROUNDS_MAX:
+            del self._abandoned[next(iter(self._abandoned))]
+
+    def abandon(self, round_: Round) -> None:
+        """Undo the round's preparations on all nodes, because its change will not be committed."""
+        self._remember_ended(round_.op)
+        if round_.kind is RoundKind.CLAIM:
+            self._env.emit(DropNonces(round_.op))
+        if round_.kind is not RoundKind.PROBE:
+            for incarnation in sorted(round_.participants):
+                self._env.send(incarnation.node, Abandon(self._term, round_.op))

@@ -1,0 +1,91 @@
+"""The tie-break for a cut storage link between two sites whose hosts are still connected.
+
+Each site then proposes to fail the other's members. The writer's site wins, as it does when the
+hosts are partitioned. I/O at the other site waits until the link returns.
+"""
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader.commit.rounds import Round, Rounds
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
+from mdcluster.core.rules.geometry import mirror_sets
+
+StrandedNodes = dict[Incarnation, frozenset[DeviceId]]
+"""Maps each node that needs a member as its last copy to the mirrors that it cannot reach."""
+
+
+@dataclass(slots=True)
+class _Outage:
+    since_ms: int
+    seen_ms: int
+
+
+class SiteTieBreaker:
+    def __init__(self, env: Env, rounds: Rounds) -> None:
+        self._env = env
+        self._rounds = rounds
+        self._outages: dict[ArrayId, _Outage] = {}
+
+    def writer_site_node(self, incarnations: Collection[Incarnation]) -> Incarnation | None:
+        """Return the incarnation in `incarnations` that represents the writer's site, if any."""
+        env = self._env
+        if env.me in incarnations:
+            return env.me
+        site = env.site_of(env.me.node)
+        return min((x for x in incarnations if site and env.site_of(x.node) == site), default=None)
+
+    def find_stranded(
+        self,
+        state: ArrayState,
+        device: DeviceId,
+        incarnations: set[Incarnation],
+        done: Callable[[StrandedNodes], None],
+    ) -> None:
+        """Probe the member's mirrors from these nodes. A silent node does not count as stranded."""
+        groups = _mirrors(state, device)
+        pending = set[DeviceId]().union(*groups)
+        lacks: dict[Incarnation, set[DeviceId]] = {
+            incarnation: set() for incarnation in incarnations
+        }
+
+        def probed(mirror: DeviceId, round_: Round) -> None:
+            for incarnation, reply in round_.replies.items():
+                if reply.problem:
+                    lacks[incarnation].add(mirror)
+            pending.discard(mirror)
+            if not pending:
+                lost = {x: [group for group in groups if group <= lacks[x]] for x in incarnations}
+                done(
+                    {
+                        incarnation: frozenset().union(*found)
+                        for incarnation, found in lost.items()
+                        if found
+                    }
+                )
+
+        for mirror in sorted(pending):
+            on_done = lambda replies, _, m=mirror: probed(m, replies)  # noqa: E731
+            self._rounds.probe(state.uuid, mirror, incarnations, on_done)
+
+    def note_tie(self, array: ArrayId) -> int:
+        """Record that the writer's site is stranded, and return for how many ms it has been."""
+        now_ms, timing = self._env.now_ms, self._env.timing
+        gap_ms = 2 * timing.retry_max_ms
+        self._outages = {a: o for a, o in self._outages.items() if now_ms - o.seen_ms <= gap_ms}
+        outage = self._outages.setdefault(array, _Outage(now_ms, now_ms))
+        outage.seen_ms = now_ms
+        return now_ms - outage.since_ms
+
+    def note_no_tie(self, array: ArrayId) -> None:
+        self._outages.pop(array, None)
+
+
+def _mirrors(state: ArrayState, device: DeviceId) -> list[frozenset[DeviceId]]:
+    """Return, for each part of the member's data, the other in-sync members that have it."""
+    role = next(m.role for m in state.in_sync if m.device == device)
+    sets = mirror_sets(state.level, state.layout, state.raid_disks)
+    others = [m for m in state.in_sync if m.device != device]
+    return [frozenset(m.device for m in others if m.role in one) for one in sets if role in one]

@@ -1,0 +1,1 @@
+"""The writer's control of resyncs, recoveries, checks and repairs."""

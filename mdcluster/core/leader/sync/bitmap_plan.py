@@ -1,0 +1,70 @@
+"""A sync's use of the bitmaps: which slots it merges first, and whether it skips clean chunks.
+
+* md ignores positions when it has a bitmap, so the bits must be durable before the copy starts.
+  They cover the rest of a resync, and the slots of dead nodes and re-added members.
+* While a member may still be re-added, even a full recovery first merges all slots into the
+  writer's. The recovered member may outlive all others, and it lacks the slot of any node that was
+  stopped when the member was attached (docs/adr/0021).
+"""
+
+from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
+from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.rules.geometry import awaits_re_add, vacant_roles
+
+
+class BitmapPlan:
+    """The bitmap decisions for one sync. `SyncJob` keeps `state` up to date.
+
+    `merge_all` means that an earlier writer began the sync, so its slot may have bits of others.
+    """
+
+    def __init__(self, state: ArrayState, kind: SyncKind, me: Incarnation, merge_all: bool) -> None:
+        self.state = state
+        self._recovers = kind is SyncKind.RECOVER
+        self._resyncs = kind is SyncKind.RESYNC
+        dirty = tuple(slot for slot in state.slots if slot.dirty)
+        self.dirty_slots = () if self._recovers else dirty
+        # The writer's own slot is merged too, because a write that the returning member missed may
+        # still be blocked. Its bit is on disk, but md marks the chunk only when the write ends.
+        own_too = self._recovers and any(m.bitmap_covered for m in state.writable)
+        every = tuple(slot for slot in state.slots if own_too or slot.incarnation != me)
+        merged = every if merge_all or self._recovers else dirty
+        self.slots_to_merge = tuple(sorted({*state.reserved_slots, *(s.index for s in merged)}))
+
+    @property
+    def skips_clean(self) -> bool:
+        """Whether chunks that are clean in the merged bitmap need no copying."""
+        if self._recovers:
+            return all(m.bitmap_covered for m in self._recovering)
+        return bool(self.dirty_slots)
+
+    @property
+    def marks_all(self) -> bool:
+        """Whether the remaining range must be marked dirty, so that md copies all of it."""
+        if self._recovers:
+            return self.skips_clean and any(m.full_recovery for m in self._recovering)
+        return self._resyncs
+
+    @property
+    def copies_all_slots(self) -> bool:
+        """Whether recovering members need the bits of all slots for an absent member's re-add."""
+        return self._recovers and awaits_re_add(self.state)
+
+    @property
+    def marks_own_writes(self) -> bool:
+        """Whether md also marks this node's new writes for copying.
+
+        It does while a role is vacant and, on newer kernels, while a member recovers
+        (drivers/md/md-bitmap.c, `bitmap_endwrite`).
+        """
+        return bool(self._recovering or vacant_roles(self.state))
+
+    @property
+    def resume_sectors(self) -> int:
+        """The position below which interrupted full recoveries need only the dirty chunks."""
+        members = self._recovering if self._recovers else ()
+        return min((m.resume_sectors for m in members if m.full_recovery), default=0)
+
+    @property
+    def _recovering(self) -> list[Member]:
+        return [m for m in self.state.members if m.state is MemberState.RECOVERING]

@@ -1,0 +1,51 @@
+"""The schedule of background repairs. Bad sectors take priority over repairs after a crash.
+
+After a crash (`[resync] repair_after_crash`), one array is repaired at a time. A command that needs
+an idle md interrupts the repair, which stays off long enough for the command to be retried.
+"""
+
+from mdcluster.core.env import Env
+from mdcluster.core.model.array import ArrayState, SyncKind
+from mdcluster.core.model.changes import BeginSync, CancelRepair, CancelScrub
+from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.rules.sync.bad_sectors import may_repair_range, range_in_repair
+from mdcluster.core.rules.sync.crash_repair import is_repairing, may_start_crash_repair
+
+
+class RepairScheduler:
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self._deferred_until_ms: dict[ArrayId, int] = {}
+        self._busy_until_ms = 0  # no other crash repair starts before this time
+
+    def defer(self, array: ArrayId) -> None:
+        now_ms = self._env.now_ms
+        waiting = {key: at for key, at in self._deferred_until_ms.items() if at > now_ms}
+        self._deferred_until_ms = waiting | {array: now_ms + 2 * self._env.timing.retry_max_ms}
+
+    def next_step(
+        self, state: ArrayState, *, runs_here: bool, enabled: bool, stuck: bool = False
+    ) -> BeginSync | CancelScrub | CancelRepair | None:
+        """Return the proposal that is due, if any. The array must have no pending change.
+
+        `stuck` means that a recovery needs a repair to make room in the list of unreadable ranges.
+        """
+        if state.repair_sectors is None and not state.suspect_ranges:
+            return None
+        if not enabled and state.repair_sectors is not None:
+            return CancelRepair(state.uuid)
+        now_ms = self._env.now_ms
+        if now_ms < self._deferred_until_ms.get(state.uuid, 0):
+            return CancelScrub(state.uuid) if is_repairing(state) else None
+        if (
+            runs_here
+            and may_repair_range(state, during_recovery=stuck)
+            and not range_in_repair(state)
+        ):
+            if state.sync is None or stuck:
+                return BeginSync(state.uuid, SyncKind.REPAIR, background=True, ranged=True)
+            return CancelScrub(state.uuid) if is_repairing(state) else None
+        begins = runs_here and may_start_crash_repair(state) and now_ms >= self._busy_until_ms
+        if begins or (runs_here and is_repairing(state)):
+            self._busy_until_ms = now_ms + 4 * self._env.timing.heartbeat_ms
+        return BeginSync(state.uuid, SyncKind.REPAIR, background=True) if begins else None

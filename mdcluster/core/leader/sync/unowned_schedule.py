@@ -1,0 +1,57 @@
+"""The schedule for syncing exclusive arrays that have no owner (see `rules/sync/unowned.py`)."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader.sync.writer_choice import due_sync
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import StartArray, StopArray
+from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.rules.sync.unowned import is_sync_due
+
+START_DELAY_MS: Final = 5000
+"""Delay that lets a migration or failover finish first. It doubles after each unfinished sync."""
+START_DELAY_MAX_MS: Final = 160_000
+
+
+@dataclass(slots=True)
+class _Schedule:
+    start_ms: int
+    delay_ms: int
+    stop: bool = False  # a command waits for the array to stop
+
+
+class UnownedSyncs:
+    """Starts and stops exclusive arrays without an owner, so that their syncs can run."""
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self.delay_ms = START_DELAY_MS
+        self._schedules: dict[ArrayId, _Schedule] = {}
+
+    def stop_for_command(self, array: ArrayId) -> None:
+        """Have the array stopped, and keep it stopped long enough for a command to be retried."""
+        until_ms = self._env.now_ms + max(self.delay_ms, 2 * self._env.timing.retry_max_ms)
+        self._schedules[array] = _Schedule(until_ms, self.delay_ms, stop=True)
+
+    def forget(self, array: ArrayId) -> None:
+        self._schedules.pop(array, None)
+
+    def next_step(self, state: ArrayState, level: int) -> StartArray | StopArray | None:
+        """Return the start or stop that is due, if any. The array must have no pending change."""
+        array, now_ms = state.uuid, self._env.now_ms
+        schedule = self._schedules.get(array)
+        if state.sync_only:
+            wanted = schedule is not None and schedule.stop and now_ms < schedule.start_ms
+            if wanted or due_sync(state) is None:
+                return StopArray(array, state.running[0].node)
+        elif not is_sync_due(state, level):
+            self.forget(array)
+        elif schedule is None:
+            self._schedules[array] = _Schedule(now_ms + self.delay_ms, self.delay_ms)
+        elif now_ms >= schedule.start_ms:
+            delay_ms = min(2 * schedule.delay_ms, START_DELAY_MAX_MS)
+            self._schedules[array] = _Schedule(now_ms + delay_ms, delay_ms)
+            return StartArray(array, node=self._env.me.node, sync_only=True)
+        return None

@@ -1,0 +1,216 @@
+"""The size, alignment and pace of sync windows."""
+
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import replace
+from statistics import median
+
+from mdcluster.core.env import Env
+from mdcluster.core.messages import SuspendedRangeReport
+from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncLimits
+from mdcluster.core.rules.geometry import bitmap_chunk_stride, sync_end_sectors
+
+_ALIGN_SECTORS = 128
+"""md copies 64 KiB at a time (`RESYNC_BLOCK_SIZE` in drivers/md/raid1-10.c)."""
+_SMALL_CHUNK_SECTORS = 2048
+
+
+TRIAL_EVERY = 4
+TRIALS_MIN = 5
+"""Number of trial windows needed before the estimate of a window's fixed cost is used."""
+TRIALS_KEPT = 31
+
+IDLE_TARGET_FACTOR = 20
+"""While no node writes, a range may stay suspended for this multiple of `hold_target_ms`."""
+IDLE_GROWTH_FACTOR = 8
+"""While no node writes, a window may be up to this multiple of the amount last copied."""
+SPARSE_SECTORS = 16 * 2048
+"""Largest size credited to a mostly clean window, since the next window may be fully dirty."""
+LIMITED_WINDOW_MS = 250
+"""Approximate duration of a window under a speed limit. Larger windows gain no speed."""
+BUSY_PAUSE_FACTOR = 4
+"""While applications write, a background sync pauses for this multiple of a window's duration."""
+_CPU_PAUSE_FACTOR = 19
+"""While other programs need the CPU, a check or repair runs a twentieth of the time."""
+PAUSE_MAX_MS = 5_000
+
+
+def window_end(state: ArrayState, lo_sectors: int, size_sectors: int, max_sectors: int) -> int:
+    """Return the aligned end of a window of about `size_sectors` that starts at `lo_sectors`.
+
+    The end is aligned to bitmap chunks if they are small and fit `max_sectors`. Otherwise it is
+    aligned to array chunks, as md requires for `sync_max`.
+    """
+    grain = bitmap_chunk_stride(state)
+    if grain > min(max_sectors, _SMALL_CHUNK_SECTORS):
+        grain = max(state.chunk_sectors, _ALIGN_SECTORS)
+    hi = (lo_sectors + size_sectors) // grain * grain
+    if hi <= lo_sectors:
+        hi = (lo_sectors // grain + 1) * grain
+    return min(hi, sync_end_sectors(state))
+
+
+def midpoint(state: ArrayState, lo_sectors: int, hi_sectors: int) -> int:
+    """Return an aligned position that halves the window, or `hi_sectors` if it is too small."""
+    half = (hi_sectors - lo_sectors) // 2
+    return min(window_end(state, lo_sectors, half, half), hi_sectors)
+
+
+def next_window_size(
+    size_sectors: int, window_sectors: int, held_ms: int, target_ms: int, limits: SyncLimits
+) -> int:
+    """Return the next window size, given that `window_sectors` were suspended for `held_ms`.
+
+    The size moves towards `target_ms`, by at most -50% or +25% per step. An unusually short window,
+    such as at the end of the array, does not increase the size.
+    """
+    ideal = window_sectors * target_ms // max(held_ms, 1)
+    bounded = max(size_sectors // 2, min(ideal, size_sectors * 5 // 4))
+    if 2 * window_sectors < size_sectors:
+        bounded = size_sectors if held_ms <= target_ms else min(bounded, size_sectors)
+    return max(limits.window_min_sectors, min(bounded, limits.window_max_sectors))
+
+
+def min_duration_ms(window_sectors: int, speed_max_kib: int) -> int:
+    """Return the shortest time in which a window stays within the speed limit, or 0 if none."""
+    return window_sectors * 500 // speed_max_kib if speed_max_kib else 0
+
+
+class WindowPacer:
+    """Chooses the size and start time of each sync window from measured durations.
+
+    Every window has a fixed cost: the messages, draining the writes in flight, and the flush. If
+    that cost takes most of `hold_target_ms`, smaller windows would copy little and barely shorten
+    the suspension. The target is then raised so that half of it is spent copying. To measure the
+    cost, every fourth window is a trial of half or twice the size. The median of the results is
+    used, because disk load varies. While no node writes (`idle`), windows are much larger.
+
+    A `background` sync leaves the disks to applications most of the time. Since reads are not
+    detected, it pauses half of the time even while no node writes. An `optional` sync restores no
+    redundancy, so it also pauses while the writer's host is short of CPU time.
+    """
+
+    def __init__(
+        self, env: Env, limits: SyncLimits, *, background: bool = False, optional: bool = False
+    ) -> None:
+        self._env, self.limits, self.background = env, limits, background
+        self._optional = optional
+        self.size_sectors = limits.window_start_sectors
+        self.idle = False
+        self._idle_sectors = 0
+        self._announced_ms: dict[int, int] = {}  # window end -> time of its announcement
+        self._copied_since_ms = 0
+        self._done_ms = 0  # when the last window was completed
+        self._windows = 0  # number of completed windows
+        self._trials: set[int] = set()  # end positions of the trial windows
+        self._last_regular = (0, 0)  # sectors and duration in ms of the last regular window
+        self._fixed_ms: deque[int] = deque(maxlen=TRIALS_KEPT)
+
+    @property
+    def yields_cpu(self) -> bool:
+        return self._optional and self.limits.cpu_is_scarce
+
+    @property
+    def announces_ahead(self) -> bool:
+        """Whether the sync runs at full speed, and so announces one window ahead."""
+        return not (self.limits.speed_max_kib or self.background or self.yields_cpu)
+
+    @property
+    def idle_full_speed(self) -> bool:
+        """Whether the sync runs at full speed while no node writes, which allows large windows."""
+        return self.idle and self.announces_ahead
+
+    @property
+    def _is_trial_due(self) -> bool:
+        return self._windows % TRIAL_EVERY == TRIAL_EVERY - 1
+
+    def window_end(self, state: ArrayState, lo_sectors: int) -> int:
+        size, limits = self.size_sectors, self._bounds()
+        size = min(size, limits.window_max_sectors)
+        if self.idle_full_speed:
+            size = min(max(size, self._idle_sectors), limits.window_max_sectors)
+        elif self._is_trial_due:
+            half = size >= 2 * limits.window_min_sectors
+            size = size // 2 if half else min(2 * size, limits.window_max_sectors)
+        return window_end(state, lo_sectors, size, limits.window_max_sectors)
+
+    def _bounds(self) -> SyncLimits:
+        limits = self.limits
+        if not limits.speed_max_kib:
+            return limits
+        span_ms = max(LIMITED_WINDOW_MS, 2 * self._target_ms())
+        useful = max(2 * limits.speed_max_kib * span_ms // 1000, limits.window_min_sectors)
+        return replace(limits, window_max_sectors=min(useful, limits.window_max_sectors))
+
+    def on_announced(self, complete: int, hi: int, since_ms: int) -> None:
+        if self._is_trial_due and hi not in self._announced_ms:
+            self._trials.add(hi)
+        open_ends = {end: at for end, at in self._announced_ms.items() if end > complete}
+        self._announced_ms = {**open_ends, hi: since_ms}
+
+    def on_copy_started(self) -> None:
+        self._copied_since_ms = self._env.now_ms
+
+    def on_copied(self, lo: int, hi: int, dirty_sectors: int | None = None) -> int:
+        """Record a completed window, and return the earliest time in ms for the next window."""
+        now_ms, sectors = self._env.now_ms, hi - lo
+        dirty = sectors if dirty_sectors is None else min(dirty_sectors, sectors)
+        sectors = min(sectors, max(dirty, SPARSE_SECTORS))
+        since_ms = self._announced_ms.pop(hi, self._copied_since_ms)
+        took_ms = now_ms - max(since_ms, self._done_ms)
+        self._done_ms, self._windows = now_ms, self._windows + 1
+        fits = sectors * self._idle_window_ms() // max(took_ms, 1)
+        self._idle_sectors = min(fits, IDLE_GROWTH_FACTOR * max(dirty, 1))
+        if hi in self._trials:
+            self._estimate_fixed_cost(sectors, took_ms)
+        else:
+            self._last_regular = sectors, took_ms
+            self.size_sectors = next_window_size(
+                self.size_sectors, sectors, now_ms - since_ms, self._target_ms(), self._bounds()
+            )
+        self._trials = {end for end in self._trials if end > hi}
+        due_ms = since_ms + min_duration_ms(sectors, self.limits.speed_max_kib)
+        if not (self.background or self.yields_cpu):
+            return due_ms
+        factor = _CPU_PAUSE_FACTOR if self.yields_cpu else 1 if self.idle else BUSY_PAUSE_FACTOR
+        return max(due_ms, now_ms + min(took_ms * factor, PAUSE_MAX_MS))
+
+    def _idle_window_ms(self) -> int:
+        """Return the target duration of an idle window. A range is suspended for three windows."""
+        timing = self._env.timing
+        return min(IDLE_TARGET_FACTOR * timing.hold_target_ms // 3, timing.hold_deadline_ms // 4)
+
+    def _estimate_fixed_cost(self, sectors: int, took_ms: int) -> None:
+        """Estimate a window's fixed cost from this trial and the last regular window."""
+        others, their_ms = self._last_regular
+        if others and sectors != others:
+            self._fixed_ms.append((took_ms * others - their_ms * sectors) // (others - sectors))
+
+    def _target_ms(self) -> int:
+        """Return the target time for which a window stays suspended."""
+        timing = self._env.timing
+        if len(self._fixed_ms) < TRIALS_MIN:
+            return timing.hold_target_ms
+        worth_ms = 2 * int(median(self._fixed_ms))
+        if self.announces_ahead:
+            worth_ms *= 2  # a window is also suspended while its predecessor is copied
+        return max(timing.hold_target_ms, min(worth_ms, timing.hold_deadline_ms // 2))
+
+
+def resume_point(state: ArrayState, reports: Iterable[SuspendedRangeReport]) -> int:
+    """Return the position from which a new writer resumes the sync.
+
+    That is the checkpoint, or any higher position that a former writer announced, since it
+    announced only flushed positions. A check or repair resumes at its checkpoint, because later
+    mismatches were not recorded.
+    """
+    sync = state.sync
+    if sync is None:
+        return 0
+    complete = sync.position_sectors
+    if sync.kind in SCRUB_KINDS:
+        return complete
+    for report in reports:
+        if (report.array, report.serial) == (state.uuid, sync.serial):
+            complete = max(complete, report.complete_sectors)
+    return min(complete, sync_end_sectors(state))

@@ -1,0 +1,63 @@
+"""The choice of the writer when arrays on different nodes need a sync.
+
+Only the writer syncs, and only arrays that it runs. It transfers the role for a sync that is more
+urgent than every sync it would interrupt, so the role never bounces. Syncs of equal urgency take
+turns.
+"""
+
+from collections.abc import Iterable
+
+from mdcluster.core.model.array import ArrayState, SyncKind
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.rules.geometry import needs_sync
+from mdcluster.core.rules.sync.bad_sectors import may_repair_range
+from mdcluster.core.rules.sync.crash_repair import is_repairing, may_start_crash_repair
+
+SYNC_TIME_SLICE_MS = 600_000
+"""How long a writer keeps an equally urgent sync on another node waiting."""
+
+_URGENCY = {
+    None: 0,
+    SyncKind.CHECK: 2,
+    SyncKind.REPAIR: 2,
+    SyncKind.RESYNC: 3,
+    SyncKind.RECOVER: 4,
+    SyncKind.BITMAP: 5,  # a bitmap resync is short, and recoveries wait for it
+}
+_BACKGROUND = 1
+"""Urgency of a background repair, which ranks below every other sync."""
+
+
+def due_sync(state: ArrayState) -> SyncKind | None:
+    if state.sync is not None:
+        return state.sync.kind
+    if may_start_crash_repair(state) or may_repair_range(state):
+        return SyncKind.REPAIR
+    return None if state.sync_blocked else needs_sync(state)
+
+
+def _urgency(state: ArrayState) -> int:
+    due = state.sync is None and (may_start_crash_repair(state) or may_repair_range(state))
+    return _BACKGROUND if is_repairing(state) or due else _URGENCY[due_sync(state)]
+
+
+def better_writers(
+    states: Iterable[ArrayState], writer: NodeId, others: set[NodeId], *, time_slice_over: bool
+) -> set[NodeId]:
+    """Return the best successors in `others`, or an empty set if the writer should stay."""
+    due = [
+        (rank, {incarnation.node for incarnation in state.running})
+        for state in states
+        if (rank := _urgency(state))
+    ]
+
+    def only_on(node: NodeId, other: NodeId) -> int:
+        return max((rank for rank, on in due if node in on and other not in on), default=0)
+
+    gains = {node: gain for node in others if (gain := only_on(node, writer))}
+    if better := {node: gain for node, gain in gains.items() if gain > only_on(writer, node)}:
+        return {node for node, gain in better.items() if gain == max(better.values())}
+    equal = [
+        node for node, gain in gains.items() if time_slice_over and gain == only_on(writer, node)
+    ]
+    return set(sorted(equal, key=lambda node: (node < writer, node))[:1])  # round robin

@@ -1,0 +1,1 @@
+"""Heartbeats, I/O leases, failure detection and fencing."""

@@ -1,0 +1,198 @@
+"""Proposals that originate on this node, which are resent to the writer until it answers.
+
+A proposal keeps its ID across retries, so the writer commits it only once. Without a writer, a
+client's proposal is refused after a timeout, but only if it was never sent. Otherwise some writer
+may still commit it.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from mdcluster.core.effects import ClientReply
+from mdcluster.core.env import Env
+from mdcluster.core.messages import DryRun, DryRunReply, Propose, ProposeReply
+from mdcluster.core.model import refusal_texts
+from mdcluster.core.model.changes import (
+    AdoptArray,
+    Change,
+    CreateArray,
+    DryRunPlan,
+    StartArray,
+    StopArray,
+    TransferWriter,
+)
+from mdcluster.core.model.cures import from_wire
+from mdcluster.core.model.ids import SMALL_ARRAYS_MAX, NodeId
+from mdcluster.core.model.reasons import Code, Reason
+
+TIMER = "ask"
+PROPOSALS_MAX = 256
+BACKLOG_DELAY_MS = 10
+"""The extra retry delay for each pending proposal beyond the first `SMALL_ARRAYS_MAX`."""
+
+OnOutcome = Callable[[str, str], None]
+"""The callback of an automatic proposal. It gets the state ('done' or 'refused') and the text."""
+
+
+@dataclass(slots=True)
+class PendingProposal:
+    changes: tuple[Change, ...]  # only a dry run can have more than one change
+    force: bool
+    since_ms: int
+    on_outcome: (
+        OnOutcome | None
+    )  # None for a client's proposal, which gets an `ClientReply` instead
+    dry_run: bool = False
+    sent: bool = False
+    wait_ms: int = 0
+    last_status: str = ""
+    first_term: int = 0  # the term in which the proposal was first sent
+
+
+class Proposer:
+    """The pending proposals of one node."""
+
+    def __init__(
+        self,
+        env: Env,
+        writer: Callable[[], NodeId | None],
+        term: Callable[[], int],
+        why_no_writer: Callable[[], str],
+        start_number: int,
+    ) -> None:
+        """`start_number` is the daemon's start number, which keeps proposal IDs unique across restarts."""
+        self._env = env
+        self._start_number = start_number
+        self._writer = writer
+        self._term = term
+        self._why_no_writer = why_no_writer
+        self.pending: dict[str, PendingProposal] = {}
+        self._serial = 0
+
+    def propose_internal(self, change: Change, outcome: OnOutcome) -> None:
+        """Propose an automatic change, unless the same change is already pending."""
+        if any(p.changes == (change,) and not p.dry_run for p in self.pending.values()):
+            return
+        self._serial += 1
+        proposal = f"{self._env.me.boot_id}:{self._start_number}:{self._serial}"
+        self._add(proposal, PendingProposal((change,), False, self._env.now_ms, outcome))
+
+    def propose_for_client(
+        self, proposal: str, changes: tuple[Change, ...], force: bool, *, dry_run: bool = False
+    ) -> None:
+        """Submit a client's proposal, or a dry run of it. A repeated `proposal` ID is a retry."""
+        if proposal in self.pending:
+            self.pending[proposal].last_status = ""
+            return
+        if len(self.pending) >= PROPOSALS_MAX:
+            text = f"{PROPOSALS_MAX} changes are already queued on this node; try again later"
+            self._env.emit(ClientReply(proposal, "refused", Reason(Code.BUSY, text)))
+            return
+        self._add(proposal, PendingProposal(changes, force, self._env.now_ms, None, dry_run))
+
+    def cancel_activations(self, stop: StopArray) -> None:
+        """Cancel the array's pending activations, so that none takes effect after `stop`."""
+        for proposal, pending in list(self.pending.items()):
+            start = pending.changes[-1]
+            if isinstance(start, StartArray) and start.exclusive and start.array == stop.array:
+                why = Reason(Code.OUTCOME_UNKNOWN, "cancelled by --deactivate or --stop")
+                self._finish(proposal, "refused", why)
+
+    def _add(self, proposal: str, pending: PendingProposal) -> None:
+        self.pending[proposal] = pending
+        self._send(proposal)
+
+    def _send(self, proposal: str) -> None:
+        pending = self.pending[proposal]
+        t = self._env.timing
+        pending.wait_ms = min(max(2 * pending.wait_ms, 2 * t.retry_min_ms), t.retry_max_ms)
+        writer = self._writer()
+        change = pending.changes[-1]
+        if isinstance(change, TransferWriter) and change.target == writer and not pending.dry_run:
+            # Two pending transfers could otherwise pass the role back and forth.
+            self._finish(proposal, "done", "")
+            return
+        if writer is not None:
+            pending.sent = not pending.dry_run
+            pending.first_term = pending.first_term or self._term()
+            self._env.send(writer, self._message(proposal, pending))
+        elif self._has_timed_out(pending):
+            text = f"no writer: {self._why_no_writer()}"
+            self._finish(
+                proposal, "refused", Reason(Code.NO_WRITER, text, refusal_texts.NOTHING_CHANGED)
+            )
+            return
+        else:
+            self._report_waiting(proposal, f"waiting for a writer: {self._why_no_writer()}")
+        backlog_ms = BACKLOG_DELAY_MS * max(len(self.pending) - SMALL_ARRAYS_MAX, 0)
+        self._env.set_timer_in((TIMER, proposal), pending.wait_ms + backlog_ms)
+
+    def _message(self, proposal: str, pending: PendingProposal) -> Propose | DryRun:
+        if pending.dry_run:
+            return DryRun(self._term(), proposal, pending.changes, pending.force)
+        return Propose(self._term(), proposal, pending.changes[-1], pending.force)
+
+    def _has_timed_out(self, pending: PendingProposal) -> bool:
+        waited_ms = self._env.now_ms - pending.since_ms
+        patience_ms = 3 * self._env.timing.election_max_ms
+        return pending.on_outcome is None and not pending.sent and waited_ms >= patience_ms
+
+    def on_timer(self, proposal: str) -> None:
+        if proposal in self.pending:
+            self._send(proposal)
+
+    def new_writer(self) -> None:
+        """Resend all pending proposals at once, because a new writer is known."""
+        for proposal, pending in list(self.pending.items()):
+            pending.wait_ms = 0
+            self._send(proposal)
+
+    def on_reply(self, msg: ProposeReply) -> None:
+        if msg.proposal not in self.pending:
+            return
+        if msg.state == "refused" and msg.term < self._term():
+            return  # the refusal is from an old term, and the next writer may commit the proposal
+        if msg.state == "waiting":
+            self._report_waiting(msg.proposal, msg.text)
+        elif msg.state == "refused":
+            why = refusal_texts.parse_refusal(msg.code, msg.text, from_wire(msg.cures))
+            if _may_commit_later(self.pending[msg.proposal], msg.term):
+                cause = f"the writer changed during the request, and the new one says: {why}"
+                why = Reason(Code.OUTCOME_UNKNOWN, cause, "the array may still appear later")
+            self._finish(msg.proposal, msg.state, why)
+        else:
+            self._finish(msg.proposal, msg.state, msg.text)
+
+    def on_dry_run_reply(self, msg: DryRunReply) -> None:
+        if msg.proposal in self.pending:
+            state = "refused" if msg.plan is None else "done"
+            cures = from_wire(msg.cures)
+            text = (
+                refusal_texts.parse_refusal(msg.code, msg.refusal, cures)
+                if msg.plan is None
+                else ""
+            )
+            self._finish(msg.proposal, state, text, msg.plan)
+
+    def _report_waiting(self, proposal: str, text: str) -> None:
+        pending = self.pending[proposal]
+        if pending.on_outcome is None and pending.last_status != text:
+            pending.last_status = text
+            self._env.emit(ClientReply(proposal, "waiting", text))
+
+    def _finish(self, proposal: str, state: str, text: str, plan: DryRunPlan | None = None) -> None:
+        pending = self.pending.pop(proposal)
+        self._env.timers.cancel((TIMER, proposal))
+        if pending.on_outcome is not None:
+            pending.on_outcome(state, text)
+        else:
+            self._env.emit(ClientReply(proposal, state, text, plan))
+
+
+def _may_commit_later(pending: PendingProposal, term: int) -> bool:
+    """Return whether a later writer could still commit an entry that an earlier writer stored.
+
+    A new writer commits every entry that it knows again, which voids such leftovers. But it may not
+    know the entry of a new array.
+    """
+    return isinstance(pending.changes[-1], CreateArray | AdoptArray) and pending.first_term < term

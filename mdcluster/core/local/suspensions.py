@@ -1,0 +1,246 @@
+"""The write ranges that this node suspends for the writer's sync.
+
+The guarantee is that this node has no write in flight in a range while any writer copies it. The
+writer copies only confirmed ranges, and these rules keep a confirmed range suspended:
+
+* `SuspendRange` requests are ordered by (term, serial). An older request is ignored, however late it
+  arrives, so it cannot lift a newer range. A duplicate is answered again.
+* Only the result of the latest `SetSuspendedRange` confirms a range, and only if no member failure blocks
+  a write. Otherwise the answer is 'failure pending', and a duplicate request checks again.
+* A range never times out and survives a change of writer, since the old writer's copying may still
+  land. Only a newer request moves it, or the end of the sync once all nodes have applied that.
+* A restarted daemon does not know the ranges of its predecessor. An inherited array is therefore
+  suspended entirely, as if by a request older than any other.
+
+With `moves_alone`, moving a range can hang md, so nodes take turns. Such a node waits for its turn
+even at the end of the sync. Any answer ends the turn, so it answers a duplicate from memory.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+
+from mdcluster.core.effects import SetSuspendedRange
+from mdcluster.core.env import Env
+from mdcluster.core.events import RangeSuspended
+from mdcluster.core.local.activity import WriteActivity
+from mdcluster.core.messages import SuspendedRangeReport, SuspendRange, SuspendRangeAck
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, Incarnation
+
+FAILURE_PENDING = "failure pending"
+
+ALL_SECTORS = 1 << 62
+"""A sector count larger than any array."""
+
+_NUMBER_BITS = 42
+"""Request numbers start at the writer's clock in ms. This allows 139 years and 2 million syncs."""
+
+
+def request_serial(serial: int, number: int) -> int:
+    """Combine a sync's serial and a request number into the serial of `SuspendRange` and `SuspendRangeAck`.
+
+    Without the number, a late duplicate of an empty `SuspendRange` could lift a range confirmed since.
+    """
+    assert 0 <= number < 1 << _NUMBER_BITS
+    return serial << _NUMBER_BITS | number
+
+
+def sync_serial_of(announced: int) -> int:
+    """Return the sync's serial from the serial of a `SuspendRange`."""
+    return announced >> _NUMBER_BITS
+
+
+@dataclass(frozen=True, slots=True)
+class _Request:
+    writer: Incarnation
+    message: SuspendRange
+    complete_sectors: int  # the highest completed position announced for this sync
+    confirmed: bool = False
+    inherited: bool = False  # an earlier daemon may have suspended a range, for an unknown sync
+    problem: str = ""  # the problem in the last answer; '' if it was a confirmation
+
+    @property
+    def key(self) -> tuple[int, int]:
+        return self.message.term, self.message.serial
+
+
+class Suspensions:
+    """One node's suspended ranges, and the sync progress that it reports to a new writer."""
+
+    def __init__(
+        self,
+        env: Env,
+        *,
+        serial_suspend: bool = False,
+        numbered_turns: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """`numbered_turns` is false while the writer may be at level 2, which reuses serials."""
+        self._numbered_turns = numbered_turns
+        self._env = env
+        self._serial_suspend = serial_suspend
+        self._requests: dict[ArrayId, _Request] = {}
+        self._last_ended_sync: dict[
+            ArrayId, int
+        ] = {}  # the serial of the last sync known to have ended
+        self._moves_in_flight: dict[
+            ArrayId, int
+        ] = {}  # the number of unanswered `SetSuspendedRange` effects
+        self._ranges: dict[ArrayId, tuple[int, int, int]] = {}  # start, end and time of suspension
+        self._activity: defaultdict[ArrayId, WriteActivity] = defaultdict(WriteActivity)
+
+    def inherit(self, array: ArrayId) -> None:
+        """Record that an array from an earlier daemon is suspended entirely."""
+        whole = SuspendRange(0, array, 0, 0, ALL_SECTORS, 0)
+        self._requests[array] = _Request(self._env.me, whole, 0, inherited=True)
+
+    def on_suspend_range(self, sender: Incarnation, msg: SuspendRange) -> None:
+        """Handle the writer's request to suspend a range of an array that runs on this node."""
+        if not 0 <= msg.lo_sectors <= msg.hi_sectors or msg.complete_sectors < 0:
+            return
+        over = sync_serial_of(msg.serial) <= self._last_ended_sync.get(msg.array, 0)
+        if over and msg.lo_sectors < msg.hi_sectors:
+            return
+        present = self._requests.get(msg.array)
+        if present is None and over:
+            if not self._moves_in_flight.get(
+                msg.array, 0
+            ):  # during a move, wait for the writer's retry
+                self._ack(_Request(sender, msg, msg.complete_sectors), "")
+        elif present is None:
+            if len(self._requests) < ARRAYS_MAX:
+                self._accept(_Request(sender, msg, msg.complete_sectors))
+        elif (msg.term, msg.serial) > present.key:
+            same_pass = sync_serial_of(msg.serial) == sync_serial_of(present.message.serial)
+            known = present.complete_sectors if same_pass else 0
+            self._accept(_Request(sender, msg, max(known, msg.complete_sectors)))
+        elif msg == present.message:
+            self._on_duplicate(present)
+
+    def _accept(self, request: _Request) -> None:
+        self._requests[request.message.array] = request
+        self._move_range(
+            request.message.array, request.message.lo_sectors, request.message.hi_sectors
+        )
+
+    def _on_duplicate(self, present: _Request) -> None:
+        suspend_range = present.message
+        if self._moves_in_flight.get(suspend_range.array, 0):
+            return  # `on_range_suspended` will answer when the driver has finished
+        if present.confirmed:
+            self._ack(present, "")
+        elif present.problem and self._serial_suspend and self._numbered_turns():
+            self._ack(present, present.problem)
+        else:
+            self._move_range(
+                suspend_range.array, suspend_range.lo_sectors, suspend_range.hi_sectors
+            )
+
+    def _move_range(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
+        self._moves_in_flight[array] = self._moves_in_flight.get(array, 0) + 1
+        if self._ranges.get(array, ())[:2] != (lo_sectors, hi_sectors):
+            self._ranges[array] = lo_sectors, hi_sectors, self._env.now_ms
+        self._env.emit(SetSuspendedRange(array, lo_sectors, hi_sectors))
+
+    def suspended(self) -> Iterator[tuple[ArrayId, int, int, int]]:
+        """Yield the array, start, end and age in ms of each range that is suspended here."""
+        for array, (lo, hi, since_ms) in sorted(self._ranges.items()):
+            if lo < hi and array in self._requests:
+                yield array, lo, hi, self._env.now_ms - since_ms
+
+    def on_range_suspended(self, event: RangeSuspended) -> None:
+        """Answer the writer once the latest `SetSuspendedRange` is done. They complete in order."""
+        left = max(self._moves_in_flight.get(event.array, 0) - 1, 0)
+        self._moves_in_flight[event.array] = left
+        self._activity[event.array].sample(event.write_count, self._env.now_ms)
+        present = self._requests.get(event.array)
+        if present is None or left:
+            return
+        suspend_range = present.message
+        if (event.lo_sectors, event.hi_sectors) != (
+            suspend_range.lo_sectors,
+            suspend_range.hi_sectors,
+        ):
+            return
+        problem = event.problem or ("" if event.clean else FAILURE_PENDING)
+        present = replace(present, confirmed=not problem, problem=problem)
+        self._requests[event.array] = present
+        self._ack(present, problem)
+
+    def _ack(self, present: _Request, problem: str) -> None:
+        suspend_range = present.message
+        idle = self._activity[suspend_range.array].idle
+        ack = SuspendRangeAck(
+            suspend_range.term,
+            suspend_range.array,
+            suspend_range.serial,
+            suspend_range.lo_sectors,
+            suspend_range.hi_sectors,
+            problem,
+            idle,
+        )
+        self._env.send(present.writer.node, ack)
+
+    def note_own_progress(self, report: SuspendedRangeReport) -> None:
+        """Keep the progress of this node's own sync after it steps down, for the next writer."""
+        present = self._requests.get(report.array)
+        if present is None or sync_serial_of(present.message.serial) < report.serial:
+            told = request_serial(report.serial, 0)
+            held = present.message if present else SuspendRange(0, report.array, 0, 0, 0, 0)
+            suspend_range = replace(held, serial=told, complete_sectors=report.complete_sectors)
+            self._requests[report.array] = _Request(
+                self._env.me, suspend_range, report.complete_sectors, confirmed=True
+            )
+        elif sync_serial_of(present.message.serial) == report.serial:
+            complete = max(present.complete_sectors, report.complete_sectors)
+            self._requests[report.array] = replace(present, complete_sectors=complete)
+
+    @property
+    def moving(self) -> bool:
+        """Whether this node takes turns and is moving a range, so that no other node may."""
+        return self._serial_suspend and any(self._moves_in_flight.values())
+
+    def reports(self) -> tuple[SuspendedRangeReport, ...]:
+        """Return each array's suspended range and sync position, for this node's `Report`."""
+        return tuple(
+            SuspendedRangeReport(
+                array,
+                sync_serial_of(held.message.serial),
+                held.message.lo_sectors,
+                held.message.hi_sectors,
+                held.complete_sectors,
+            )
+            for array, held in sorted(self._requests.items())
+        )
+
+    def on_array_stopped(self, array: ArrayId) -> None:
+        """Forget the array's suspended range, because the array has stopped on this node."""
+        self._requests.pop(array, None)
+        self._moves_in_flight.pop(array, None)
+        self._ranges.pop(array, None)
+        self._activity.pop(array, None)
+
+    def on_state(self, state: ArrayState) -> None:
+        """Lift the suspended range if `state` ends its sync or stops the array on this node.
+
+        All nodes must have applied `state`, so that no node writes before every node has activated
+        a recovered member.
+        """
+        runs_here = state.active and self._env.me in state.running
+        going = state.sync.serial if state.sync is not None and runs_here else None
+        ended = state.last_sync_serial if going is None else going - 1
+        if runs_here:
+            self._last_ended_sync[state.uuid] = max(self._last_ended_sync.get(state.uuid, 0), ended)
+        present = self._requests.get(state.uuid)
+        if present is None:
+            return
+        if runs_here and sync_serial_of(present.message.serial) > ended:
+            return
+        if present.inherited and going is not None:
+            return  # the range may belong to the running sync, so wait for the writer's `SuspendRange`
+        holds = runs_here and present.message.lo_sectors < present.message.hi_sectors
+        if holds and self._serial_suspend:
+            return
+        del self._requests[state.uuid]
+        if holds:
+            self._move_range(state.uuid, 0, 0)

@@ -1,0 +1,1 @@
+"""The data types that the core shares with the shells."""

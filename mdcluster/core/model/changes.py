@@ -1,0 +1,623 @@
+"""The changes that can be proposed, and the result of a dry run.
+
+Messages store these fields by position, so field order is part of the protocol.
+"""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import ClassVar
+
+from mdcluster.core.model.array import ArrayState, SyncKind
+from mdcluster.core.model.cluster import ClusterState, Restart, Witness
+from mdcluster.core.model.features import added
+from mdcluster.core.model.ids import (
+    ZERO_VERSION,
+    ArrayId,
+    CommitVersion,
+    DeviceId,
+    Incarnation,
+    NodeId,
+    Text,
+    TimingValues,
+)
+from mdcluster.core.model.ranges import Ranges
+
+
+@dataclass(frozen=True, slots=True)
+class NewMember:
+    """A device that a user wants to make a member, with its new UUID and the user's path to it."""
+
+    device: DeviceId
+    path: str
+    data_offset_sectors: int
+    data_size_sectors: int
+    role: int = -1  # -1 means a spare
+    site: str = added("", since=5)
+    write_mostly: bool = added(False, since=5)
+
+
+@dataclass(frozen=True, slots=True)
+class CreateArray:
+    array: ArrayId
+    name: str
+    level: int
+    layout: int
+    chunk_sectors: int
+    raid_disks: int
+    size_sectors: int
+    bitmap_chunk_sectors: int
+    members: tuple[NewMember, ...]
+    assume_clean: bool
+    now_s: int
+    set_name: str = ""
+    bitmap: bool = added(True)
+    owner: NodeId | None = added(None, since=4)  # if set, the array is exclusive and active there
+    slot_count: int = added(64, since=5)  # fewer than 64 if the data offset leaves too little room
+    unreadable: Ranges = added((), since=6)  # sectors lost by an earlier array on these members
+
+
+@dataclass(frozen=True, slots=True)
+class AdoptArray:
+    """Take over a plain md array as its superblocks describe it (--adopt).
+
+    `paths` has the user's path for each of `state.members`, in order. `events` is the members'
+    highest event count, which the array's commit versions must exceed. A stopped `state` is the
+    other half of a forked array, and replaces that array (`rules/forks.py`).
+    """
+
+    array: ArrayId
+    state: ArrayState
+    paths: tuple[str, ...]
+    events: int
+    clustered: bool = added(False)  # an md-cluster array, whose bitmaps older writers would lose
+
+    @property
+    def members(self) -> tuple[NewMember, ...]:
+        pairs = zip(self.state.members, self.paths, strict=True)
+        return tuple(
+            NewMember(m.device, path, m.data_offset_sectors, m.data_size_sectors, m.role)
+            for m, path in pairs
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class ReleaseArray:
+    """Stop the array on all nodes, convert it to plain md, and then forget it (--release)."""
+
+    array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class StartArray:
+    """Mark the array as started (--assemble). Each live node then joins it as soon as it can."""
+
+    array: ArrayId
+    force: bool = False
+    run: bool = False  # start even if the array would be degraded
+    readonly: bool = False
+    omit: tuple[DeviceId, ...] = added(())  # members that the user did not list count as missing
+    node: NodeId | None = added(None)  # the only node to start on; None means all nodes
+    exclusive: bool = added(False, since=4)  # refuse the change unless the array is exclusive
+    migrate: bool = added(False, since=4)  # an exclusive array may be active on one other node
+    # After waiting `degraded_wait_ms` for missing members, start the array degraded.
+    run_after_wait: bool = added(False, since=5, optional=True)
+    sync_only: bool = added(False, since=5)  # the writer starts an unowned array only to sync it
+
+
+@dataclass(frozen=True, slots=True)
+class StopArray:
+    array: ArrayId
+    node: NodeId | None = added(None)  # the only node to stop on; None means all nodes
+
+
+@dataclass(frozen=True, slots=True)
+class SetExclusive:
+    """Make the array exclusive and stop it on all nodes but `node`, or make it shared again."""
+
+    SINCE: ClassVar[int] = 4
+    array: ArrayId
+    on: bool
+    node: NodeId
+
+
+class FailureKind(StrEnum):
+    """The kind of a local member failure, which decides whether other nodes may overrule it."""
+
+    NONE = ""
+    MISSED_WRITES = "missed"
+    """md set the member faulty by itself, and may have acknowledged writes that it lacks."""
+    REWRITTEN = "rewritten"
+    """md copied a mirror's data to the member past the write gate, so it needs a full recovery."""
+    UNREACHABLE = "unreachable"
+    """The member is unreachable and its error gate holds I/O. The node waits for a last copy."""
+    REFUSED = "refused"
+    """The member answers, but refused a request. On a last copy, only that request fails."""
+
+
+@dataclass(frozen=True, slots=True)
+class SetReadonly:
+    """Forbid or allow application writes to the array on all nodes (--readonly, --readwrite)."""
+
+    array: ArrayId
+    on: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SetPaused:
+    """Pause or resume the array's syncs and the activation of spares (--pause, --resume)."""
+
+    array: ArrayId
+    on: bool
+    now_s: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class FailMember:
+    array: ArrayId
+    device: DeviceId
+    why: Text
+    seen_by: NodeId | None = None  # the reporting node; None if no other node may overrule it
+    rewritten: bool = False  # the member needs a full recovery (`FailureKind.REWRITTEN`)
+    io_error: bool = added(False, since=4, optional=True)  # an I/O error allows an automatic re-add
+    unreachable: bool = added(False, since=5, optional=True)  # the member's error gate holds I/O
+    site_loss: bool = added(False, since=5)  # the writer's value for `Member.site_loss`
+    bad_sectors: Ranges = added((), since=5, optional=True)  # array sectors whose reads failed
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveMember:
+    """Remove a faulty member or a spare, or any redundant member if no node runs the array."""
+
+    array: ArrayId
+    device: DeviceId
+
+
+@dataclass(frozen=True, slots=True)
+class AddMember:
+    array: ArrayId
+    member: NewMember
+
+
+@dataclass(frozen=True, slots=True)
+class ReAddMember:
+    """Bring back a former member, copying only the chunks that changed since it failed."""
+
+    array: ArrayId
+    device: DeviceId
+    path: str
+    automatic: bool = added(False, since=4)  # an automatic re-add finds the disk by UUID, not path
+    snapshot: ArrayId | None = added(None, since=4)  # the snapshot that --rejoin ends
+    write_mostly: bool | None = added(None, since=5)  # None keeps the member's setting
+
+
+@dataclass(frozen=True, slots=True)
+class SplitMember:
+    """Stop writing to a member and turn it into a snapshot (--split)."""
+
+    SINCE: ClassVar[int] = 4
+    array: ArrayId
+    device: DeviceId
+    snapshot: ArrayId
+    name: str
+    now_s: int
+
+
+@dataclass(frozen=True, slots=True)
+class CompleteSplit:
+    """Mark a snapshot as readable. The writer proposes this once no write to it is in flight."""
+
+    TAG: ClassVar[str] = "SettleSplit"
+    SINCE: ClassVar[int] = 4
+    array: ArrayId
+    snapshot: ArrayId
+    pause_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class SetSnapshotReader:
+    """Record that `node` is about to assemble the snapshot, or has stopped it."""
+
+    SINCE: ClassVar[int] = 4
+    array: ArrayId
+    snapshot: ArrayId
+    node: NodeId
+    on: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetSnapshot:
+    """End a snapshot and leave its member faulty (--forget)."""
+
+    SINCE: ClassVar[int] = 4
+    array: ArrayId
+    snapshot: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class ReplaceMember:
+    """Replace an in-sync member with the spare `by`, or with any spare if `by` is None."""
+
+    array: ArrayId
+    device: DeviceId
+    by: DeviceId | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class AddRunningNode:
+    """Give a bitmap slot to an incarnation that has opened the members, and let it run."""
+
+    TAG: ClassVar[str] = "JoinRunner"
+    array: ArrayId
+    incarnation: Incarnation
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveRunningNode:
+    """Remove an incarnation that has stopped the array cleanly, leaving no dirty bits.
+
+    `join_epoch` names the join that ended, as the proposal may arrive after a rejoin. 0 matches any join.
+    """
+
+    TAG: ClassVar[str] = "LeaveRunner"
+    array: ArrayId
+    incarnation: Incarnation
+    join_epoch: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class EndIncarnation:
+    """Remove a fenced or ended incarnation from the array, and mark its bitmap slot as dirty."""
+
+    TAG: ClassVar[str] = "EndLife"
+    array: ArrayId
+    incarnation: Incarnation
+    join_epoch: int = 0  # the number of the join that ended; 0 matches any join
+    lost_bits: bool = added(False, since=5)  # writes may have reached the disks before their bits
+    unsent_failures: tuple[DeviceId, ...] = added(
+        (), since=5
+    )  # failures never sent to the incarnation
+
+
+@dataclass(frozen=True, slots=True)
+class DeferFence:
+    """Fail these members now, and fence `incarnation` from them later. The writer proposes this."""
+
+    SINCE: ClassVar[int] = 5
+    array: ArrayId
+    incarnation: Incarnation
+    devices: tuple[DeviceId, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class CompleteFence:
+    """End a deferred fence, once no write of `incarnation` can reach a failed member any more."""
+
+    TAG: ClassVar[str] = "SettleFence"
+    SINCE: ClassVar[int] = 5
+    array: ArrayId
+    incarnation: Incarnation
+
+
+@dataclass(frozen=True, slots=True)
+class CompactRoles:
+    """Move a raid1's members into its lowest roles, so that a returning member follows them."""
+
+    TAG: ClassVar[str] = "CloseRanks"
+    SINCE: ClassVar[int] = 5
+    array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class SetSites:
+    """Record the site of each member, as the writer's settings give it."""
+
+    SINCE: ClassVar[int] = 5
+    array: ArrayId
+    sites: tuple[tuple[DeviceId, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class BeginSync:
+    array: ArrayId
+    kind: SyncKind
+    now_s: int = added(0)  # the requester's wall clock, for the record of a check or repair
+    background: bool = added(False, since=5)  # an automatic repair, which the writer proposes
+    ranged: bool = added(False, since=5)  # a background repair of only the first suspect range
+
+
+@dataclass(frozen=True, slots=True)
+class Checkpoint:
+    array: ArrayId
+    serial: int
+    position_sectors: int
+    mismatched_sectors: int = 0  # the differences that a check or repair has found so far
+
+
+@dataclass(frozen=True, slots=True)
+class EndSync:
+    """End a complete and flushed sync. `slots` names dead incarnations whose slots were zeroed."""
+
+    array: ArrayId
+    serial: int
+    slots: tuple[Incarnation, ...] = ()
+    mismatched_sectors: int = 0
+    unreadable: Ranges = added((), since=5)  # sectors of a ranged repair that no member could read
+
+
+@dataclass(frozen=True, slots=True)
+class NoteBadSectors:
+    """Record array sectors that need a repair or, with `unreadable`, that no member can supply."""
+
+    SINCE: ClassVar[int] = 5
+    array: ArrayId
+    ranges: Ranges
+    unreadable: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CancelScrub:
+    """Cancel the running check or repair (--action=idle)."""
+
+    TAG: ClassVar[str] = "StopLooking"
+    array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class CancelRepair:
+    """Cancel the repair after a crash. The writer proposes this if that repair is disabled."""
+
+    SINCE: ClassVar[int] = 5
+    array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class RaiseBlockSize:
+    """Record the larger logical block size that md has given the array on some node."""
+
+    SINCE: ClassVar[int] = 5
+    array: ArrayId
+    block_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class BumpEventCount:
+    """Raise only the commit version, so that older copies of the members can be recognised."""
+
+    TAG: ClassVar[str] = "MarkMembers"
+    array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreSuperblocks:
+    """Rewrite the superblocks of members on which they were overwritten (--assemble --force)."""
+
+    SINCE: ClassVar[int] = 5
+    array: ArrayId
+    members: tuple[NewMember, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class SetRaidDisks:
+    """Set the number of roles of a raid1 (--grow --raid-devices). Spares fill the new roles."""
+
+    array: ArrayId
+    raid_disks: int
+
+
+@dataclass(frozen=True, slots=True)
+class SetSize:
+    """Begin to grow or shrink the size used on each member (--grow --size).
+
+    Until `CompleteResize`, applications see the smaller of the two sizes and md uses the larger.
+    """
+
+    array: ArrayId
+    size_sectors: int
+    data_sizes: tuple[tuple[DeviceId, int], ...] = added((), since=5)  # sectors of enlarged disks
+
+
+@dataclass(frozen=True, slots=True)
+class CompleteResize:
+    """Complete a resize, once every node that runs the array has applied `SetSize`."""
+
+    TAG: ClassVar[str] = "SettleSize"
+    array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class SetBitmap:
+    """Add or remove the write-intent bitmaps (--grow --bitmap)."""
+
+    SINCE: ClassVar[int] = 3
+    array: ArrayId
+    on: bool
+    chunk_sectors: int = added(0, since=4)  # the new bitmaps' chunk size; 0 keeps the old size
+
+
+@dataclass(frozen=True, slots=True)
+class TrustBitmap:
+    """Start to rely on newly added bitmaps. The writer proposes this once all nodes write them."""
+
+    TAG: ClassVar[str] = "SettleBitmap"
+    SINCE: ClassVar[int] = 3
+    array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class BindVoter:
+    """Bind a voter's name to a UUID, when the node is first seen or after it lost its state."""
+
+    name: str
+    node: NodeId
+    replace: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class AddVoter:
+    name: str
+    priority: int
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveVoter:
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class SetWitness:
+    """Add or remove the witness, or change its votes by one. The writer proposes each step."""
+
+    SINCE: ClassVar[int] = 3
+    witness: Witness | None
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetArray:
+    """Drop an array from the cluster. The writer proposes this once a released array is plain md.
+
+    It also drops an array that no node runs, if its last copy is to be erased or, with `lost`, if
+    no node finds any member. `version` is then `ZERO_VERSION`, and remaining members belong to no array.
+    """
+
+    array: ArrayId
+    version: CommitVersion = ZERO_VERSION
+    serial: int = 0
+    lost: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class SetRestart:
+    """Announce a restart of the proposer's daemon. A window of 0 withdraws the announcement."""
+
+    SINCE: ClassVar[int] = 6
+
+    restart: Restart
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetWriter:
+    """Drop a former writer from the cluster entry, once none of its metadata writes can land."""
+
+    SINCE: ClassVar[int] = 6
+
+    incarnation: Incarnation
+
+
+@dataclass(frozen=True, slots=True)
+class EraseDevice:
+    """Erase md's and mdcluster's metadata from a device that is in no array (--zero-superblock).
+
+    The writer erases it, and the commit only records that. `array` and `device` are the UUIDs in
+    the device's own superblock, and `path` is the path that the user gave.
+    """
+
+    array: ArrayId
+    device: DeviceId
+    path: str
+
+
+@dataclass(frozen=True, slots=True)
+class TransferWriter:
+    """Transfer the writer role. This is never committed; it succeeds when `target` is writer."""
+
+    TAG: ClassVar[str] = "HandOver"
+    target: NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class Reconfigure:
+    """Raise the feature level, or take one step in changing timings. The writer proposes this."""
+
+    SINCE: ClassVar[int] = 3
+    level: int
+    timing: TimingValues
+    next_timing: TimingValues = ()
+
+
+ArrayChange = (
+    CreateArray
+    | AdoptArray
+    | ReleaseArray
+    | StartArray
+    | StopArray
+    | SetExclusive
+    | SetReadonly
+    | SetPaused
+    | FailMember
+    | RemoveMember
+    | AddMember
+    | ReAddMember
+    | ReplaceMember
+    | AddRunningNode
+    | RemoveRunningNode
+    | EndIncarnation
+    | BeginSync
+    | Checkpoint
+    | EndSync
+    | CancelScrub
+    | BumpEventCount
+    | SetRaidDisks
+    | SetSize
+    | CompleteResize
+    | SetBitmap
+    | TrustBitmap
+    | SplitMember
+    | CompleteSplit
+    | SetSnapshotReader
+    | ForgetSnapshot
+    | CancelRepair
+    | RaiseBlockSize
+    | DeferFence
+    | CompleteFence
+    | CompactRoles
+    | SetSites
+    | RestoreSuperblocks
+    | NoteBadSectors
+)
+Reshape = SetRaidDisks | SetSize | CompleteResize
+VoterChange = BindVoter | AddVoter | RemoveVoter | SetWitness
+ClusterChange = (
+    VoterChange
+    | ForgetArray
+    | EraseDevice
+    | TransferWriter
+    | Reconfigure
+    | ForgetWriter
+    | SetRestart
+)
+Change = ArrayChange | ClusterChange
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedChange:
+    """The dry-run result of one change: the states before and after it, and the nodes involved.
+
+    `round_kind` is the `rounds.Kind` of the round before the commit, or '', and `participants` lists that
+    round's participants. The incarnations in `must_apply` have to apply the change or be fenced.
+    """
+
+    before: ArrayState | ClusterState | None
+    after: ArrayState | ClusterState
+    round_kind: str
+    participants: tuple[Incarnation, ...]
+    must_apply: tuple[Incarnation, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class DryRunPlan:
+    """The result of a dry run: each change in order, and the waits that would delay them."""
+
+    changes: tuple[PlannedChange, ...]
+    waits: tuple[Text, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceClaim:
+    """A device that nodes must open, identified by the nonce that the writer wrote to it.
+
+    An empty `nonce` means a known member, which nodes find by the UUID in its superblock.
+    """
+
+    device: DeviceId
+    path: str
+    nonce: bytes

@@ -1,0 +1,103 @@
+"""The committed state of the cluster, and the entries that hold a state with its version.
+
+Messages, the journal and the members' rings store these fields by position, so field order is part
+of the protocol (docs/internals/PROTOCOL.md).
+"""
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.features import FIRST_LEVEL, added
+from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId, TimingValues
+
+
+@dataclass(frozen=True, slots=True)
+class Voter:
+    """A voting node in clusterips. `node` is its UUID, or None until the node is first seen."""
+
+    name: str
+    node: NodeId | None
+    priority: int = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Witness:
+    """A quorum disk or etcd that votes. `kind` is 'disk' or 'etcd', and `id` is stored there."""
+
+    id: NodeId
+    kind: str
+    votes: int
+    last_man_standing: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Tombstone:
+    """The tombstone of a released array. Its entries up to `version` are void on every node.
+
+    `serial` is the number of the array's last sync. If the array is adopted again, numbering
+    continues from there, so that a late message is not mistaken for part of a new sync.
+    """
+
+    array: ArrayId
+    version: CommitVersion
+    serial: int
+
+
+@dataclass(frozen=True, slots=True)
+class Restart:
+    """A restart that daemon number `start_number` has announced. The restart may take `window_ms`."""
+
+    SINCE: ClassVar[int] = 6
+
+    incarnation: Incarnation
+    start_number: int
+    window_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterState:
+    """The committed cluster configuration. It omits spectators, since nothing waits for them."""
+
+    uuid: str
+    name: str
+    voters: tuple[Voter, ...]
+    tombstones: tuple["Tombstone", ...] = ()  # tombstones of released arrays, oldest first
+    level: int = added(FIRST_LEVEL)  # the feature level, which never decreases
+    timing: TimingValues = added(())  # the timings in force on every node, from level 3 on
+    next_timing: TimingValues = added(())  # the new timings while a change is in progress
+    witness: Witness | None = added(None)
+    writers: tuple[Incarnation, ...] = added(
+        (), since=6
+    )  # writers whose metadata writes may still land
+    restarts: tuple[Restart, ...] = added((), since=6, optional=True)
+
+    def restart_of(self, incarnation: Incarnation) -> Restart | None:
+        return next((one for one in self.restarts if one.incarnation == incarnation), None)
+
+    def voter(self, node: NodeId) -> Voter | None:
+        return next((v for v in self.voters if v.node == node), None)
+
+    def voter_named(self, name: str) -> Voter | None:
+        return next((v for v in self.voters if v.name == name), None)
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """The unit of replication: one version of the whole state of an array or of the cluster.
+
+    `recent_proposals` has the IDs of the last committed proposals, oldest first, to recognise retries.
+    """
+
+    key: str  # `CLUSTER_KEY` or an array's UUID
+    version: CommitVersion
+    state: ArrayState | ClusterState
+    recent_proposals: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class HardState:
+    """A node's persisted term and vote. It rejects lower terms, and votes once per term."""
+
+    term: int
+    voted_for: NodeId | None

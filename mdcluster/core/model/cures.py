@@ -1,0 +1,72 @@
+"""Cures: the commands that error messages recommend, kept as data."""
+
+from typing import Annotated, Final, NamedTuple, Self
+
+DEVICE: Final = "DEVICE"
+NODE: Final = "NODE"
+"""`DEVICE` and `NODE` are placeholders for arguments that the administrator has to choose."""
+
+WireCures = tuple[tuple[tuple[tuple[Annotated[str, "cut"], ...], ...], str, bool], ...]
+"""`Cure` records as plain tuples, for messages between nodes."""
+
+
+class Cure(NamedTuple):
+    """Recommended commands, to be run in order on `node`, or on any voter if `node` is ''.
+
+    `risky` commands lose data unless a condition holds, which the message states.
+    """
+
+    commands: tuple[tuple[str, ...], ...]
+    node: str = ""
+    risky: bool = False
+
+    def then(self, *arguments: str) -> "Cure":
+        return self._replace(commands=(*self.commands, ("mdcadm", *arguments)))
+
+    def __str__(self) -> str:
+        from shlex import join  # noqa: PLC0415  `shlex` loads `re`, which slows every start
+
+        return ", then ".join(map(join, self.commands)) + f" on {self.node}" * bool(self.node)
+
+
+def mdcadm(*arguments: str, node: str = "", risky: bool = False) -> Cure:
+    return Cure((("mdcadm", *arguments),), node, risky)
+
+
+class Hint(str):
+    """A string joined from text and cures. The cures are alternatives, best first.
+
+    String operations return a plain `str`. To keep the cures, nest a `Hint` in another `Hint`.
+    """
+
+    cures: tuple[Cure, ...]
+
+    def __new__(cls, *parts: str | Cure) -> Self:
+        self = super().__new__(cls, "".join(map(str, parts)))
+        found = ((part,) if isinstance(part, Cure) else cures_of(part) for part in parts)
+        self.cures = tuple(cure for cures in found for cure in cures)
+        return self
+
+
+def run_first(*arguments: str, node: str = "") -> Hint:
+    """Return the hint "run mdcadm ... first" for a refusal that this command resolves."""
+    return Hint("run ", mdcadm(*arguments, node=node), " first")
+
+
+def start_arguments(name: str, *, exclusive: bool) -> tuple[str, str]:
+    """Return the mdcadm arguments that start a stopped array."""
+    return "--activate" if exclusive else "--assemble", name
+
+
+def stop_arguments(name: str) -> tuple[str, str, str]:
+    """Return the mdcadm arguments that stop an array on all nodes, despite `[policy] stop`."""
+    return "--stop", name, "--all-nodes"
+
+
+def cures_of(text: str) -> tuple[Cure, ...]:
+    """Return the cures of a `Hint` or `Reason`, or () for any other string."""
+    return getattr(text, "cures", ())
+
+
+def from_wire(cures: WireCures) -> tuple[Cure, ...]:
+    return tuple(Cure(*cure) for cure in cures)

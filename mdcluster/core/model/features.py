@@ -1,0 +1,44 @@
+"""Feature levels, which let messages and stored records gain fields in a running cluster.
+
+One number is the protocol version, the journal format and the feature level. A record grows by
+fields declared with `added`; a new message or change class declares `SINCE`. The cluster commits a
+higher level once every node supports it, and uses nothing of that level before.
+"""
+
+from dataclasses import field, fields, is_dataclass
+from typing import TypeVar
+
+FIRST_LEVEL = 2
+"""The level of the first release. Every later release reads its records."""
+LEVEL = 6
+"""The highest level that this program supports."""
+
+T = TypeVar("T")
+
+
+def added(default: T, *, since: int = 3, optional: bool = False) -> T:
+    """Declare a field that was appended to its record at level `since`.
+
+    Any value but the default needs that level. An `optional` field is exempt, and is left out of
+    messages to older peers.
+    """
+    return field(default=default, metadata={"since": since, "optional": optional})
+
+
+def tag_of(cls: type) -> str:
+    """Return a record's name on the wire, in the journal and in JSON: its `TAG` or class name."""
+    return str(vars(cls).get("TAG", cls.__name__))
+
+
+def required_level(value: object) -> int:
+    """Return the lowest feature level that can express a record or a tuple of records."""
+    if isinstance(value, tuple):
+        return max(map(required_level, value), default=FIRST_LEVEL)
+    if not is_dataclass(value):
+        return FIRST_LEVEL
+    level: int = getattr(value, "SINCE", FIRST_LEVEL)
+    for one in fields(value):
+        item = getattr(value, one.name)
+        if item != one.default and not one.metadata.get("optional"):
+            level = max(level, one.metadata.get("since", FIRST_LEVEL), required_level(item))
+    return level

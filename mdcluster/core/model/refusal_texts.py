@@ -1,0 +1,45 @@
+"""Compatibility with the first release, which has no reason codes and parses refusal texts.
+
+This is the only module that may look at the text of a refusal. Do not reword its strings.
+"""
+
+from typing import Final
+
+from mdcluster.core.model.cures import Cure
+from mdcluster.core.model.reasons import Code, Reason
+
+NOTHING_CHANGED: Final = "nothing was changed"
+"""After a lost connection, the first release's client replaces this hint with a warning."""
+FORCE_HINT: Final = "use --force if that is meant"
+OVERWRITE_HINT: Final = "use --force if it is to be overwritten"
+"""`mdcadm --create` of the first release asks for confirmation on either of these two hints."""
+
+_LEAVE: Final = "leave"
+"""A first-release daemon leaves the array if the refusal of a member failure starts with this."""
+
+
+def text_for_peer(reason: Reason) -> str:
+    """Return a refusal text that makes an old daemon leave the array only for `LEAVE_ARRAY`."""
+    if reason.code == Code.LEAVE_ARRAY:
+        return f"{_LEAVE}: {reason}"
+    return f"array {reason}" if reason.startswith(_LEAVE) else str(reason)
+
+
+def parse_refusal(code: str, text: str, cures: tuple[Cure, ...] = ()) -> Reason:
+    """Build a `Reason` from a received refusal, inferring the code if an old sender gave none."""
+    cause, _, hint = text.rpartition("; ")
+    if not cause or hint not in (NOTHING_CHANGED, FORCE_HINT, OVERWRITE_HINT):
+        cause, hint = text, ""
+    code = code or _infer_code(cause, hint)
+    if code == Code.LEAVE_ARRAY:
+        cause = cause.removeprefix(f"{_LEAVE}: ")
+    return Reason(code, cause, hint, cures)
+
+
+def _infer_code(cause: str, hint: str) -> Code:
+    # Match the whole phrase, as other refusals start with the array's name, which may be "leave".
+    if cause.startswith(f"{_LEAVE}: the other nodes can use "):
+        return Code.LEAVE_ARRAY
+    if cause.startswith("no writer: "):
+        return Code.NO_WRITER
+    return Code.NEEDS_CONFIRMATION if hint in (FORCE_HINT, OVERWRITE_HINT) else Code.FAILED

@@ -1,0 +1,65 @@
+"""The records that explain why an operation is waiting, for `mdcadm --why`."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+
+class WaitCause(StrEnum):
+    """The kind of a wait. Programs should use this value instead of parsing the text."""
+
+    WRITER = "writer"  # there is no writer
+    LEASE = "lease"  # a node has no I/O lease, or a spectator has no read lease
+    REFUSED = "refused"  # two nodes refuse to connect to each other
+    CLUSTERIPS = "clusterips"  # clusterips differs between nodes, or lists too many voters
+    TIMING = "timing"  # changed timings are not in force yet
+    VOTE = "vote"  # a node has no vote, because its UUID differs from the recorded UUID
+    QUORUM = "quorum"  # a change is not stored by enough voters yet
+    PREPARE = "prepare"  # a prepare or probe round is in progress
+    SUPERBLOCKS = "superblocks"  # a commit is being written to the members
+    APPLY = "apply"  # a node that runs the array has not applied a commit
+    ANSWER = "answer"  # a node that runs the array has not answered the current writer
+    FENCING = "fencing"  # a node is silent, and not known to be dead
+    MEMBER = "member"  # a node cannot use a member
+    PATH = "path"  # a member's I/O is failing on this node, and its error gate retries it
+    IO_ERROR = "io_error"  # a member with the last copy of some data has refused requests lately
+    REQUESTS = "requests"  # requests of applications have lately failed or stalled on a node
+    SLOW = "slow"  # a member answers much more slowly than it used to, and than its mirrors
+    UNGATED = "ungated"  # a member has no error gate yet
+    FORK = "fork"  # two halves of an array were each used without the other
+    NOT_RUNNING = "runner"  # the array is not running on a node where it should
+    TWO_OWNERS = "two_owners"  # an exclusive array is active on two nodes, for a migration
+    RELEASE = "release"  # an array is being converted to plain md
+    SUSPENDING = "holds"  # a sync waits for nodes to suspend their writes
+    SUSPENDED = "suspended"  # a suspended range has not moved for a long time
+    CHANGE = "change"  # a sync waits for a change that has priority
+    SPEED_LIMIT = "pace"  # a sync is throttled to its speed limit
+    SYNC = "pass"  # a sync is queued, or is in a step other than copying
+    RETRY = "retry"  # a sync has failed and will be retried
+    HUNG = "md_hangs"  # md on this host no longer responds
+    CATCHING_UP = "catching_up"  # a restarted daemon has not applied an array's latest commit
+    UNKNOWN = "unknown"  # md runs a cluster array for which this node has no entry
+    LEAVING = "leaving"  # this node is stopping an array locally
+    LEFT = "left"  # this node has left an array and stays out of it
+    PAUSED = "paused"
+    READONLY = "readonly"
+    STATE_DIRECTORY = "state_directory"  # a node cannot write its state directory
+    WRITES_BLOCKED = "unreleased"  # writes wait until all nodes have applied a start or a failure
+    # The remaining causes appear only in health reports, never as waits.
+    DEGRADED = "degraded"
+    UNREADABLE = "unreadable"
+    LINK = "link"
+    WITNESS = "witness"
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """One reason why an operation is waiting."""
+
+    key: str  # the UUID of an array or a node, or `CLUSTER_KEY`
+    cause: WaitCause
+    text: str
+    blocked_by: tuple[
+        str, ...
+    ]  # the names of the nodes, and UUIDs of the devices, that are waited for
+    ends_when: str  # completes the sentence "this ends when ..."
+    age_ms: int = 0  # how long the wait has lasted; 0 if unknown

@@ -1,0 +1,206 @@
+"""A node's persisted term, vote and entries, and the definition of a quorum.
+
+Terms and commit versions never decrease. Each new term, vote or entry emits its persist effect in
+the same step. A stored entry may be uncommitted (see `commit/commits.py` and `local/replica.py`).
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+
+from mdcluster.core.effects import PersistEntry, PersistHardState
+from mdcluster.core.env import Env
+from mdcluster.core.events import NodeSpec
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState, Entry, HardState, Voter
+from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, Incarnation, NodeId
+
+
+class StableState:
+    """The in-memory copy of the state that a node keeps in its journal."""
+
+    def __init__(
+        self,
+        env: Env,
+        hard_state: HardState,
+        entries: Iterable[Entry],
+        on_members: dict[str, CommitVersion],
+        cluster_name: str,
+        node_specs: tuple[NodeSpec, ...],
+    ) -> None:
+        self._env = env
+        self.hard_state = hard_state
+        self.entries = {e.key: e for e in entries}
+        self.on_members = dict(on_members)
+        self._initial_cluster = initial_cluster(cluster_name, node_specs)
+        self._cluster_name = cluster_name
+        self.entries = without_released(self.entries, self.cluster)
+        self._running_incarnations: frozenset[Incarnation] | None = (
+            None  # cache of `running_incarnations`
+        )
+        self._array_counts: Counter[Incarnation] = (
+            Counter()
+        )  # arrays per incarnation, cached with `_running_incarnations`
+        self._unfenced: frozenset[Incarnation] | None = None
+        self.on_cluster: Callable[[], None] = lambda: None
+
+    # --- terms ---------------------------------------------------------------------------
+
+    @property
+    def term(self) -> int:
+        return self.hard_state.term
+
+    def enter_term(self, term: int, voted_for: NodeId | None) -> None:
+        """Persist a term and vote. The term must not decrease, and a vote must not change."""
+        if term < self.term or (
+            term == self.term and self.hard_state.voted_for not in (None, voted_for)
+        ):
+            raise AssertionError(
+                f"the persisted term and vote would go backwards: {self.hard_state} -> {term}, "
+                f"{voted_for}"
+            )
+        self.hard_state = HardState(term, voted_for)
+        self._env.emit(PersistHardState(self.hard_state))
+
+    # --- entries -------------------------------------------------------------------------
+
+    def version(self, key: str) -> CommitVersion:
+        """Return the version of the newest entry, or of the tombstone of a released array."""
+        entry = self.entries.get(key)
+        return entry.version if entry else tombstone_version(self.cluster, key)
+
+    def array(self, key: str) -> ArrayState | None:
+        entry = self.entries.get(key)
+        return entry.state if entry and isinstance(entry.state, ArrayState) else None
+
+    @property
+    def running_incarnations(self) -> frozenset[Incarnation]:
+        """Every incarnation that may write to some array. It is cached, as every step needs it."""
+        if self._running_incarnations is None:
+            states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
+            self._array_counts = Counter(
+                incarnation for state in states for incarnation in state.running
+            )
+            self._running_incarnations = frozenset(self._array_counts)
+        return self._running_incarnations
+
+    @property
+    def unfenced(self) -> frozenset[Incarnation]:
+        """Every incarnation whose fence is deferred for a member. The result is cached."""
+        if self._unfenced is None:
+            states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
+            self._unfenced = frozenset(
+                incarnation for state in states for incarnation, _ in state.deferred_fences
+            )
+        return self._unfenced
+
+    def _update_caches(self, entry: Entry) -> None:
+        old, new = self.array(entry.key), entry.state
+        if old is None or not isinstance(new, ArrayState):
+            self._running_incarnations = self._unfenced = None
+            return
+        if old.deferred_fences != new.deferred_fences:
+            self._unfenced = None
+        if self._running_incarnations is not None and old.running != new.running:
+            self._array_counts.subtract(old.running)
+            self._array_counts.update(new.running)
+            self._running_incarnations = frozenset(+self._array_counts)
+
+    def store(self, entry: Entry) -> bool:
+        """Persist `entry` if it is newer than the stored entry. Return False if it is outdated."""
+        have = self.version(entry.key)
+        if entry.version < have:
+            return False
+        if entry.version > have:
+            self._update_caches(entry)
+            self.entries[entry.key] = entry
+            self._env.emit(PersistEntry(entry, self.on_members.get(entry.key, ZERO_VERSION)))
+            self._drop_released(entry)
+            if entry.key == CLUSTER_KEY:
+                self.on_cluster()
+        return entry.key in self.entries  # False for a late entry of a released array
+
+    def _drop_released(self, entry: Entry) -> None:
+        """Drop the entries of released arrays. The journal does the same when it stores `entry`."""
+        if isinstance(entry.state, ClusterState):
+            self.entries = without_released(self.entries, entry.state)
+            for tombstone in entry.state.tombstones:
+                if tombstone.array not in self.entries:
+                    self.on_members.pop(tombstone.array, None)
+
+    def version_on_members(self, key: str) -> CommitVersion:
+        return self.on_members.get(key, ZERO_VERSION)
+
+    def note_on_members(self, key: str, version: CommitVersion) -> None:
+        """Note that all non-faulty members have this version. The next entry persists the note."""
+        if version > self.on_members.get(key, ZERO_VERSION):
+            self.on_members[key] = version
+
+    # --- voters --------------------------------------------------------------------------
+
+    @property
+    def is_bootstrapped(self) -> bool:
+        return CLUSTER_KEY in self.entries
+
+    @property
+    def cluster(self) -> ClusterState:
+        """The newest known cluster state. Before the first commit, it comes from clusterips."""
+        entry = self.entries.get(CLUSTER_KEY)
+        if entry and isinstance(entry.state, ClusterState):
+            return entry.state
+        return self._initial_cluster
+
+    def on_clusterips_changed(self, lines: tuple[NodeSpec, ...]) -> None:
+        self._initial_cluster = initial_cluster(self._cluster_name, lines)
+
+
+def tombstone_version(cluster: ClusterState, key: str) -> CommitVersion:
+    """Return the version up to which a released array's entries are void, or else `ZERO_VERSION`."""
+    return next((g.version for g in cluster.tombstones if g.array == key), ZERO_VERSION)
+
+
+def last_serial(cluster: ClusterState, key: str) -> int:
+    """Return the serial of a released array's last sync, or 0 for any other array."""
+    return next((g.serial for g in cluster.tombstones if g.array == key), 0)
+
+
+def without_released(entries: dict[str, Entry], cluster: ClusterState) -> dict[str, Entry]:
+    """Return `entries` without the entries that a released array's tombstone makes void."""
+    void: dict[str, CommitVersion] = {g.array: g.version for g in cluster.tombstones}
+    return {k: e for k, e in entries.items() if k not in void or e.version > void[k]}
+
+
+def initial_cluster(cluster_name: str, lines: tuple[NodeSpec, ...]) -> ClusterState:
+    """Return the cluster state before bootstrap, with the voters of clusterips and no UUIDs."""
+    voters = tuple(Voter(x.name, None, x.priority) for x in lines if not x.spectator)
+    return ClusterState("", cluster_name, voters)
+
+
+def is_quorum(cluster: ClusterState, nodes: Iterable[NodeId], names: dict[NodeId, str]) -> bool:
+    """Return whether `nodes` hold more than half of the votes in `cluster`.
+
+    A voter has no vote until `BindVoter` binds a UUID to its name, so the quorum changes by one
+    node at a time. Otherwise, adding two unseen nodes to a pair would require three of two votes.
+
+    Before bootstrap (`cluster.uuid` is ''), nodes are known only by `names`, and all voters are
+    needed. With a mere majority, a node that lost its state and a node that was never reached
+    could bootstrap a second cluster (docs/adr/0002).
+    """
+    present = set(nodes)
+    if not cluster.uuid:
+        present_names = {names[n] for n in present if n in names}
+        return bool(cluster.voters) and all(v.name in present_names for v in cluster.voters)
+    votes = votes_of(cluster)
+    return 2 * sum(1 for node in votes if node in present) > len(votes)
+
+
+def votes_of(cluster: ClusterState) -> list[NodeId]:
+    """Return the holder of each vote. The witness appears once for each of its votes."""
+    votes = [v.node for v in cluster.voters if v.node is not None]
+    return votes + [cluster.witness.id] * cluster.witness.votes if cluster.witness else votes
+
+
+def may_vote(cluster: ClusterState, node: NodeId, name: str | None) -> bool:
+    """Return whether `node` is a voter in `cluster`. Before bootstrap, its name is enough."""
+    if cluster.voter(node) is not None:
+        return True
+    return not cluster.uuid and name is not None and cluster.voter_named(name) is not None

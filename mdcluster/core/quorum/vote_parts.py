@@ -1,0 +1,45 @@
+"""Splitting and reassembly of votes that are too large for one message.
+
+A vote counts only once all its parts have arrived. Parts of a resent vote may be mixed safely,
+because a voter's entries do not change until the term has a writer.
+"""
+
+from dataclasses import replace
+
+from mdcluster.core.messages import Vote
+from mdcluster.core.model.ids import SMALL_ARRAYS_MAX
+
+PART_ENTRIES = SMALL_ARRAYS_MAX + 8
+"""Entries per part. Clusters below level 4 have fewer, so their nodes never get a split vote."""
+
+
+def split(vote: Vote) -> list[Vote]:
+    total = len(vote.entries)
+    if total <= PART_ENTRIES:
+        return [vote]
+    return [
+        replace(
+            vote,
+            entries=vote.entries[at : at + PART_ENTRIES],
+            on_members=() if at else vote.on_members,
+            total_entries=total,
+        )
+        for at in range(0, total, PART_ENTRIES)
+    ]
+
+
+def merge(earlier: Vote | None, part: Vote) -> Vote:
+    if (
+        earlier is None
+        or not part.total_entries
+        or (earlier.term, earlier.total_entries) != (part.term, part.total_entries)
+    ):
+        return part
+    entries = {entry.key: entry for entry in (*earlier.entries, *part.entries)}
+    return replace(
+        part, entries=(*entries.values(),), on_members=earlier.on_members or part.on_members
+    )
+
+
+def is_complete(vote: Vote) -> bool:
+    return len(vote.entries) >= vote.total_entries

@@ -1,0 +1,1 @@
+"""Rules for the cluster entry: voters, the witness and capacity limits."""

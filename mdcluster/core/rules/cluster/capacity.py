@@ -1,0 +1,52 @@
+"""Limits on the number of arrays, voters and members in a cluster.
+
+Only growth is refused, so a cluster at a limit can still fail over and resync. The limits count
+objects, not bytes, because changes that cannot be refused also add bitmap slots and proposal IDs.
+"""
+
+from collections.abc import Sequence
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.ids import MEMBERS_MAX, NODES_MAX, SMALL_ARRAYS_MAX
+from mdcluster.core.model.reasons import Code, Reason
+
+MANY_ARRAYS_LEVEL = 4
+REPLICAS_MAX = SMALL_ARRAYS_MAX * NODES_MAX
+"""Limit on arrays times voters, which is the number of acknowledgements a new writer collects."""
+CLUSTER_MEMBERS_MAX = SMALL_ARRAYS_MAX * MEMBERS_MAX
+"""Limit on the members of all arrays together, which must fit into one control reply."""
+
+
+def array_problem(cluster: ClusterState, arrays: int) -> str:
+    """Return why the cluster cannot grow to this many arrays, or ''."""
+    if arrays > SMALL_ARRAYS_MAX and cluster.level < MANY_ARRAYS_LEVEL:
+        cause = (
+            f"more than {SMALL_ARRAYS_MAX} arrays need feature level {MANY_ARRAYS_LEVEL}, and the "
+            f"cluster is at {cluster.level}"
+        )
+        return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
+    if cluster.witness is not None and (why := witness_problem(arrays)):
+        return why
+    return voter_problem(len(cluster.voters), arrays)
+
+
+def witness_problem(arrays: int) -> str:
+    if arrays <= SMALL_ARRAYS_MAX:
+        return ""
+    cause = f"a cluster with a witness can have at most {SMALL_ARRAYS_MAX} arrays"
+    return Reason(Code.LIMIT, cause, "use another voter instead of the witness, or fewer arrays")
+
+
+def voter_problem(voters: int, arrays: int) -> str:
+    if arrays <= SMALL_ARRAYS_MAX or voters * arrays <= REPLICAS_MAX:
+        return ""
+    cause = f"a cluster of {voters} voters can have at most {REPLICAS_MAX // voters} arrays"
+    return Reason(Code.LIMIT, cause, "remove a voter or release arrays first")
+
+
+def member_problem(arrays: Sequence[ArrayState]) -> str:
+    if sum(len(state.members) for state in arrays) <= CLUSTER_MEMBERS_MAX:
+        return ""
+    cause = f"the arrays of a cluster can have at most {CLUSTER_MEMBERS_MAX} members together"
+    return Reason(Code.LIMIT, cause, "remove faulty members or spares first")

@@ -1,0 +1,34 @@
+"""Voters whose keys are revoked.
+
+A revoked node has no links, but can still reach the witness, which does not check keys. If the two
+form a quorum, the node could be elected and fence the trusted nodes. So the voter is unbound from
+its node UUID, and has no vote until it connects with a new key.
+"""
+
+from collections.abc import Container
+
+from mdcluster.core.model.changes import BindVoter
+from mdcluster.core.model.cluster import ClusterState, Voter
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.quorum.stable_state import is_quorum
+
+
+def have_quorum(cluster: ClusterState, names: Container[str]) -> bool:
+    """Return whether the named voters, together with the witness, can elect a writer."""
+    nodes = {voter.node for voter in cluster.voters if voter.node and voter.name in names}
+    if cluster.witness:
+        nodes.add(cluster.witness.id)
+    return is_quorum(cluster, nodes, {})
+
+
+def electable_revoked(cluster: ClusterState, revoked: Container[str]) -> list[Voter]:
+    """Return the revoked voters if they form a quorum with the witness, else an empty list."""
+    if cluster.witness is None or not have_quorum(cluster, revoked):
+        return []
+    return [voter for voter in cluster.voters if voter.node and voter.name in revoked]
+
+
+def next_unbinding(cluster: ClusterState, revoked: Container[str]) -> BindVoter | None:
+    voters = electable_revoked(cluster, revoked)
+    # `replace=True` unbinds the voter, and the empty node ID binds no successor.
+    return BindVoter(voters[0].name, NodeId(""), replace=True) if voters else None

@@ -1,0 +1,163 @@
+"""State transitions of the cluster entry: voters, tombstones, former writers and restarts.
+
+Each change adds or removes at most one vote, so every majority of the old set overlaps every
+majority of the new set (Ongaro 2014, section 4.1). The last voter is never removed. A node UUID is
+bound to at most one voter.
+"""
+
+from dataclasses import replace
+from hashlib import blake2b
+
+from mdcluster.core.model.changes import (
+    AddVoter,
+    BindVoter,
+    ForgetArray,
+    ForgetWriter,
+    RemoveVoter,
+    SetRestart,
+    SetWitness,
+    VoterChange,
+)
+from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.ids import (
+    ARRAYS_MAX,
+    CLUSTER_KEY,
+    NODES_MAX,
+    TOMBSTONES_MAX,
+    ZERO_VERSION,
+    Incarnation,
+    NodeId,
+)
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.arrays import Refused
+from mdcluster.core.rules.cluster.capacity import MANY_ARRAYS_LEVEL
+from mdcluster.core.rules.cluster.witness_votes import is_single_step
+
+
+def bootstrap_entry(proposal: ClusterState, names: dict[NodeId, str], seed: str) -> Entry:
+    """Return the bootstrap cluster entry, with each voter bound to its node UUID.
+
+    `names` maps UUIDs to names, and must cover all voters. `seed` makes the cluster's UUID unique.
+    """
+    at_line = {name: node for node, name in names.items()}
+    voters = tuple(Voter(v.name, at_line[v.name], v.priority) for v in proposal.voters)
+    digits = blake2b(seed.encode(), digest_size=16).hexdigest()
+    uuid = "-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:]))
+    return Entry(CLUSTER_KEY, ZERO_VERSION, ClusterState(uuid, proposal.name, voters))
+
+
+def change_voters(state: ClusterState, change: VoterChange) -> ClusterState | Refused:
+    """Return the new cluster state, the same object if nothing changes, or a refusal."""
+    if isinstance(change, AddVoter):
+        return _add(state, change)
+    if isinstance(change, RemoveVoter):
+        return _remove(state, change)
+    if isinstance(change, SetWitness):
+        return _set_witness(state, change)
+    return _bind(state, change)
+
+
+def _set_witness(state: ClusterState, change: SetWitness) -> ClusterState | Refused:
+    if not is_single_step(state.witness, change.witness):
+        return Refused("the witness gains or loses one vote at a time")
+    return state if change.witness == state.witness else replace(state, witness=change.witness)
+
+
+def _add(state: ClusterState, change: AddVoter) -> ClusterState | Refused:
+    present = state.voter_named(change.name)
+    if present is not None:
+        return _with_voter(state, replace(present, priority=change.priority))
+    if len(state.voters) >= NODES_MAX:
+        return Refused(
+            Reason(
+                Code.LIMIT,
+                f"cannot add {change.name}: a cluster can have at most {NODES_MAX} voters",
+            )
+        )
+    voters = (*state.voters, Voter(change.name, None, change.priority))
+    return replace(state, voters=voters)
+
+
+def _remove(state: ClusterState, change: RemoveVoter) -> ClusterState | Refused:
+    if state.voter_named(change.name) is None:
+        return state
+    if len(state.voters) == 1:
+        return Refused(f"cannot remove {change.name}: it is the last voter")
+    return replace(state, voters=tuple(v for v in state.voters if v.name != change.name))
+
+
+def _bind(state: ClusterState, change: BindVoter) -> ClusterState | Refused:
+    voter = state.voter_named(change.name)
+    if voter is None:
+        return Refused(
+            Reason(Code.NOT_FOUND, f"cannot bind {change.node}: there is no voter {change.name}")
+        )
+    if voter.node == change.node:
+        return state
+    elsewhere = state.voter(change.node)
+    if elsewhere is not None:
+        return Refused(
+            f"cannot bind {change.node} to {change.name}: it is already voter {elsewhere.name}"
+        )
+    if voter.node is not None and not change.replace:
+        return Refused(
+            Hint(
+                f"{change.name} is bound to {voter.node}; if that node's state directory is "
+                "permanently lost, run ",
+                mdcadm("--admit", change.name, risky=True),
+            )
+        )
+    if voter.node is not None:
+        return _unbind(state, voter)
+    return _with_voter(state, replace(voter, node=change.node))
+
+
+def _unbind(state: ClusterState, voter: Voter) -> ClusterState | Refused:
+    """Unbind the voter's old node UUID. A second change binds the new UUID once it connects."""
+    if sum(v.node is not None for v in state.voters) == 1:
+        return Refused(f"cannot re-admit {voter.name}: it is the only voter")
+    return _with_voter(state, replace(voter, node=None))
+
+
+def forget_array(state: ClusterState, change: ForgetArray) -> ClusterState:
+    """Add a tombstone that voids the array's entries. A full list drops its oldest tombstone."""
+    if any(g.array == change.array and g.version >= change.version for g in state.tombstones):
+        return state
+    others = (g for g in state.tombstones if g.array != change.array)
+    tombstone = Tombstone(change.array, change.version, change.serial)
+    kept = 2 * ARRAYS_MAX if state.level >= MANY_ARRAYS_LEVEL else TOMBSTONES_MAX
+    return replace(state, tombstones=(*others, tombstone)[-kept:])
+
+
+def with_writer(
+    cluster: ClusterState, incarnation: Incarnation, finished: Incarnation | None = None
+) -> ClusterState:
+    """List `incarnation` as a writer. Unlist `finished`, which transferred the role after its writes."""
+    if cluster.level < ForgetWriter.SINCE:
+        return cluster
+    others = (one for one in cluster.writers if one not in (incarnation, finished))
+    return replace(cluster, writers=(*others, incarnation)[-2 * NODES_MAX :])
+
+
+def with_restart(cluster: ClusterState, change: SetRestart) -> ClusterState:
+    """Record or withdraw an announced restart. Late proposals of earlier daemons are ignored."""
+    new = change.restart
+    old = cluster.restart_of(new.incarnation)
+    if (old is None and not new.window_ms) or (
+        old is not None and old.start_number >= new.start_number
+    ):
+        return cluster
+    others = tuple(one for one in cluster.restarts if one is not old)
+    if not new.window_ms:
+        return replace(cluster, restarts=others)
+    # The watchdog may still have the timeout of the earlier announcement.
+    new = replace(new, window_ms=max(new.window_ms, old.window_ms if old else 0))
+    return replace(cluster, restarts=(*others, new)[-2 * NODES_MAX :])
+
+
+def _with_voter(state: ClusterState, voter: Voter) -> ClusterState:
+    if state.voter_named(voter.name) == voter:
+        return state
+    voters = tuple(voter if v.name == voter.name else v for v in state.voters)
+    return replace(state, voters=voters)

@@ -1,0 +1,46 @@
+"""The data that a destructive step would lose.
+
+Every step that can destroy data, or the record of its loss, consults this module first:
+
+| step | action |
+|---|---|
+| erasing, forgetting, releasing, shrinking | the reply says what is lost (`loss_warning`) |
+| a recovery | the member's sectors are saved first (`sectors_to_salvage`) |
+| a sync or forced start with an overwritten member | an intact copy is used (`is_dispensable`) |
+"""
+
+from collections.abc import Container
+from dataclasses import replace
+
+from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.changes import Change, ForgetArray, ReleaseArray, SetSize
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.rules.geometry import array_size_sectors, mirror_sets
+from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_in
+
+
+def is_dispensable(state: ArrayState, device: DeviceId, damaged: Container[DeviceId]) -> bool:
+    """Return whether all of the member's data is also on undamaged in-sync members."""
+    roles = {m.role for m in state.in_sync if m.device == device}
+    others = {m.role for m in state.in_sync if m.device != device and m.device not in damaged}
+    sets = mirror_sets(state.level, state.layout, state.raid_disks)
+    return all(others & one for one in sets if roles & one)
+
+
+def sectors_to_salvage(state: ArrayState, member: Member) -> Ranges:
+    """Return the sectors where a recovery writes filler over what may be the only copy."""
+    return unreadable_in(state) if member.state is MemberState.RECOVERING else ()
+
+
+def loss_warning(state: ArrayState, change: Change) -> str:
+    """Return a warning about the data that the change loses, or '' if it loses none."""
+    if isinstance(change, ForgetArray) and not change.lost:
+        return f"array {state.name} no longer exists: this was the last current copy of its data"
+    if isinstance(change, ReleaseArray) and (lost := unreadable_in(state)):
+        return f"plain md returns wrong data for the unreadable sectors {format_ranges(lost)}"
+    if isinstance(change, SetSize) and 0 < change.size_sectors < state.size_sectors:
+        end_sectors = array_size_sectors(replace(state, size_sectors=change.size_sectors))
+        cut_off = format_ranges(((end_sectors, array_size_sectors(state)),))
+        return f"sectors {cut_off} are no longer part of {state.name}"
+    return ""

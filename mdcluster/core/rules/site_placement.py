@@ -1,0 +1,84 @@
+"""Placement rules that keep a copy of every block at each site.
+
+An array's sites are those of all its members, including faulty members and spares. So a lost site's
+role stays vacant until its member is removed. A member without a site can take any role.
+"""
+
+from collections.abc import Iterable
+from dataclasses import replace
+from itertools import chain, zip_longest
+
+from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.changes import CreateArray, NewMember, SetSites
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.geometry import mirror_sets, survives_without
+
+
+def set_sites(state: ArrayState, change: SetSites) -> ArrayState:
+    sites = dict(change.sites)
+    members = tuple(replace(m, site=sites.get(m.device, m.site)) for m in state.members)
+    return state if members == state.members else replace(state, members=members)
+
+
+def sites_of(members: Iterable[Member | NewMember]) -> frozenset[str]:
+    return frozenset(m.site for m in members if m.site)
+
+
+def without_full_copy(state: ArrayState) -> tuple[str, ...]:
+    """Return the array's sites whose in-sync members lack some of its data."""
+    sets = mirror_sets(state.level, state.layout, state.raid_disks)
+    lacking = (
+        sites_of(state.members) - sites_of(m for m in state.in_sync if m.role in roles)
+        for roles in sets
+    )
+    return tuple(sorted(frozenset().union(*lacking)))
+
+
+def indispensable_sites(state: ArrayState) -> list[str]:
+    """Return the sites that have the only in-sync copies of some data."""
+    return [
+        site
+        for site in sorted(sites_of(state.members))
+        if not survives_without(state, *(m.device for m in state.members if m.site == site))
+    ]
+
+
+def site_conflict(state: ArrayState, new: Member) -> str:
+    """Return a refusal if the member would take a role that another site needs, else ''."""
+    for roles in mirror_sets(state.level, state.layout, state.raid_disks) if new.site else ():
+        if new.role not in roles:
+            continue
+        others = [m for m in state.members if m.role in roles and m.role != new.role]
+        missing = sites_of(state.members) - sites_of(others)
+        vacant = len(roles - {m.role for m in others})
+        if new.site not in missing and len(missing) >= vacant:
+            return (
+                f"{new.device} is at site {new.site}, but role {new.role} is needed for the copy "
+                f"at {' or '.join(sorted(missing))}"
+            )
+    return ""
+
+
+def placement_problem(change: CreateArray) -> str:
+    """Return a refusal if some data would have all its copies at one site, else ''."""
+    active = sorted((m for m in change.members if m.role >= 0), key=lambda m: m.role)
+    sites = sorted(sites_of(active))
+    if len(active) < change.raid_disks or not all(m.site for m in active):
+        return ""
+    if len(sites) == 1:
+        cause = f"all its devices are at site {sites[0]}, and would be lost with it"
+        return Reason(Code.NEEDS_FORCE, cause, "use --force if you mean it")
+    if _survives_any_site(change, active):
+        return ""
+    by_site = ([m for m in active if m.site == site] for site in sites)
+    in_turn = [m for m in chain(*zip_longest(*sorted(by_site, key=len, reverse=True))) if m]
+    hint = "give each site the same number of devices"
+    if _survives_any_site(change, in_turn):
+        hint = f"list the devices in this order: {' '.join(m.path for m in in_turn)}"
+    cause = "some data would have all its copies at one site"
+    return Reason(Code.NEEDS_FORCE, cause, f"{hint}; or use --force")
+
+
+def _survives_any_site(change: CreateArray, by_role: list[NewMember]) -> bool:
+    sets = mirror_sets(change.level, change.layout, change.raid_disks)
+    return all(len({by_role[role].site for role in roles}) > 1 for roles in sets)

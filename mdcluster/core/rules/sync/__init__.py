@@ -1,0 +1,1 @@
+"""Rules for when a sync is due, and for how its progress changes an array's state."""

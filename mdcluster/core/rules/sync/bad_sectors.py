@@ -1,0 +1,158 @@
+"""The state of bad sectors (docs/adr/0028-bad-sectors.md).
+
+* `suspect` lists the ranges where a read failed on some member. The writer repairs them one by one.
+* `Member.bad_sectors` lists the ranges for which md failed that member. They become suspect when it
+  is re-added. No spare takes its role meanwhile, since it may have a sector that its mirror lacks.
+* `unreadable` lists the ranges that no in-sync member can supply. A recovery writes filler there,
+  but only after the range is committed, so that no node can mistake the filler for data.
+* A range leaves `unreadable` only when a repair has read all of it on every member in use. It stays
+  listed after a shrink, since growing the array would bring the filler back.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from mdcluster.core.model import ranges
+from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
+from mdcluster.core.model.changes import NoteBadSectors
+from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.geometry import array_size_sectors, needs_sync
+from mdcluster.core.rules.sync.crash_repair import with_full_recovery
+
+SUSPECT_MAX: Final = 8
+MEMBER_RANGES_MAX: Final = 2
+UNREADABLE_MAX: Final = 32
+UNREADABLE_MAX_SECTORS: Final = 32 * 2048
+"""The limits on unreadable ranges keep md's bad block list within one sysfs page."""
+SPAN_MAX_SECTORS: Final = 1024 * 2048
+"""Largest range for one repair of bad sectors, because such a repair has no checkpoints."""
+
+
+def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | str:
+    found = ranges.intersection(change.ranges, ((0, array_size_sectors(state)),))
+    if change.unreadable:
+        listed = ranges.union(state.unreadable, found)
+        if overflow_problem(listed):  # make room by dropping the ranges that a shrink has cut off
+            listed = ranges.union(unreadable_in(state), found)
+        if why := overflow_problem(listed):
+            return Reason(Code.LIMIT, f"{state.name}: {why}")
+        return state if listed == state.unreadable else replace(state, unreadable=listed)
+    if ranges.intersection(ranges.intersection(found, range_in_repair(state)), state.unreadable):
+        state = replace(state, sync=None)  # the repair may have read the range before its rewrite
+    return _with_suspects(state, found)
+
+
+def unreadable_in(state: ArrayState) -> Ranges:
+    """Return the unreadable ranges that lie within the array's current size."""
+    return ranges.intersection(state.unreadable, ((0, array_size_sectors(state)),))
+
+
+def fitting_prefix(state: ArrayState, new: Ranges) -> Ranges:
+    """Return the longest prefix of `new` that fits into the list of unreadable ranges."""
+    listed = unreadable_in(state)
+    counts = range(min(len(new), UNREADABLE_MAX), 0, -1)
+    return next(
+        (new[:n] for n in counts if not overflow_problem(ranges.union(listed, new[:n]))), ()
+    )
+
+
+def with_bad_sectors(state: ArrayState, member: Member, found: Ranges) -> Member:
+    found = ranges.intersection(found, ((0, array_size_sectors(state)),))
+    marks = ranges.union(member.bad_sectors, found)[
+        :MEMBER_RANGES_MAX
+    ]  # later reads find the other ranges
+    return replace(member, bad_sectors=marks)
+
+
+def awaits_bad_sector_re_add(member: Member) -> bool:
+    return bool(member.io_error and member.bad_sectors and member.bitmap_covered)
+
+
+def roles_for_spares(state: ArrayState, free: Sequence[int]) -> list[int]:
+    """Return `free` without one role for each member that will be re-added after a bad sector."""
+    own = [m.last_role for m in state.members if awaits_bad_sector_re_add(m)]
+    return [role for role in free if role not in own][own.count(-1) :]
+
+
+def on_return(state: ArrayState, member: Member) -> ArrayState:
+    """Make a returning member's bad sectors suspect, so they are repaired after its recovery."""
+    state = state.with_member(replace(member, bad_sectors=()))
+    return _with_suspects(state, member.bad_sectors)
+
+
+def overflow_problem(unreadable: Ranges) -> str:
+    if len(unreadable) <= UNREADABLE_MAX and ranges.total(unreadable) <= UNREADABLE_MAX_SECTORS:
+        return ""
+    return (
+        f"more than {UNREADABLE_MAX} ranges or {UNREADABLE_MAX_SECTORS // 2048} MiB are unreadable "
+        "on every member; overwrite those that --detail lists, or stop the array and copy the "
+        "failing disk with ddrescue"
+    )
+
+
+def _with_suspects(state: ArrayState, more: Ranges) -> ArrayState:
+    suspect = ranges.coarsened(ranges.union(state.suspect_ranges, more), SUSPECT_MAX)
+    return state if suspect == state.suspect_ranges else replace(state, suspect_ranges=suspect)
+
+
+def retry_unreadable(state: ArrayState) -> ArrayState:
+    """Make the unreadable ranges suspect, so that a repair tries to read them again."""
+    return _with_suspects(state, state.unreadable)
+
+
+def range_in_repair(state: ArrayState) -> Ranges:
+    """Return the range whose bad sectors are being repaired, or ()."""
+    return state.sync.span if state.sync is not None else ()
+
+
+def may_repair_range(state: ArrayState, *, during_recovery: bool = False) -> bool:
+    """Return whether a suspect range may be repaired now. Such a repair needs no second copy."""
+    allowed = (None, SyncKind.RECOVER) if during_recovery else (None,)
+    busy = (
+        state.sync_blocked or needs_sync(state) not in allowed or state.old_size_sectors is not None
+    )
+    return bool(state.suspect_ranges and state.running) and not busy
+
+
+def next_span(state: ArrayState) -> Range:
+    lo, hi = state.suspect_ranges[0]
+    return lo, min(hi, lo + SPAN_MAX_SECTORS)
+
+
+def range_repaired(state: ArrayState, span: Ranges, unreadable: Ranges) -> ArrayState:
+    """Record the finished repair of `span`, in which no member could supply `unreadable`."""
+    suspect = ranges.coarsened(ranges.difference(state.suspect_ranges, span), SUSPECT_MAX)
+    state = replace(state, suspect_ranges=suspect)
+    listed = ranges.difference(state.unreadable, ranges.difference(span, unreadable))
+    if listed == state.unreadable or state.snapshot is not None or overflow_problem(listed):
+        return state
+    # An absent member may have filler in the repaired range, without a bitmap bit to show it.
+    return replace(
+        state,
+        unreadable=listed,
+        members=tuple(
+            with_full_recovery(m) if m.state is MemberState.FAULTY else m for m in state.members
+        ),
+        removed=tuple(map(with_full_recovery, state.removed)),
+    )
+
+
+def within_array(state: ArrayState, level: int = 5) -> ArrayState:
+    """Drop suspect ranges beyond the array's end. Below level 6, drop unreadable ranges too."""
+    if not state.suspect_ranges and not state.unreadable:
+        return state
+    used = replace(state, size_sectors=state.used_sectors)
+    whole = ((0, array_size_sectors(used)),)
+    unreadable = state.unreadable if level >= 6 else ranges.intersection(state.unreadable, whole)
+    return replace(
+        state,
+        suspect_ranges=ranges.intersection(state.suspect_ranges, whole),
+        unreadable=unreadable,
+    )
+
+
+def format_ranges(found: Ranges) -> str:
+    """Format ranges of array sectors as `FIRST-LAST`, separated by commas."""
+    return ", ".join(f"{lo}-{hi - 1}" for lo, hi in found)

@@ -1,0 +1,227 @@
+"""State transitions of sync operations: start, checkpoint, end and cancellation.
+
+* A sync ends as soon as it has nothing left to copy.
+* A sync also ends when a member starts recovering, because md then recovers that member first. One
+  recovery serves all such members, from the lowest position that any of them needs. An interrupted
+  resync stays in `resync_sectors`, and continues afterwards.
+* A node's death interrupts a recovery, since its dirty chunks are resynced first (docs/adr/0016).
+* As in md, a check or repair is cancelled when a member fails, another sync is needed, or no node
+  runs the array. Its mismatch count is kept. A crash repair stays due (`crash_repair.py`).
+"""
+
+from dataclasses import replace
+
+from mdcluster.core.model.array import (
+    SCRUB_KINDS,
+    ActiveSync,
+    ArrayState,
+    CheckResult,
+    Member,
+    MemberState,
+    SyncKind,
+)
+from mdcluster.core.model.changes import BeginSync, Checkpoint, EndSync
+from mdcluster.core.model.cures import Hint, mdcadm, run_first, start_arguments
+from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.rules.geometry import (
+    may_scrub,
+    needs_sync,
+    positions_of,
+    redundant,
+    sync_end_sectors,
+)
+from mdcluster.core.rules.hints import restore_mirror, wait_for_sync_hint
+from mdcluster.core.rules.replacement import fail_replaced
+from mdcluster.core.rules.statecheck import MISMATCHED_MAX
+from mdcluster.core.rules.sync import bad_sectors
+from mdcluster.core.rules.sync.crash_repair import advance_repair
+
+
+def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
+    if change.ranged and state.sync is not None and state.sync.kind is SyncKind.RECOVER:
+        return _begin_range_repair(state)  # the recovery resumes from its checkpoint afterwards
+    if state.sync is not None:
+        return Reason(
+            Code.BUSY,
+            f"{state.name}: cannot start {change.kind}: another sync ({state.sync.kind}) is "
+            "running",
+            wait_for_sync_hint(state),
+        )
+    if not state.active:
+        hint = run_first(*start_arguments(state.name, exclusive=state.exclusive))
+        return Hint(f"{state.name}: cannot start {change.kind}: the array is stopped; ", hint)
+    if state.old_size_sectors is not None:
+        return Reason(
+            Code.BUSY,
+            f"{state.name}: cannot start {change.kind}: a resize has not reached every node "
+            "yet; try again",
+        )
+    recovering = _recovering(state)
+    if recovering and change.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
+        return Reason(
+            Code.BUSY,
+            f"{state.name}: cannot start {change.kind}: {recovering[0].device} is still recovering",
+            wait_for_sync_hint(state),
+        )
+    if change.ranged:
+        return _begin_range_repair(state)
+    first = state.repair_sectors if change.background else 0
+    looks = first if may_scrub(state) else None
+    starts = {
+        SyncKind.BITMAP: 0 if any(slot.dirty for slot in state.slots) else None,
+        SyncKind.RESYNC: state.resync_sectors,
+        SyncKind.RECOVER: min((m.recovery_sectors for m in recovering), default=None),
+        SyncKind.CHECK: looks,
+        SyncKind.REPAIR: looks,
+    }
+    start = starts[change.kind]
+    if start is None:
+        return prefixed(f"{state.name}: cannot start {change.kind}", _why_no_sync(state, change))
+    serial = state.last_sync_serial + 1
+    if change.kind in SCRUB_KINDS and not change.background:
+        state = bad_sectors.retry_unreadable(replace(state, mismatched_sectors=0))
+    sync = ActiveSync(serial, change.kind, start, change.now_s, change.background)
+    return replace(state, sync=sync, last_sync_serial=serial)
+
+
+def _begin_range_repair(state: ArrayState) -> ArrayState | str:
+    if not bad_sectors.may_repair_range(state, during_recovery=state.sync is not None):
+        return f"{state.name}: no repair of bad sectors is due"
+    span, serial = bad_sectors.next_span(state), state.last_sync_serial + 1
+    start = positions_of(state, span)[0]
+    sync = ActiveSync(serial, SyncKind.REPAIR, start, background=True, span=(span,))
+    return replace(state, sync=sync, last_sync_serial=serial)
+
+
+def _why_no_sync(state: ArrayState, change: BeginSync) -> str:
+    due = needs_sync(state)
+    if change.kind not in SCRUB_KINDS or not state.running:
+        return "there is nothing to do" if state.running else "no node runs the array"
+    if due is not None:
+        return Reason(Code.BUSY, f"a sync ({due}) is pending", wait_for_sync_hint(state))
+    cause = "the array has no redundancy, so there is nothing to compare"
+    return Hint(cause, "; first ", restore_mirror(state))
+
+
+def cancel_scrub(state: ArrayState) -> ArrayState | str:
+    if state.sync is None or state.sync.kind in SCRUB_KINDS:
+        return without_scrub(state)
+    cause = (
+        f"{state.name}: cannot cancel {state.sync.kind}: the members differ until it is complete"
+    )
+    return Hint(cause, "; to suspend it, run ", mdcadm("--pause", state.name))
+
+
+def without_scrub(state: ArrayState) -> ArrayState:
+    looking = state.sync is not None and state.sync.kind in SCRUB_KINDS
+    return replace(state, sync=None) if looking else state
+
+
+def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
+    sync, position = state.sync, change.position_sectors
+    if sync is None or sync.serial != change.serial:
+        return f"{state.name}: checkpoint for sync {change.serial}, which is not running"
+    if not sync.position_sectors <= position <= sync_end_sectors(state):
+        return (
+            f"{state.name}: checkpoint {position} is not within {sync.position_sectors} to "
+            f"{sync_end_sectors(state)} sectors"
+        )
+    # A range repair has no checkpoints, because its `EndSync` must report on the whole range.
+    if position == sync.position_sectors or sync.span:
+        return state
+    moved = replace(
+        _with_mismatches(advance_repair(state, position), change.mismatched_sectors),
+        sync=replace(sync, position_sectors=position),
+    )
+    if sync.kind is SyncKind.RESYNC:
+        return replace(moved, resync_sectors=position)
+    if sync.kind is not SyncKind.RECOVER:
+        return moved
+    for member in _recovering(state):
+        valid = max(member.recovery_sectors, position)
+        moved = moved.with_member(replace(member, recovery_sectors=valid))
+    return moved
+
+
+def end_sync(state: ArrayState, change: EndSync) -> ArrayState | str:
+    sync = state.sync
+    if sync is None and change.serial == state.last_sync_serial:
+        return state
+    if sync is None or sync.serial != change.serial:
+        return f"{state.name}: cannot end sync {change.serial}, which is not running"
+    if sync.span:
+        return bad_sectors.range_repaired(replace(state, sync=None), sync.span, change.unreadable)
+    state = advance_repair(state, sync_end_sectors(state))
+    ended = replace(_with_mismatches(state, change.mismatched_sectors), sync=None)
+    if sync.kind in SCRUB_KINDS and sync.started_s:  # `started_s` is always 0 at feature level 2
+        result = CheckResult(sync.kind, sync.started_s, ended.mismatched_sectors)
+        ended = replace(ended, last_check=result)
+    if sync.kind is not SyncKind.RECOVER:
+        kept = tuple(s for s in state.slots if not (s.dirty and s.incarnation in change.slots))
+        resync = None if sync.kind is SyncKind.RESYNC else state.resync_sectors
+        return replace(ended, slots=kept, resync_sectors=resync)
+    # Every recovering member was copied, because a later arrival would have ended this sync.
+    for member in _recovering(state):
+        if member.replacement:
+            ended = fail_replaced(ended, member)
+        done = replace(
+            member,
+            state=MemberState.IN_SYNC,
+            recovery_sectors=0,
+            bitmap_covered=False,
+            replacement=False,
+            full_recovery=False,
+        )
+        ended = ended.with_member(done)
+    return bad_sectors.retry_unreadable(ended)
+
+
+def _with_mismatches(state: ArrayState, found_sectors: int) -> ArrayState:
+    """Raise the mismatch count. It never drops, although a new writer may report fewer."""
+    if state.sync is None or state.sync.kind not in SCRUB_KINDS or state.sync.background:
+        return state
+    known = max(state.mismatched_sectors, min(found_sectors, MISMATCHED_MAX))
+    return replace(state, mismatched_sectors=known)
+
+
+def _recovering(state: ArrayState) -> tuple[Member, ...]:
+    return tuple(m for m in state.members if m.state is MemberState.RECOVERING)
+
+
+def end_obsolete_sync(state: ArrayState) -> ArrayState:
+    """End a sync that has nothing left to do, or whose array is paused or read-only."""
+    if state.resync_sectors is not None and not redundant(state):
+        state = replace(rewind_recoveries(state), resync_sectors=None)
+    if state.sync is None:
+        return state
+    if state.sync_blocked:
+        return replace(state, sync=None)
+    vain = {
+        SyncKind.RESYNC: state.resync_sectors is None,
+        SyncKind.RECOVER: not _recovering(state),
+        SyncKind.BITMAP: not any(slot.dirty for slot in state.slots),
+        SyncKind.CHECK: not may_scrub(state),
+        SyncKind.REPAIR: not (
+            bad_sectors.may_repair_range(state, during_recovery=True)
+            if state.sync.span
+            else may_scrub(state)
+        ),
+    }
+    return replace(state, sync=None) if vain[state.sync.kind] else state
+
+
+def rewind_recoveries(state: ArrayState) -> ArrayState:
+    """Rewind all recoveries to `resync_sectors`, after an in-sync member has failed.
+
+    Beyond that position, they may have copied data from the failed member that its mirrors lack.
+    """
+    equal_sectors = state.resync_sectors
+    if equal_sectors is None:
+        return state
+    for member in _recovering(state):
+        valid = min(member.recovery_sectors, equal_sectors)
+        resume = min(member.resume_sectors, equal_sectors)
+        state = state.with_member(replace(member, recovery_sectors=valid, resume_sectors=resume))
+    if state.sync is not None and state.sync.kind is SyncKind.RECOVER:
+        return replace(state, sync=None)
+    return state

@@ -1,0 +1,66 @@
+"""Syncs of an exclusive array that has no owner.
+
+The writer runs such an array as `sync_only`, with a device size of zero. The writer is listed in
+`running`, so all rules for fencing and bitmaps apply. But it is not an owner: it stops the array
+before any activation, and reports show the array as not activated (docs/adr/0019).
+"""
+
+from dataclasses import replace
+from typing import Final
+
+from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState
+from mdcluster.core.model.changes import (
+    AdoptArray,
+    BeginSync,
+    Change,
+    ForgetArray,
+    RemoveMember,
+    RestoreSuperblocks,
+    SetExclusive,
+    StartArray,
+)
+from mdcluster.core.rules.geometry import needs_sync, redundant
+
+UNOWNED_LEVEL: Final = 5
+
+
+def is_unowned(state: ArrayState, level: int) -> bool:
+    """Return whether the array is exclusive, has no owner, and was not stopped with `--stop`."""
+    idle = state.sync_only or not state.active
+    return level >= UNOWNED_LEVEL and state.exclusive and idle and not state.kept_stopped
+
+
+def is_sync_due(state: ArrayState, level: int) -> bool:
+    """Return whether the writer has to start this unowned array for a sync.
+
+    While a member awaits a re-add, every stop leaves a dirty slot, so dirty slots are ignored.
+    """
+    if not is_unowned(state, level) or state.sync_blocked:
+        return False
+    members = (*state.members, *state.removed)
+    away = any(m.bitmap_covered and m.state is MemberState.FAULTY for m in members)
+    repairs = bool(state.suspect_ranges) or (state.repair_sectors is not None and redundant(state))
+    return repairs or needs_sync(replace(state, slots=()) if away else state) is not None
+
+
+def starts_for_check(state: ArrayState | None, change: Change, level: int) -> bool:
+    """Return whether the change is a check or repair that must also start an unowned array."""
+    if not (isinstance(change, BeginSync) and change.kind in SCRUB_KINDS and not change.background):
+        return False
+    if state is None or state.active or not is_unowned(state, level):
+        return False
+    return needs_sync(state) is None or is_sync_due(state, level)
+
+
+def needs_stopped(change: Change) -> bool:
+    """Return whether a `sync_only` array has to stop before this change."""
+    if isinstance(change, StartArray):
+        return not change.sync_only
+    if isinstance(change, SetExclusive):
+        return not change.on
+    return isinstance(change, AdoptArray | ForgetArray | RemoveMember | RestoreSuperblocks)
+
+
+def reported_state(state: ArrayState) -> ArrayState:
+    """Return the state for commands and reports, which show a `sync_only` array as stopped."""
+    return replace(state, active=False, running=(), started_on=()) if state.sync_only else state

@@ -1,0 +1,82 @@
+"""Passive fence providers, which wait until a host has certainly stopped and its writes landed.
+
+* Watchdog: a node feeds its watchdog only while it has an I/O lease, so a node that gets no lease
+  is reset within a known time (docs/reference/TIMEOUTS.md has the proof). This requires a watchdog
+  on every node, which the settings enforce.
+* Reboot: a host that presents a new boot ID has ended its previous boot. This requires the kernel
+  driver, whose incarnations are boots, and that no two hosts have copies of one state directory.
+
+Both providers use the clock of `Fence.last_request_ms`, which is this node's CLOCK_BOOTTIME.
+"""
+
+from collections.abc import Callable
+
+from mdcluster.core.effects import NEVER, Fence
+from mdcluster.core.timing import WATCHDOG_PERIODS, Timing
+from mdcluster.fence.provider import Confirmed, NotConfirmed
+from mdcluster.write_gate import boottime_ms
+
+DEADLINE_S = 1.0
+
+
+class WatchdogFence:
+    """Confirms the fence of an incarnation that has been silent for `watchdog_fence_ms`."""
+
+    name = "watchdog"
+    deadline_s = DEADLINE_S
+
+    def __init__(self, timing: Timing, clock_ms: Callable[[], int] = boottime_ms) -> None:
+        self._timing = timing
+        self._clock_ms = clock_ms
+
+    async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
+        return confirm_by_watchdog(self._timing, ask, self._clock_ms())
+
+
+class RebootFence:
+    """Confirms the fence of an incarnation `landed_ms` after its host was seen to have rebooted."""
+
+    name = "reboot"
+    deadline_s = DEADLINE_S
+
+    def __init__(self, timing: Timing, clock_ms: Callable[[], int] = boottime_ms) -> None:
+        self._timing = timing
+        self._clock_ms = clock_ms
+
+    async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
+        return confirm_by_reboot(self._timing, ask, self._clock_ms())
+
+
+def confirm_by_watchdog(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | NotConfirmed:
+    """Confirm the fence if the host's watchdog must have reset it and its writes have landed."""
+    fence_ms = timing.watchdog_fence_ms
+    if fence_ms is None:
+        return NotConfirmed("watchdog_ms is 0: there are no watchdogs")
+    silent_ms, reset_ms = now_ms - ask.last_request_ms, timing.watchdog_reset_ms
+    if ask.restart_ms > timing.watchdog_ms:
+        more_ms = timing.on_any_clock(WATCHDOG_PERIODS * (ask.restart_ms - timing.watchdog_ms))
+        fence_ms, reset_ms = fence_ms + more_ms, reset_ms + more_ms
+    if silent_ms < fence_ms:
+        stopped = silent_ms >= reset_ms
+        return NotConfirmed(
+            f"{fence_ms - silent_ms} ms more, until the watchdog of {ask.name} has reset it and "
+            f"its last writes have landed ({fence_ms} ms without an I/O lease)",
+            (fence_ms if stopped else reset_ms) - silent_ms,
+            stopped,
+        )
+    return Confirmed(f"its watchdog has reset it: no lease renewal for {silent_ms} ms")
+
+
+def confirm_by_reboot(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | NotConfirmed:
+    """Confirm the fence if the host has rebooted and the writes of its old boot have landed."""
+    if ask.successor_seen_ms == NEVER:
+        return NotConfirmed(f"no reboot of {ask.name} was seen")
+    since_ms = now_ms - ask.successor_seen_ms
+    if since_ms < timing.write_settle_ms:
+        return NotConfirmed(
+            f"{ask.name} has rebooted; waiting {timing.write_settle_ms - since_ms} ms more for writes "
+            "of its previous boot (device_timeout_ms)",
+            timing.write_settle_ms - since_ms,
+            stopped=True,
+        )
+    return Confirmed(f"its host rebooted {since_ms} ms ago")

@@ -1,0 +1,222 @@
+"""Blocking persistent reservation commands for one block device, via the ioctls of <linux/pr.h>.
+
+The reservation type is Exclusive Access, All Registrants: only registered hosts can read or
+write, and the reservation lasts as long as any of them is registered.
+
+SCSI registers each path, not the host. Commands go directly to the path devices, because
+device-mapper drops the abort of a preemption and unregisters all paths if one path is dead.
+"""
+
+import errno
+import fcntl
+import hashlib
+import mmap
+import os
+import shutil
+import struct
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from mdcluster import blockdev
+from mdcluster.core.model.ids import NodeId
+from mdcluster.errors import MdclusterError
+from mdcluster.fence.pr_status import (
+    ATTEMPTS,
+    ReservationStatus,
+    nvme_lacks_all_registrants,
+    nvme_status,
+    scsi_lacks_all_registrants,
+    scsi_status,
+)
+
+IOC_PR_REGISTER = 0x401870C8
+IOC_PR_RESERVE = 0x401070C9
+IOC_PR_PREEMPT = 0x401870CB
+IOC_PR_PREEMPT_ABORT = 0x401870CC
+IOC_PR_CLEAR = 0x401070CD
+EXCLUSIVE_ACCESS_ALL_REGS = 6
+ONE_KEY_ARGUMENT = struct.Struct("=QII")
+TWO_KEY_ARGUMENT = struct.Struct("=QQII")
+CONFLICT_STATUSES = (0x18, 0x83)
+"""The low status bytes that mean a reservation conflict. NVMe used 0x83 before Linux 6.2."""
+_RELOAD_S = 30
+LIO_VENDOR = "LIO-ORG"
+UNSUPPORTED = "it does not support persistent reservations"
+
+
+class ReservationError(MdclusterError):
+    """A reservation command failed for a reason other than a reservation conflict."""
+
+
+def key_of(node: NodeId) -> int:
+    """Return a node's reservation key, which is never 0.
+
+    The key is the same in every boot, so that no leftover key can give a fenced host access.
+    """
+    return int.from_bytes(hashlib.sha256(node.encode()).digest()[:8]) | 1
+
+
+def _is_multipath(device: Path) -> bool:
+    return blockdev.attribute(device, "dm/uuid").startswith("mpath-")
+
+
+def _disks_with_hidden_cache(device: Path) -> list[str]:
+    """Return the underlying write-back disks if the stacked device assumes write-through."""
+    disks = blockdev.disks_below(device) if blockdev.write_cache(device) == "write through" else ()
+    return [disk.name for disk in disks if blockdev.write_cache(disk) == "write back"]
+
+
+class Lun:
+    """A disk or one of its paths. Commands return False on a reservation conflict, and raise
+    `ReservationError` on any other failure."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+
+    @property
+    def instance_id(self) -> str:
+        """An ID of the device that, unlike its device number, is not reused after its removal."""
+        device = blockdev.sysfs_dir(self.path)
+        return f"{device.name}-{blockdev.attribute(device, 'diskseq')}" if device else ""
+
+    @property
+    def can_abort(self) -> bool:
+        """Whether aborts are safe. Linux's SCSI target can deadlock on a dead host's commands."""
+        device = blockdev.sysfs_dir(self.path)
+        disks = blockdev.disks_below(device) if device else []
+        return all(blockdev.attribute(disk, "device/vendor") != LIO_VENDOR for disk in disks)
+
+    def paths(self) -> list["Lun"]:
+        """Return the paths that are up, or all paths if none is up. NVMe counts as one path."""
+        device = blockdev.sysfs_dir(self.path)
+        if device is None:
+            return [self]
+        disks = blockdev.disks_below(device)
+        if not self._is_whole_disk(device, disks):
+            raise ReservationError(
+                f"{self.path}: a partition or logical volume cannot be reserved; use whole disks"
+            )
+        up = [one for one in disks if blockdev.attribute(one, "device/state") in ("running", "")]
+        return [self] if disks == [device] else [Lun(f"/dev/{one.name}") for one in up or disks]
+
+    def _is_whole_disk(self, device: Path, disks: list[Path]) -> bool:
+        """Return whether this is a whole disk. A failed rescan can resize one multipath path."""
+        if disks == [device]:
+            return True
+        if _is_multipath(device):
+            return not any(device.glob("slaves/*/partition"))
+        size = blockdev.attribute(device, "size")
+        same_size = all(blockdev.attribute(disk, "size") == size for disk in disks)
+        return same_size and (len(disks) == 1 or bool(blockdev.wwid(self.path)))
+
+    @property
+    def _is_nvme(self) -> bool:
+        device = blockdev.sysfs_dir(self.path)
+        return device is not None and device.name.startswith("nvme")
+
+    def status(self) -> ReservationStatus:
+        with self._open() as fd:
+            return (nvme_status if self._is_nvme else scsi_status)(fd)
+
+    def register(self, old_key: int, key: int) -> bool:
+        return self._command(IOC_PR_REGISTER, TWO_KEY_ARGUMENT.pack(old_key, key, 0, 0))
+
+    def reserve(self, key: int) -> bool:
+        """Reserve the device. This also succeeds if it is reserved and `key` is registered."""
+        return self._command(
+            IOC_PR_RESERVE, ONE_KEY_ARGUMENT.pack(key, EXCLUSIVE_ACCESS_ALL_REGS, 0)
+        )
+
+    def preempt(self, key: int, victim: int, *, abort: bool = True) -> bool:
+        """Remove the key `victim`. Return False if `key` or `victim` is not registered.
+
+        `abort` also aborts the commands that the device has already accepted from the victim.
+        """
+        argument = TWO_KEY_ARGUMENT.pack(key, victim, EXCLUSIVE_ACCESS_ALL_REGS, 0)
+        return self._command(IOC_PR_PREEMPT_ABORT if abort else IOC_PR_PREEMPT, argument)
+
+    def clear(self, key: int) -> bool:
+        return self._command(IOC_PR_CLEAR, ONE_KEY_ARGUMENT.pack(key, 0, 0))
+
+    def check_support(self) -> None:
+        """Raise `ReservationError` unless the device supports the required reservation type.
+
+        The test changes nothing, because it uses an unregistered key, which can only conflict.
+        """
+        unused = key_of(NodeId("probe"))
+        path = self.paths()[0]
+        path.register(unused, unused)
+        path.status()
+        with path._open() as fd:
+            if (nvme_lacks_all_registrants if path._is_nvme else scsi_lacks_all_registrants)(fd):
+                raise ReservationError(
+                    f"{self.path}: it lacks the reservation type Exclusive Access, All "
+                    "Registrants; use a fence agent or a watchdog"
+                )
+
+    def is_locked_out(self) -> bool:
+        """Return whether a reservation prevents this host from reading the device."""
+        with self._open(os.O_DIRECT) as fd, mmap.mmap(-1, 4096) as block:
+            try:
+                os.preadv(fd, [block], 0)
+            except OSError as error:
+                if error.errno == errno.EBADE:
+                    return True
+                raise
+        return False
+
+    def reread_cache_mode(self) -> None:
+        """Rescan the disks that appear to have no write cache.
+
+        A reservation also blocks MODE SENSE. A host that attached a disk while it was locked out
+        has assumed that the disk has no write cache, and would never flush that cache.
+        """
+        device = blockdev.sysfs_dir(self.path)
+        if device is None:
+            return
+        for disk in blockdev.disks_below(device):
+            if blockdev.attribute(disk, "queue/write_cache") != "write back":
+                try:
+                    for rescan in disk.glob("device/rescan"):
+                        rescan.write_text("1")
+                except OSError as error:
+                    raise ReservationError(f"{self.path}: rescan: {error.strerror}") from None
+
+    def update_map_cache_mode(self) -> None:
+        """Reload a multipath map that still has an outdated cache mode from its last table load."""
+        device = blockdev.sysfs_dir(self.path)
+        if device is None or not _disks_with_hidden_cache(device):
+            return
+        if _is_multipath(device):
+            program = shutil.which("multipathd") or "/sbin/multipathd"
+            command = [program, "reload", "map", blockdev.attribute(device, "dm/name")]
+            with suppress(OSError, subprocess.SubprocessError):
+                subprocess.run(command, capture_output=True, timeout=_RELOAD_S, check=False)
+        if disks := _disks_with_hidden_cache(device):
+            raise ReservationError(
+                f"{self.path} would not flush the write cache of {', '.join(disks)}; reload its "
+                "table (multipath -r), or set every path to write through (WRITE-CACHES.md)"
+            )
+
+    def _command(self, request: int, argument: bytes) -> bool:
+        with self._open() as fd:
+            for _ in range(ATTEMPTS):
+                status: int = fcntl.ioctl(fd, request, bytearray(argument))
+                if status == 0 or status & 0xFF in CONFLICT_STATUSES:
+                    return status == 0
+        raise ReservationError(f"{self.path}: status {status:#x}: unreachable, or {UNSUPPORTED}")
+
+    @contextmanager
+    def _open(self, flags: int = 0) -> Iterator[int]:
+        try:
+            fd = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | flags)
+            try:
+                yield fd
+            finally:
+                os.close(fd)
+        except OSError as error:
+            unsupported = error.errno in (errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
+            why = UNSUPPORTED if unsupported else error.strerror
+            raise ReservationError(f"{self.path}: {why}") from None

@@ -1,0 +1,114 @@
+"""`--continue-without`: the checks before a node continues without its only peer's vote."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
+from mdcluster.control.verbs import ContinueWithoutArgs
+from mdcluster.core.events import PeerWaived
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import CLUSTER_KEY, DeviceId, NodeId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.quorum.waiver import sole_peer
+from mdcluster.core.view import NodeView
+from mdcluster.errors import MdclusterError
+from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.members.ownership import adopted_reason
+from mdcluster.members.survivor import has_newer_commit, write_survivor_mark
+from mdcluster.requests.errors import RequestError
+from mdcluster.requests.names import find_nodes
+from mdcluster.status.views import names_of
+from mdcluster.workers import Workers
+
+DEADLINE_MS: Final = 10_000
+
+
+class ContinueWithoutRequest:
+    """One `--continue-without` request. Its methods raise RequestError to refuse it."""
+
+    def __init__(self, view: NodeView, registry: DeviceRegistry, args: ContinueWithoutArgs) -> None:
+        self._view = view
+        self._registry = registry
+        self._force = args.force
+        self._workers = Workers()
+        self._entries = {entry.key: entry for entry in view.entries}
+        self.peer = _dead_peer(view, args.node)
+        self._name = names_of(view)[self.peer]
+        states = (entry.state for entry in view.entries)
+        arrays = (s for s in states if isinstance(s, ArrayState) and not s.released)
+        self._in_sync = {member.device: s.name for s in arrays for member in s.in_sync}
+
+    async def plan(self) -> DryRunData:
+        await self._check(await self._find())
+        steps = ("marks the members", f"becomes the writer and declares {self._name} fenced")
+        risk = f"data may be corrupted if {self._name} can still write"
+        nodes = (NodePlan(self._view.name, steps),)
+        return DryRunData(
+            self._view.name, (ChangePlan("ContinueWithout", nodes, afterwards=(risk,)),)
+        )
+
+    async def waive_peer(self) -> PeerWaived:
+        view, paths = self._view, await self._find()
+        await self._check(paths)
+        cluster = self._entries[CLUSTER_KEY]
+        for path, device in paths.items():
+            if device in self._in_sync:
+                write = partial(write_survivor_mark, path, cluster, view.me.node, view.term + 1)
+                await self._run(device, path, write)
+        await self._check(paths)  # Check again, in case the peer is running the same command.
+        return PeerWaived(self.peer, view.term)
+
+    async def _find(self) -> dict[str, DeviceId]:
+        """Return this cluster's visible members by path, including members of unknown arrays."""
+        looks = await self._registry.scan()
+        for seen in looks:
+            if seen.other_cluster and seen.device in self._in_sync and not self._force:
+                why = adopted_reason(seen.path, seen.other_cluster)
+                hint = "use that cluster; --force continues with the other arrays only"
+                raise RequestError(Reason(Code.NEEDS_FORCE, why.cause, hint))
+        paths = {
+            seen.path: seen.device
+            for seen in looks
+            if seen.device and seen.header
+            if str(seen.header.cluster_uuid) == self._view.cluster.uuid
+        }
+        for device in self._in_sync.keys() - paths.values():
+            self._refuse_unverified(device, f"member {device} was not found")
+        return paths
+
+    async def _check(self, paths: dict[str, DeviceId]) -> None:
+        for path, device in paths.items():
+            read = partial(has_newer_commit, path, self._entries, self._view.me.node)
+            if await self._run(device, path, read):
+                cause = f"this node is out of date: {path} shows that {self._name} went on alone"
+                raise RequestError(Reason(Code.CONFLICT, cause, f"start {self._name}"))
+
+    async def _run(self, device: DeviceId, path: str, call: Callable[[], bool | None]) -> bool:
+        try:
+            return bool(await self._workers.run(path, DEADLINE_MS, call))
+        except MdclusterError as error:
+            self._refuse_unverified(device, str(error))
+            return False
+
+    def _refuse_unverified(self, device: DeviceId, why: str) -> None:
+        if device in self._in_sync and not self._force:
+            cause = f"cannot verify that this node is up to date on {self._in_sync[device]}: {why}"
+            hint = f"use --force only if {self._name} has not run alone since both were up"
+            raise RequestError(Reason(Code.NEEDS_FORCE, cause, hint))
+
+
+def _dead_peer(view: NodeView, name: str) -> NodeId:
+    named, peer = find_nodes(names_of(view), name), sole_peer(view.cluster, view.me.node)
+    if peer is None:
+        cause = "--continue-without is for one of exactly two voters without a witness"
+        raise RequestError(Reason(Code.INVALID, cause, "see mdcadm --why"))
+    if peer not in named:
+        hint = f"that is {names_of(view)[peer]}"
+        raise RequestError(Reason(Code.INVALID, f"{name} is not the other voter", hint))
+    if peer in view.up:
+        raise RequestError(Reason(Code.CONFLICT, f"{name} is connected", "power it off first"))
+    if view.writer is not None and view.waived != peer:
+        cause = "the writer's lease has not expired yet"
+        raise RequestError(Reason(Code.BUSY, cause, "try again in a few seconds"))
+    return peer

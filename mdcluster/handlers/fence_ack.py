@@ -1,0 +1,70 @@
+"""`mdcadm --fence-ack`, which succeeds only once the writer has dropped the node."""
+
+import asyncio
+import time
+from collections.abc import Callable
+
+from mdcluster.core.events import FenceAcked
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.view import NodeView
+from mdcluster.requests.errors import RequestError
+from mdcluster.requests.names import find_nodes
+from mdcluster.status import views
+
+DEADLINE_S = 20.0
+REPEAT_S = 0.1
+
+
+async def confirm_fencing(
+    node_name: str, get_view: Callable[[], NodeView], feed: Callable[[FenceAcked], None]
+) -> str:
+    """Confirm repeatedly, since the writer ignores this until it marks the node for fencing."""
+    view = get_view()
+    nodes, name = nodes_to_confirm(node_name, view)
+    known, end_s = _listed_incarnations(view, nodes), time.monotonic() + DEADLINE_S
+    awaited = known & view.silent or known  # Do not wait for an incarnation that is answering.
+    listed = known
+    while True:
+        # The administrator's confirmation does not cover an incarnation that appeared later.
+        for node in nodes if listed <= known else ():
+            feed(FenceAcked(node))
+        if not awaited:
+            return f"{name} runs no array, so it needs no fencing"
+        await asyncio.sleep(REPEAT_S)
+        if not awaited & (listed := _listed_incarnations(get_view(), nodes)):
+            return f"{name} is declared fenced"
+        if time.monotonic() > end_s:
+            cause = f"{name} has not been dropped: the writer still hears it, or cannot commit"
+            raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, "see mdcadm --why"))
+
+
+def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]:
+    """Return all nodes seen under this name, since a host may have been replaced, and the name."""
+    names = views.names_of(view)
+    found = find_nodes(names, node_name)
+    nodes, name = [node for node in found if node != view.me.node], names[found[0]]
+    if not nodes:
+        raise RequestError("a node cannot declare itself fenced; run --fence-ack on another node")
+    # Only the writer knows whether it waits for an earlier incarnation of a node that answers.
+    awaited = any(w.cause is WaitCause.FENCING and name in w.blocked_by for w in view.waiting)
+    answers = any(node in view.up and node not in view.suspects for node in nodes)
+    # A follower can judge too, because the writer reports every awaited node as a suspect.
+    if (view.role == views.WRITER or view.writer is not None) and answers and not awaited:
+        drill = mdcadm("--fence-drill", name, risky=True)
+        hint = Hint("stop it first; to have the cluster fence it as a test, run ", drill)
+        raise RequestError(Reason(Code.CONFLICT, f"{name} is alive and responding", hint))
+    if view.writer is None and view.role != views.WRITER:
+        raise RequestError(
+            Reason(Code.NO_WRITER, "there is no writer to accept --fence-ack; see --why")
+        )
+    return nodes, name
+
+
+def _listed_incarnations(view: NodeView, nodes: list[NodeId]) -> set[Incarnation]:
+    """Return the incarnations of these nodes that may still write to a member."""
+    return {
+        incarnation for incarnation in views.listed_incarnations(view) if incarnation.node in nodes
+    }

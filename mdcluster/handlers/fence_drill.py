@@ -1,0 +1,109 @@
+"""`mdcadm --fence-drill`: a node stops answering on request, and the cluster must fence it.
+
+The node only drops the core's messages, as a broken network would. So the drill takes the same
+path as a real failure, and needs no rule of its own.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+
+from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
+from mdcluster.core.model.cures import NODE, Hint, run_first
+from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.view import NodeView
+from mdcluster.errors import MdclusterError
+from mdcluster.requests.errors import RequestError
+from mdcluster.runtime import observe
+from mdcluster.runtime.remote import RemoteCalls
+from mdcluster.status import views
+
+CALL_TIMEOUT_S = 5.0
+POLL_S = 0.2
+SILENCE_MAX_S = 3600
+
+
+class FenceDrill:
+    """Both sides of a fence drill. `limit_ms` returns the time allowed for fencing, or None if no
+    fencing is configured. `fall_silent` drops the core's messages for a number of seconds."""
+
+    def __init__(
+        self,
+        remote: RemoteCalls,
+        view: Callable[[], NodeView],
+        limit_ms: Callable[[], int | None],
+        fall_silent: Callable[[float], None],
+    ) -> None:
+        self._remote = remote
+        self._view = view
+        self._limit_ms = limit_ms
+        self._fall_silent = fall_silent
+        remote.methods["fall_silent"] = self._on_request
+
+    async def _on_request(self, caller: NodeId, seconds: str) -> None:
+        view = self._view()
+        if view.cluster.voter(caller) is None:
+            raise MdclusterError("only a voter may start a drill")
+        if view.role == views.WRITER:  # With a witness, a silent writer would fence the others.
+            raise MdclusterError(Hint("it is the writer; ", run_first("--transfer", NODE)))
+        observe.notify("drill_started", {"by": views.names_of(view)[caller]})
+        self._fall_silent(min(int(seconds), SILENCE_MAX_S))
+
+    def plan(self, node: NodeId) -> DryRunData:
+        name, limit_s = views.names_of(view := self._view())[node], self._check(view, node)
+        steps = (NodePlan(name, ("stops answering, and its I/O waits",)),)
+        end = f"{name} is fenced, and may lose its power; if not, it resumes after {limit_s} s"
+        return DryRunData(
+            view.name, (ChangePlan("FenceDrill", steps, afterwards=(end,)),), risks=(end,)
+        )
+
+    async def run(self, node: NodeId, progress: Callable[[str], None]) -> str:
+        name, limit_s = views.names_of(view := self._view())[node], self._check(view, node)
+        incarnations, began_s, reason = _incarnations(view, node), time.monotonic(), ""
+        try:
+            await self._remote.call(node, "fall_silent", str(limit_s), CALL_TIMEOUT_S)
+        except MdclusterError as error:
+            raise RequestError(f"{name} did not begin the drill: {error}") from None
+        progress(f"{name} has fallen silent; fencing has {limit_s} s to stop it")
+        while incarnations & _incarnations(view := self._view(), node):
+            waits = (
+                w.text
+                for w in view.waiting
+                if w.cause is WaitCause.FENCING and name in w.blocked_by
+            )
+            reason = next(waits, reason)
+            if time.monotonic() - began_s > limit_s:
+                cause = f"{name} was not fenced within {limit_s} s{': ' * bool(reason)}{reason}"
+                raise RequestError(Reason(Code.PREPARE_FAILED, cause, "run mdcadm --doctor"))
+            await asyncio.sleep(POLL_S)
+        return f"{name} was fenced after {time.monotonic() - began_s:.0f} s"
+
+    def _check(self, view: NodeView, node: NodeId) -> int:
+        """Return the drill's time limit in seconds. Raise RequestError if the drill cannot run."""
+        name, quorum, limit_ms = views.names_of(view)[node], views.quorum_of(view), self._limit_ms()
+        voters = {voter.node for voter in view.cluster.voters}
+        if node == view.me.node or view.me.node not in voters:
+            cause, cure = "this node cannot watch the drill", "run it on another voter"
+        elif limit_ms is None:
+            cause, cure = "no fencing is configured", "run mdcadm --doctor"
+        elif node not in voters or not _incarnations(view, node):
+            cause, cure = f"{name} writes to no array, so it is never fenced", "start one there"
+        elif (voters & view.suspects) or not voters - {None, view.me.node} <= view.up:
+            cause, cure = "a voter does not answer", "see mdcadm --cluster"
+        elif quorum.alive <= quorum.needed:
+            cause, cure = f"there would be no quorum without {name}", "add a witness or a node"
+        else:
+            return -(-limit_ms // 1000)
+        raise RequestError(Reason(Code.CONFLICT, cause, cure))
+
+
+def _incarnations(view: NodeView, node: NodeId) -> set[Incarnation]:
+    states = views.states_of(view)
+    listed = (
+        incarnation
+        for s in states
+        for incarnation in (*s.running, *(x for x, _ in s.deferred_fences))
+    )
+    return {incarnation for incarnation in listed if incarnation.node == node}

@@ -1,0 +1,90 @@
+"""Monitoring of the forked members that this node can see, for `status`, `detail` and `why`."""
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from typing import Final
+
+from mdcluster.control.arrays import ArrayDetail, WaitInfo
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cures import Hint
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules.forks import is_forked
+from mdcluster.errors import MdclusterError
+from mdcluster.members.forks import ForkDetector, ForkedMember, fork_reason, how_to_resolve
+
+log = logging.getLogger(__name__)
+
+TICK_S: Final = 1
+RESCAN_MAX_S: Final = 60
+
+
+class ForkMonitor:
+    """Reports forks. Safety does not depend on it: the checks for forks read the device again."""
+
+    def __init__(self, detector: ForkDetector) -> None:
+        self._forks = detector
+        self._found: tuple[ForkedMember, ...] = ()
+
+    async def run(self) -> None:
+        """Scan for forks at startup, and then with backoff while an array lacks a member."""
+        before, pause_s, left_s = None, TICK_S, 0
+        while True:
+            await asyncio.sleep(TICK_S)
+            doubts, left_s = self._members_to_check(), left_s - TICK_S
+            if doubts != before or (left_s <= 0 and (doubts or self._found)):
+                pause_s = TICK_S if doubts != before else min(2 * pause_s, RESCAN_MAX_S)
+                before, left_s = doubts, pause_s
+                await self.refresh()
+
+    def _states(self) -> list[ArrayState]:
+        states = (entry.state for entry in self._forks.entries().values())
+        return [state for state in states if isinstance(state, ArrayState)]
+
+    def _members_to_check(self) -> set[object]:
+        """Return the members of every array that is incomplete or fails to start."""
+        return {
+            (member.device, member.state)
+            for state in self._states()
+            if state.degraded
+            or state.writable != state.members
+            or state.active > bool(state.running)
+            for member in state.members
+        }
+
+    async def refresh(self) -> None:
+        """Scan for forked members. A device that cannot be read keeps its previous result."""
+        states = self._states()
+        known, found = {one.scan.path: one for one in self._found}, []
+        for seen in await self._forks.scan(states) if states else ():
+            last = known.get(seen.path)
+            try:
+                one = last if seen.problem else await self._forks.check(seen)
+            except MdclusterError:
+                one = last
+            if one is not None and last is None:
+                log.error("%s", fork_reason(seen.path, one.commit.state.name))
+            found += [one] if one is not None else []
+        self._found = tuple(found)
+
+    def _forked_by_array(self) -> dict[str, list[ForkedMember]]:
+        """Return the forked members by array UUID, except forks resolved since the last scan."""
+        entries, halves = self._forks.entries(), dict[str, list[ForkedMember]]()
+        for one in self._found:
+            if (current := entries.get(one.commit.key)) and is_forked(one.commit, current):
+                halves.setdefault(current.key, []).append(one)
+        return halves
+
+    def waiting(self) -> Iterator[WaitInfo]:
+        for array, members in self._forked_by_array().items():
+            name = self._forks.entries()[array].state.name
+            paths = ", ".join(sorted(one.scan.path for one in members))
+            text = f"is forked: the other half, on {paths}, may hold writes that the array lacks"
+            by = tuple(sorted(one.device for one in members))
+            yield WaitInfo(
+                name, text, 0, WaitCause.FORK.value, by, Hint("you ", how_to_resolve(name))
+            )
+
+    def with_forks(self, detail: ArrayDetail) -> ArrayDetail:
+        members = self._forked_by_array().get(detail.uuid, ())
+        return detail._replace(forked=tuple(sorted(one.scan.path for one in members)))

@@ -1,0 +1,73 @@
+"""Collection of health measurements from the periodic member reads and from the driver."""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Final
+
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.md.activity import SampledDriver
+from mdcluster.md.driver import DriverError, MdDriver
+from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.status.measurements import ArrayMeasurements, HeaderRead
+from mdcluster.write_gate import boottime_ms
+
+RESCAN_MIN_S: Final = 1.0
+RESCAN_MAX_S: Final = 30.0
+
+
+class HealthSampler:
+    """The latest health measurements of every array. Use it only from the event loop."""
+
+    def __init__(
+        self,
+        driver: MdDriver,
+        registry: DeviceRegistry,
+        state_of: Callable[[ArrayId], ArrayState | None],
+    ) -> None:
+        self._sampled_driver = driver if isinstance(driver, SampledDriver) else None
+        self._registry = registry
+        self._state_of = state_of
+        self._arrays: dict[ArrayId, ArrayMeasurements] = {}
+        # Only the arrays with problems, so that a health check need not visit every array.
+        self._with_problems: dict[ArrayId, ArrayMeasurements] = {}
+        self._member_missing = asyncio.Event()
+
+    def record_poll(self, array: ArrayId, probes: Mapping[DeviceId, HeaderRead]) -> None:
+        if (state := self._state_of(array)) is None:
+            return
+        activity = None
+        with suppress(DriverError):  # The array does not run on this node.
+            activity = self._sampled_driver.activity(array) if self._sampled_driver else None
+        one = self._arrays[array] = self._arrays.get(array) or ArrayMeasurements()
+        one.sample(state, probes, activity, boottime_ms())
+        self._with_problems.pop(array, None)
+        if one.has_waits:
+            self._with_problems[array] = one
+        if one.has_unreadable_members:
+            self._member_missing.set()
+
+    def keep_only(self, arrays: Collection[ArrayId]) -> None:
+        for array in self._arrays.keys() - arrays:
+            del self._arrays[array]
+            self._with_problems.pop(array, None)
+
+    def arrays_with_errors(self) -> list[ArrayId]:
+        return [array for array, one in self._with_problems.items() if one.has_errors]
+
+    def waiting(self, states: Iterable[ArrayState], node: str) -> Iterator[WaitInfo]:
+        for state in states if self._with_problems else ():
+            if one := self._with_problems.get(state.uuid):
+                yield from one.waits(state, node, self._registry.reappeared)
+
+    async def rescan(self) -> None:
+        """Rescan devices while a member is unreadable, since its path may have changed."""
+        while await self._member_missing.wait():
+            pause_s = RESCAN_MIN_S
+            while any(one.has_unreadable_members for one in self._with_problems.values()):
+                await self._registry.refresh()
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, RESCAN_MAX_S)
+            self._member_missing.clear()

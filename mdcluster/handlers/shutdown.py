@@ -1,0 +1,94 @@
+"""`mdcadm --shutdown`, which stops every daemon, but only if no node has an array open."""
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.view import NodeView
+from mdcluster.md.driver import DriverError, MdDriver
+from mdcluster.requests.errors import RequestError
+from mdcluster.runtime.wait_exchange import ShutdownRequest, WaitExchange
+from mdcluster.status import views
+
+DEADLINE_S = 10.0
+
+
+class Shutdown:
+    def __init__(
+        self,
+        exchange: WaitExchange,
+        view: Callable[[], NodeView],
+        driver: MdDriver,
+        stop: Callable[[], None],
+    ) -> None:
+        self._inquiry = exchange
+        self._view = view
+        self._driver = driver
+        self.stop_here = stop
+        exchange.on_shutdown = self._answer
+
+    async def _answer(self, sender: str, request: ShutdownRequest) -> tuple[WaitInfo, ...]:
+        if not any(voter.node == sender for voter in self._view().cluster.voters):
+            return (WaitInfo(self._view().name, "only a voter may shut it down"),)
+        if not request.confirmed:
+            return await self._obstacles()
+        self.stop_here()
+        return ()
+
+    async def _obstacles(self) -> tuple[WaitInfo, ...]:
+        view, found = self._view(), []
+        names = {state.uuid: state.name for state in views.states_of(view)}
+        for array in self._driver.arrays():
+            with suppress(DriverError):  # The array has just stopped.
+                if why := await self._driver.why_in_use(array):
+                    found.append(WaitInfo(view.name, f"{names.get(array, array)}: {why}"))
+        return tuple(found)
+
+    async def plan(self) -> DryRunData:
+        """Return the shutdown plan. Raise RequestError if any node prevents the shutdown."""
+        view = self._view()
+        if view.cluster.level < ShutdownRequest.SINCE:
+            cause = f"--shutdown needs feature level {ShutdownRequest.SINCE}"
+            raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, "stop each daemon by itself"))
+        found = [*await self._obstacles(), *await self._ask_peers(confirmed=False)]
+        if found:
+            cause = "; ".join(f"{wait.subject}: {wait.reason}" for wait in found[:8])
+            raise RequestError(Reason(Code.PREPARE_FAILED, f"cannot shut down: {cause}"))
+        _refuse_unreachable_nodes(view := self._view())
+        names = sorted(views.names_of(view)[node] for node in views.alive(view))
+        nodes = tuple(NodePlan(name, ("stops its arrays, then its daemon",)) for name in names)
+        absent = [x.name for x in view.cluster.voters if x.node not in views.alive(view)]
+        risks = tuple(f"{name} runs no array, and cannot be reached" for name in absent)
+        return DryRunData(view.name, (ChangePlan("Shutdown", nodes),), risks=risks)
+
+    async def stop_peers(self) -> None:
+        """Stop the peers. Stop this node right afterwards: its watchdog needs a quorum."""
+        if found := await self._ask_peers(confirmed=True):
+            names = ", ".join(wait.subject for wait in found)
+            cause = f"the shutdown was not confirmed by {names}"
+            raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, "stop mdclusterd there"))
+
+    async def _ask_peers(self, *, confirmed: bool) -> list[WaitInfo]:
+        view = self._view()
+        names, deadline_s = views.names_of(view), DEADLINE_S / (10 if confirmed else 1)
+        answers = await self._inquiry.ask_shutdown(view.up, confirmed, deadline_s)
+        silent = {node: [WaitInfo(names[node], "it does not answer")] for node in view.up}
+        return [wait for waits in (silent | answers).values() for wait in waits]
+
+
+def _refuse_unreachable_nodes(view: NodeView) -> None:
+    names = views.names_of(view)
+    incarnations = (incarnation for state in views.states_of(view) for incarnation in state.running)
+    if silent := sorted(
+        {names.get(x.node, x.node) for x in incarnations if x.node not in views.alive(view)}
+    ):
+        cause = f"cannot shut down: {', '.join(silent)} may have arrays open, and does not answer"
+        hint = Hint(
+            "wait until it answers or is fenced, or stop each daemon by itself; only if its host "
+            "is powered off: ",
+            mdcadm("--fence-ack", silent[0], risky=True),
+        )
+        raise RequestError(Reason(Code.PREPARE_FAILED, cause, hint))

@@ -1,0 +1,42 @@
+"""The extension of the driver interface for error gates (docs/adr/0026-error-gates.md)."""
+
+from collections.abc import Callable, Iterable
+from typing import Final, Protocol, runtime_checkable
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ArrayId, DeviceId
+
+ERROR_GATES_LEVEL: Final = 5
+"""Below this feature level a node may still be downgraded to a release without error gates."""
+
+
+@runtime_checkable
+class ErrorGateDriver(Protocol):
+    """A driver whose members have error gates.
+
+    Any `MdDriver` call may be stuck on I/O that a gate has queued, so these calls run concurrently.
+    """
+
+    def postpone_gates(self, until: Callable[[], bool]) -> None:
+        """Attach members without error gates until `until`, called from any thread, is true."""
+
+    def committed(self, state: ArrayState) -> None:
+        """Stop new I/O to the members that `state` drops, before it is applied. Never block.
+
+        Other nodes rely on this as soon as this node reports that it is applying the state.
+        """
+
+    async def release_gates(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
+        """Let the error gates of these failed members return errors, ahead of `unblock`."""
+
+    async def add_gates(self, array: ArrayId) -> None:
+        """Add error gates to the members that lack one, if the array allows that now.
+
+        Unlike the other calls, this call waits behind the array's operations in progress.
+        """
+
+    def unreachable(self) -> list[tuple[ArrayId, DeviceId]]:
+        """Return the members whose I/O is failing on this host."""
+
+    def ungated(self) -> list[tuple[ArrayId, DeviceId]]:
+        """Return the members that were attached without an error gate and still have none."""

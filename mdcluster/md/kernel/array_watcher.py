@@ -1,0 +1,312 @@
+"""Watching one kernel array for member failures and blocked writes.
+
+The sentinel's thread reads the array's sysfs files when they may have changed. The responses can
+block for a long time, so each of these jobs has its own thread while it has work:
+
+* The watcher reads each member's `state`, `unacknowledged_bad_blocks` and `errors`, checks that the
+  device exists, and reports each failure once.
+* The responder ends a write-pending state that md entered by itself, at the first write or after a
+  sync. The array must be activated, and two samples `SAMPLE_GAP_S` apart must show no failure,
+  retry or write in flight. Another thread may be waiting for this while it holds md's lock.
+* The refreezer freezes an array that another program has unfrozen. It may wait for a failed write,
+  which only the watcher can report.
+"""
+
+import contextlib
+import os
+import re
+import threading
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from mdcluster.core.model.changes import FailureKind
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.ranges import Ranges
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.device.array_device import SAMPLE_GAP_S
+from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
+from mdcluster.md.kernel.error_gates.state import GatePhase
+from mdcluster.md.kernel.linux.sysfs import READ_BYTES_MAX
+from mdcluster.md.kernel.parts.read_errors import failed_reads, kernel_log
+from mdcluster.md.kernel.poll_thread import POLL_MS, PollThread, Subscribe
+
+RETRY_MS: Final = 1
+"""The first delay between attempts to end write-pending, which md signals only once. It doubles."""
+_HEALTHY_PATTERNS: Final = {
+    "state": re.compile(rb"(?!.*(faulty|blocked|write_error))"),
+    "unacknowledged_bad_blocks": re.compile(rb"\s*$"),
+    "errors": re.compile(rb"0\s*$"),
+}
+"""The patterns that a healthy member's sysfs files match."""
+
+FailureCallback = Callable[[DeviceId, str, FailureKind], None]
+"""The callback for a member failure. It is called again if the failure's `FailureKind` changes."""
+
+
+class ArrayWatcher:
+    """The jobs that watch one array, from `start` to `stop`."""
+
+    def __init__(
+        self,
+        array: KernelArray,
+        report: FailureCallback,
+        report_bad_sectors: Callable[[Ranges, DeviceId | None], None] = lambda *_: None,
+        thread: PollThread | None = None,
+    ) -> None:
+        self._array = array
+        self._report_bad_sectors = report_bad_sectors
+        self._last_bad_blocks: list[tuple[tuple[int, int], ...]] = []
+        self._report = report
+        self._reported: dict[DeviceId, tuple[FailureKind, int]] = {}
+        self._closing = threading.Event()
+        self._wrote = False
+        self._sentinel = thread or PollThread()
+        self._health_files = _HealthFiles(array)
+        self._watcher = _Job(f"watch {array.md.dir.name}", self._watch)
+        self._responder = _Job(f"answer {array.md.dir.name}", self._respond)
+        self._refreezer = _Job(f"refreeze {array.md.dir.name}", self._refreeze)
+
+    def start(self) -> None:
+        """Start watching. A second call only triggers a check."""
+        self._array.table.on_members_changed = self._array.table.on_failure_due = self.wake
+        self._sentinel.add(self)
+        if self._closing.is_set():
+            self._sentinel.remove(self)
+
+    def stop(self) -> None:
+        """Stop watching, without waiting for the jobs that are still running."""
+        self._closing.set()
+        self._sentinel.remove(self)
+
+    def wake(self) -> None:
+        """Trigger a check now, because the members have changed."""
+        self._sentinel.wake(self)
+
+    def check(self, subscribe: Subscribe) -> bool:
+        """Start the jobs that are due. Return whether to check again without a notification."""
+        array = self._array
+        members = array.table.members
+        troubled = (
+            self._health_files.may_have_failed(members, subscribe)
+            or any(member.held_at_gate for member in members.values())
+            or bool(self._reported or array.bad_blocks.unreadable)
+            or array.link.has_conflict
+        )
+        pending = unfrozen = False
+        with contextlib.suppress(OSError, DriverError):  # The array is being stopped.
+            pending, unfrozen = self._health_files.is_write_pending, array.freezer.was_unfrozen
+        if troubled:
+            self._watcher.run()
+        if pending and array.admission.activated:
+            self._responder.run()
+        if unfrozen:
+            self._refreezer.run()
+        # md sends no notification when it counts a read error of its own sync.
+        unannounced = array.freezer.syncing or not self._health_files.has_notifications
+        return troubled or pending or unfrozen or unannounced
+
+    def close(self) -> None:
+        self._health_files.close()
+
+    # --- failures ------------------------------------------------------------------------------
+
+    def _watch(self) -> None:
+        if not self._closing.is_set():
+            self.report_failures()
+            self._check_rewritten()
+            self._array.link.claim_if_free()
+
+    def _check_rewritten(self) -> None:
+        if not self._array.bad_blocks.unreadable:
+            return
+        with contextlib.suppress(DriverError):  # A member is being removed.
+            marks = [member.dir.bad_blocks for member in self._array.table.members.values()]
+            if marks != self._last_bad_blocks and (
+                rewritten := self._array.bad_blocks.rewritten_ranges()
+            ):
+                self._report_bad_sectors(rewritten, None)
+            self._last_bad_blocks = marks
+
+    def _refreeze(self) -> None:
+        with contextlib.suppress(DriverError):  # The next check tries again.
+            self._array.freezer.refreeze()
+
+    def report_failures(self) -> None:
+        """Report the member failures that are new since the last call."""
+        members = self._array.table.members
+        self._reported = {
+            device: told for device, told in self._reported.items() if device in members
+        }
+        for member in members.values():
+            count = member.unblock_count + (member.gate.report_count if member.gate else 0)
+            why, kind = self._why_failed(member)
+            told = (kind, count)
+            if not why:
+                self._reported.pop(member.device, None)
+            elif self._reported.get(member.device) != told:
+                self._reported[member.device] = told
+                if (
+                    kind is FailureKind.MISSED_WRITES and member.gate
+                ):  # The error gate rules out a path error.
+                    self._report_failed_reads(member)
+                self._report(member.device, why, kind)
+
+    def _report_failed_reads(self, member: AttachedMember) -> None:
+        """Report the sectors of the failed read, or the sync window if `failfast` logged none."""
+        window = self._array.bad_blocks.window
+        found = failed_reads(kernel_log(), self._array.md.dir.name, member.dir.name)
+        if not found and window and self._array.reads.uses_failfast:
+            found = (window,)
+        if found:
+            self._report_bad_sectors(found, member.device)
+
+    def _why_failed(self, member: AttachedMember) -> tuple[str, FailureKind]:
+        """Return the cause of a member's failure, or '' if it works or the failure is committed."""
+        changes = member.transition_count
+        if member.failed or member.in_transition:
+            return "", FailureKind.NONE
+        status, errors = status_of(member), _corrected_errors(member)
+        if (
+            errors or status.unacknowledged_errors
+        ) and self._array.bad_blocks.clear_sync_read_errors():
+            status, errors = status_of(member), _corrected_errors(member)
+        gone = member.is_gone and not self._array.md.read_only  # A spectator never fails a member.
+        if (
+            member.failed or member.transition_count != changes
+        ):  # The driver may have caused this status.
+            return "", FailureKind.NONE
+        if errors:
+            text = f"{errors} read error(s); the kernel has rewritten the blocks"
+            return text, FailureKind.REWRITTEN
+        if status.faulty:
+            return "the kernel has set it faulty", FailureKind.MISSED_WRITES
+        if member.gate and member.gate.state.reported:
+            text = f"its I/O has failed for {member.gate.state.policy.retry_ms / 1000:g} s"
+            return (
+                text,
+                FailureKind.UNREACHABLE if member.gate.state.policy.queue else FailureKind.NONE,
+            )
+        if status.blocked or status.unacknowledged_errors:
+            answers = member.gate is not None and member.phase is not GatePhase.FAILING
+            refused = answers and self._array.table.is_last_good(member)
+            return (
+                "a write failed and is blocked",
+                FailureKind.REFUSED if refused else FailureKind.NONE,
+            )
+        if gone:  # md would notice only at the next request, and a spare gets no requests.
+            return "the device is gone", FailureKind.NONE
+        return "", FailureKind.NONE
+
+    # --- write-pending -------------------------------------------------------------------------
+
+    def _respond(self) -> None:
+        retry_ms = RETRY_MS
+        with contextlib.suppress(OSError, DriverError):  # The next check tries again.
+            while self._array.admission.activated and self._array.md.dir.state == "write-pending":
+                self._end_write_pending()
+                if self._closing.wait(retry_ms / 1000):
+                    return
+                retry_ms = min(2 * retry_ms, POLL_MS)
+
+    def _end_write_pending(self) -> None:
+        """End write-pending if md is quiet. The first write skips the pause between the samples."""
+        if not self._is_quiet_for(SAMPLE_GAP_S if self._wrote else 0.0):
+            return
+        self._array.admission.end_write_pending()
+        self._wrote = True
+
+    def _is_quiet_for(self, gap_s: float) -> bool:
+        """Return whether two samples, `gap_s` apart, show no failure, retry or write in flight."""
+        for wait_s in (gap_s, 0.0):
+            if not self._array.table.is_quiet:
+                self._closing.wait(0.005)
+                return False
+            self._closing.wait(wait_s)
+        return True
+
+
+class _Job:
+    """A job that runs `work` in a thread, and repeats it if `run` was called meanwhile."""
+
+    def __init__(self, name: str, work: Callable[[], None]) -> None:
+        self._name, self._work = name, work
+        self._lock = threading.Lock()
+        self._requested = self._running = False
+
+    def run(self) -> None:
+        with self._lock:
+            self._requested = True
+            if not self._running:
+                self._running = True
+                threading.Thread(target=self._serve, name=self._name, daemon=True).start()
+
+    def _serve(self) -> None:
+        while True:
+            with self._lock:
+                self._running, self._requested = self._requested, False
+                if not self._running:
+                    return
+            self._work()
+
+
+class _HealthFiles:
+    """A cheap health test of one array, on sysfs files that stay open for md's notifications."""
+
+    def __init__(self, array: KernelArray) -> None:
+        self._array = array
+        self._members: Mapping[DeviceId, AttachedMember] | None = None
+        self._fds: list[int] = []
+        self._files: list[tuple[AttachedMember, int, re.Pattern[bytes]]] = []
+        self.has_notifications = False
+
+    def may_have_failed(
+        self, members: Mapping[DeviceId, AttachedMember], subscribe: Subscribe
+    ) -> bool:
+        """Return whether any member may have failed, other than those already marked as failed."""
+        try:
+            if members is not self._members:
+                self._open(members, subscribe)
+            for member, fd, well in self._files:
+                if not (member.failed or well.match(os.pread(fd, READ_BYTES_MAX, 0))):
+                    return True
+        except OSError:  # A member is being removed.
+            self.close()
+            return True
+        return not all(m.failed or os.access(_disk_of(m), os.F_OK) for m in members.values())
+
+    @property
+    def is_write_pending(self) -> bool:
+        if not self._fds:
+            return self._array.md.dir.state == "write-pending"
+        return os.pread(self._fds[0], READ_BYTES_MAX, 0).startswith(b"write-pending")
+
+    def _open(self, members: Mapping[DeviceId, AttachedMember], subscribe: Subscribe) -> None:
+        self.close()
+        for name in ("array_state", "sync_action"):
+            self._fds.append(os.open(self._array.md.dir.path / name, os.O_RDONLY | os.O_CLOEXEC))
+        for member in members.values():
+            for name, well in _HEALTHY_PATTERNS.items():
+                self._fds.append(os.open(member.dir.path / name, os.O_RDONLY | os.O_CLOEXEC))
+                self._files.append((member, self._fds[-1], well))
+        self.has_notifications = all(map(subscribe, self._fds))
+        self._members = members
+
+    def close(self) -> None:
+        for fd in self._fds:
+            os.close(fd)
+        self._members, self._fds, self._files = None, [], []
+
+
+def _disk_of(member: AttachedMember) -> str:
+    if member.gate:
+        return f"/sys/dev/block/{member.number[0]}:{member.number[1]}"
+    return os.fspath(member.dir.block)
+
+
+def _corrected_errors(member: AttachedMember) -> int:
+    """Return how many read errors md has fixed by rewriting (fix_read_error), or 0 if unknown."""
+    try:
+        return member.dir.errors
+    except DriverError:
+        return 0

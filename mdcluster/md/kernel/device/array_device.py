@@ -1,0 +1,209 @@
+"""The md device of a kernel array: its geometry, sysfs attributes and raid thread."""
+
+import errno
+import logging
+import os
+import re
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from itertools import takewhile
+from pathlib import Path
+from typing import Final
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.devnames import kernel_names
+from mdcluster.md.driver import ArrayBusyError, DriverError
+from mdcluster.md.kernel.linux.ioctl import MdDevice
+from mdcluster.md.kernel.linux.kthreads import KernelThreads
+from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir, SysfsError, block_name
+from mdcluster.md.raid import Geometry, geometry_of
+
+log = logging.getLogger(__name__)
+
+DEV: Final = Path("/dev")
+_THREADS: Final = KernelThreads()
+POLL_S: Final = 0.005
+SAMPLE_GAP_S: Final = 0.1
+"""The time between the two samples that must both show that no other member is failing."""
+MD_TIMEOUT_S: Final = 10.0
+DISK_TIMEOUT_S: Final = 300.0
+"""How long a disk may take to answer. SCSI commonly makes five retries of 30 s, plus bus resets."""
+UNRESPONSIVE_S: Final = 1.0
+_OPEN_S: Final = 0.5
+_PENDING: Final = "write-pending"
+WRITE_BLOCKING_STATES: Final = ("clean", _PENDING)
+"""The array states in which md blocks the next write until the driver writes "active". Suspending
+writes in these states would wait for that write (md.c, md_write_start and mddev_suspend)."""
+
+
+def kernel_version() -> tuple[int, int]:
+    major, minor = os.uname().release.split(".")[:2]
+    return int(major), int("".join(takewhile(str.isdecimal, minor)) or 0)
+
+
+TESTED_KERNELS: Final = ((6, 1), (6, 12), (7, 3))
+OLD_MD: Final = (6, 1)
+"""The only series known to lack md's changes of 6.7 to 6.9. Vendors backport them, so every other
+older kernel gets the work-arounds for both behaviours."""
+
+
+class ArrayDevice:
+    """An array's md device. `kernel_name` is given if it already runs, and `root` is sysfs."""
+
+    def __init__(
+        self, state: ArrayState, *, read_only: bool, kernel_name: str, root: Path, dev: Path
+    ) -> None:
+        self.visible_sectors = state.exposed_sectors
+        # This state follows md, which may lag behind the latest commit.
+        self.state = replace(state, size_sectors=state.used_sectors, old_size_sectors=None)
+        self.read_only = read_only  # md itself writes nothing, on a spectator or for a snapshot.
+        self.rejects_writes = (
+            state.readonly and not read_only
+        )  # The array is read-only for applications.
+        self.dir = ArrayDir(kernel_name or kernel_names(state.name)[0], root)
+        self.root, self.dev = root, dev
+        self.geometry: Geometry = geometry_of(self.state)
+        self.thread: Path | None = None  # the /proc directory of md's raid thread
+        self.opened: MdDevice | None = None
+        self._wants_open = False
+        self._opening = threading.Lock()
+
+    @property
+    def name(self) -> str:
+        return self.state.name
+
+    @property
+    def device_path(self) -> str:
+        return str(self.dev / self.dir.name)
+
+    @property
+    def holders(self) -> int:
+        """The number of block devices stacked on the array. Mounts and programs are not counted."""
+        try:
+            return len(os.listdir(self.dir.path.parent / "holders"))
+        except OSError:
+            return 0
+
+    @property
+    def suspended_sectors(self) -> tuple[int, int]:
+        """The range [lo, hi) in which writes wait. It is empty until the array runs."""
+        try:
+            lo, hi = self.dir.suspended_sectors
+        except SysfsError as error:
+            if error.errno != errno.ENOENT:
+                raise
+            return 0, 0
+        return (lo, hi) if lo < hi else (0, 0)
+
+    @property
+    def write_pending(self) -> bool:
+        return self.dir.state == _PENDING
+
+    @property
+    def thread_idle(self) -> bool:
+        """Whether the raid thread is asleep, which shows that md is retrying no failed request."""
+        if self.thread is None:
+            self.thread = self.find_thread()
+        try:
+            text = (self.thread / "stat").read_text() if self.thread else ""
+        except OSError:
+            self.thread = None
+            return False
+        state = re.search(r"\) (\S)", text)
+        return state is not None and state[1] in "SI"
+
+    def find_thread(self) -> Path | None:
+        """Return the /proc directory of the raid thread. md_register_thread gives it this name,
+        which /proc shows in full since Linux 5.17."""
+        return _THREADS.find(f"{self.dir.name}_raid{self.state.level}")
+
+    @property
+    def mismatched_sectors(self) -> int:
+        """The mismatches that the current check or repair has found. md counts whole requests."""
+        return int(self.dir.read("mismatch_cnt"))
+
+    @property
+    def is_old_md(self) -> bool:
+        return kernel_version() == OLD_MD
+
+    def wait_until(
+        self, condition: Callable[[], bool], problem: str, timeout_s: float = MD_TIMEOUT_S
+    ) -> None:
+        """Poll `condition`, and raise DriverError with the text `problem` after `timeout_s`."""
+        end_s = time.monotonic() + timeout_s
+        while not condition():
+            if time.monotonic() >= end_s:
+                raise DriverError(f"array {self.name}: {problem} within {timeout_s:g} s")
+            time.sleep(POLL_S)
+
+    def set_faulty(self, number: tuple[int, int]) -> None:
+        """Fail a member, if possible by the ioctl, which needs no md lock. A running array is not
+        opened for this: open(2) would wait behind a sync(2), which may wait for this member."""
+        try:
+            if (opened := self.opened) is not None:
+                opened.set_disk_faulty(number)
+            elif self._wants_open:
+                self.member_dir(number).write("state", "faulty")
+            else:
+                with MdDevice(self.device_path) as array:
+                    array.set_disk_faulty(number)
+        except (ArrayBusyError, SysfsError) as error:
+            if isinstance(error, SysfsError) and error.errno != errno.EBUSY:
+                raise
+            # Once a last member has failed, md returns EBUSY for the other members too.
+            if "faulty" not in self.member_dir(number).flags:
+                raise ArrayBusyError(str(error)) from None
+
+    def keep_open(self) -> None:
+        """Keep the device open, so that no other program can stop it or make it read-only
+        (do_md_stop, md_set_readonly). An open that waits for sync(2) finishes in the background."""
+
+        def open_device() -> None:
+            try:
+                device = MdDevice(self.device_path)
+            except DriverError as error:
+                log.warning("array %s: cannot protect it from being stopped: %s", self.name, error)
+                return
+            with self._opening:
+                if self._wants_open and self.opened is None:
+                    self.opened = device
+                    return
+            device.close()
+
+        self._wants_open = True
+        thread = threading.Thread(target=open_device, name="md open", daemon=True)
+        thread.start()
+        thread.join(_OPEN_S)
+
+    def close(self) -> None:
+        """Close the device. A close that waits for sync(2) finishes in the background."""
+        with self._opening:
+            opened, self.opened, self._wants_open = self.opened, None, False
+        if opened is not None:
+            thread = threading.Thread(target=opened.close, name="md close", daemon=True)
+            thread.start()
+            thread.join(_OPEN_S)
+
+    def member_dir(self, number: tuple[int, int]) -> MemberDir:
+        return self.dir.member(block_name(number, self.root).replace("/", "!"))
+
+
+def run_in_thread(step: Callable[[], None], poll: Callable[[], None]) -> None:
+    """Run `step` in a thread and poll `poll`. If `poll` raises, `step` keeps running."""
+    ended, problems = threading.Event(), list[DriverError]()
+
+    def work() -> None:
+        try:
+            step()
+        except DriverError as error:
+            problems.append(error)
+        finally:
+            ended.set()
+
+    threading.Thread(target=work, name="md step", daemon=True).start()
+    while not ended.wait(POLL_S):
+        poll()
+    if problems:
+        raise problems[0]

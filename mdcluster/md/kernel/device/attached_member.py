@@ -1,0 +1,132 @@
+"""A member that is attached to a kernel array, and its status."""
+
+import os
+from collections.abc import Container
+from dataclasses import dataclass, field
+
+from mdcluster.core.model.array import Member
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.md.driver import MemberStatus
+from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGate
+from mdcluster.md.kernel.error_gates.state import GatePhase
+from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
+
+
+@dataclass(eq=False, slots=True)
+class AttachedMember:
+    """The driver's record of a member that is attached to md."""
+
+    entry: Member
+    path: str
+    number: tuple[int, int]
+    dir: MemberDir
+    committed_in_sync: bool  # A commit lists the member as in sync. md may set `in_sync` earlier.
+    failed: bool = False  # The driver has stopped using the member.
+    in_transition: bool = False  # The driver is removing the member, or has briefly set it faulty.
+    transition_count: int = 0  # how often `in_transition` has been set
+    # These ranges have already been copied to this member from a failed mirror.
+    rescued_ranges: list[tuple[int, int]] = field(default_factory=list)
+    # With an error gate, `dir` describes the gate, while `path` and `number` describe the disk.
+    gate: ErrorGate | None = None
+    unblock_count: int = (
+        0  # Unblocks are counted because a last copy can fail again right after each.
+    )
+    blocked_as_proxy: bool = (
+        False  # The member is `blocked` only on behalf of another raid10 member.
+    )
+
+    @property
+    def disk(self) -> Disk:
+        return Disk(self.path, self.number)
+
+    @property
+    def md_number(self) -> tuple[int, int]:
+        """The major and minor number that md uses: the error gate's, or else the disk's."""
+        return self.gate.device.number if self.gate else self.number
+
+    @property
+    def is_gone(self) -> bool:
+        return self.gate.device.member_is_gone if self.gate else self.dir.is_gone
+
+    @property
+    def phase(self) -> GatePhase | None:
+        return self.gate.phase if self.gate else None
+
+    @property
+    def in_outage(self) -> bool:
+        return self.gate is not None and self.gate.state.in_outage
+
+    @property
+    def held_at_gate(self) -> bool:
+        """Whether the member's error gate holds I/O for a reported or committed failure."""
+        if self.gate is None:
+            return False
+        return self.gate.state.reported or (self.failed and self.phase is GatePhase.ISOLATED)
+
+    @property
+    def device(self) -> DeviceId:
+        return self.entry.device
+
+    @property
+    def has_outstanding_io(self) -> bool:
+        """Whether the member may have outstanding requests, in flight or queued for a lost path."""
+        place = self.dir
+        if any(place.in_flight):
+            return True
+        return place.has_no_path and place.slot >= 0 and "faulty" not in place.flags
+
+    def set_in_transition(self, on: bool) -> None:
+        """Mark a deliberate state change. Observers detect one by comparing `transition_count`."""
+        self.transition_count += on
+        self.in_transition = on
+
+    def set_flag(self, written_as: str, shown_as: str, *, on: bool) -> None:
+        """Set or clear a flag in md's `state` file. md accepts `written_as` and displays `shown_as`."""
+        if on != (shown_as in self.dir.flags):
+            self.dir.write("state", written_as if on else f"-{written_as}")
+
+
+def status_of(member: AttachedMember) -> MemberStatus:
+    """Read the member's status from sysfs. A member that has vanished counts as faulty."""
+    entry, place = member.entry, member.dir
+    try:
+        flags, errors = place.flags, len(place.unacknowledged_bad_blocks)
+        if not errors and "write_error" in flags and place.bad_blocks:
+            errors = 1  # md adds no entry for a failed write to a block that it lists already.
+    except SysfsError:
+        flags, errors = frozenset({"faulty"}), 0
+    faulty = ("faulty" in flags and not member.in_transition) or (
+        member.failed and bool(member.gate)
+    )
+    stands_in = member.blocked_as_proxy and not errors and "faulty" not in flags
+    return MemberStatus(
+        member.device,
+        entry.role,
+        in_sync=member.committed_in_sync and "in_sync" in flags and not faulty,
+        faulty=faulty,
+        blocked=("blocked" in flags and not stands_in) or member.held_at_gate,
+        unacknowledged_errors=0 if faulty else errors,
+    )
+
+
+def flush_disk(
+    path: str, number: tuple[int, int], only_errnos: Container[int | None] | None = None
+) -> str:
+    """Flush the disk's write cache, and return the reason for a failure, or ''.
+
+    If `only_errnos` is given, other error numbers are ignored. A write-through device gets no flush.
+    """
+    try:
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    except OSError:
+        return ""  # `ArrayWatcher` reports a device that has vanished.
+    try:
+        if os.fstat(fd).st_rdev == os.makedev(*number):  # The path may name another disk by now.
+            os.fsync(fd)
+    except OSError as error:
+        return (
+            f"flush: {error.strerror}" if only_errnos is None or error.errno in only_errnos else ""
+        )
+    finally:
+        os.close(fd)
+    return ""

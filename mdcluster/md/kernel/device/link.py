@@ -1,0 +1,67 @@
+"""The symbolic link /dev/md/NAME of a kernel array."""
+
+import logging
+import os
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+from mdcluster.md.kernel.device.array_device import ArrayDevice
+from mdcluster.md.kernel.linux.sysfs import SysfsError
+
+log = logging.getLogger(__name__)
+
+
+class NameLink:
+    """The link /dev/md/NAME. A local array that has this name keeps it, as fstab may use it."""
+
+    def __init__(self, md: ArrayDevice) -> None:
+        self._md = md
+        self._has_conflict = False
+        self._lock = threading.Lock()
+
+    def create(self) -> None:
+        """Create the link unless udev has done so. Warn if it points to another array."""
+        device = self._md.dev / self._md.dir.name
+        with self._lock:
+            if not self._make() and self._path.resolve() != device.resolve():
+                self._has_conflict = True
+                log.warning(
+                    "array %s: %s is the local array %s on this host; use %s",
+                    *(self._md.name, self._path, self._path.resolve(), device),
+                )
+
+    @property
+    def has_conflict(self) -> bool:
+        return self._has_conflict
+
+    def claim_if_free(self) -> None:
+        """Take over the link once the local array has stopped. Call this periodically, because udev
+        removes that array's link a little later, even if it points to this array by then."""
+        with self._lock, suppress(OSError, SysfsError):
+            if self._has_conflict and self._make():
+                self._md.dir.write("../uevent", "change")  # systemd learns the name from udev.
+
+    def remove(self) -> None:
+        with self._lock:
+            self._has_conflict = False
+            if self._path.is_symlink() and os.readlink(self._path) == self._target:
+                self._path.unlink(missing_ok=True)
+
+    @property
+    def _path(self) -> Path:
+        return self._md.dev / "md" / self._md.name
+
+    @property
+    def _target(self) -> str:
+        return f"../{self._md.dir.name}"
+
+    def _make(self) -> bool:
+        """Create the link. Return False if the name already leads to a device."""
+        if self._path.exists():
+            return False
+        self._path.parent.mkdir(exist_ok=True)
+        self._path.unlink(missing_ok=True)
+        with suppress(FileExistsError):
+            self._path.symlink_to(self._target)
+        return True

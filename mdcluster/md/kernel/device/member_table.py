@@ -1,0 +1,240 @@
+"""The member table of a kernel array, and queries about its members. It changes nothing in md."""
+
+import errno
+import time
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.md.driver import DriverError, MemberStatus
+from mdcluster.md.kernel.device.array_device import (
+    DISK_TIMEOUT_S,
+    MD_TIMEOUT_S,
+    POLL_S,
+    UNRESPONSIVE_S,
+    ArrayDevice,
+)
+from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
+from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGates
+from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
+from mdcluster.md.raid import Geometry
+
+_TRANSIENT_ERRNOS: Final = (errno.EBUSY, errno.EAGAIN)
+
+
+@dataclass(eq=False)
+class MemberTable:
+    md: ArrayDevice
+    gates: ErrorGates | None
+    members: Mapping[DeviceId, AttachedMember] = field(
+        default_factory=dict
+    )  # replaced, never mutated
+    just_failed: tuple[
+        AttachedMember, ...
+    ] = ()  # in-sync members that failed since the last `activate`
+    was_degraded: bool = False  # md has run degraded, and marked its writes for the next sync.
+    on_members_changed: Callable[[], None] = lambda: None
+    on_failure_due: Callable[[], None] = lambda: None
+
+    @property
+    def name(self) -> str:
+        return self.md.name
+
+    @property
+    def geometry(self) -> Geometry:
+        return self.md.geometry
+
+    def member_statuses(self) -> tuple[MemberStatus, ...]:
+        """Return the members' statuses in the order of their roles, with spares last."""
+        found = sorted(
+            self.members.values(), key=lambda m: (m.entry.role < 0, m.entry.role, m.entry.number)
+        )
+        return tuple(status_of(member) for member in found)
+
+    @property
+    def writes_in_flight(self) -> int:
+        """The number of writes in flight to members that have not failed."""
+        members = (
+            m for m in self.members.values() if not (m.gate and (m.failed or m.held_at_gate))
+        )
+        return sum(m.dir.writes_in_flight for m in members if "faulty" not in m.dir.flags)
+
+    @property
+    def in_outage(self) -> bool:
+        """Whether an error gate is retrying a member's I/O."""
+        return any(member.in_outage for member in self.members.values())
+
+    @property
+    def waits_at_gate(self) -> bool:
+        """Whether an error gate holds I/O until a path or this node's I/O lease returns."""
+        gates = (member.gate for member in self.members.values())
+        return self.in_outage or any(gate and gate.state.paused for gate in gates)
+
+    @property
+    def waits_for_devices(self) -> bool:
+        """Whether md may be waiting for a request that a member has not yet completed."""
+        for member in self.members.values():
+            with suppress(SysfsError):  # The member is being removed.
+                if member.has_outstanding_io:
+                    return True
+        return self.md.dir.has_io_in_flight and not self.pending_failure()
+
+    def why_not_change(self) -> str:
+        """Return why a change of members would block, or ''. The reason is a pending failure, or a
+        member that has completed none of its requests for `UNRESPONSIVE_S`."""
+        end_s = time.monotonic() + UNRESPONSIVE_S
+        before = {member: member.dir.completed_requests for member in self.members.values()}
+        while True:
+            silent = [
+                m
+                for m, n in before.items()
+                if m.has_outstanding_io and m.dir.completed_requests == n
+            ]
+            why = self.pending_failure() or (f"{silent[0].path} does not answer" if silent else "")
+            if not why or time.monotonic() >= end_s:
+                return why and f"{why}; md cannot change members until that is resolved"
+            time.sleep(POLL_S)
+
+    def pending_failure(self) -> str:
+        """Return a text that names a member whose failure still blocks writes, or ''."""
+        return self.pending_failure_of(self.members.values())
+
+    @staticmethod
+    def pending_failure_of(members: Iterable[AttachedMember]) -> str:
+        for member in members:
+            status = status_of(member)
+            if status.blocked or (status.unacknowledged_errors and not status.faulty):
+                return f"the failure of {member.path} is pending"
+        return ""
+
+    @property
+    def is_delay_explained(self) -> bool:
+        """Whether a pending failure or a slow disk explains a delay, so that md is not hung."""
+        return bool(self.pending_failure()) or self.waits_for_devices
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no failure is pending, md is retrying no request, and no write is in flight."""
+        return not self.pending_failure() and self.md.thread_idle and not self.writes_in_flight
+
+    @property
+    def vacant_roles(self) -> frozenset[int]:
+        """The roles that have no working member."""
+        in_use = {m.entry.role for m in self.members.values() if not m.failed}
+        return frozenset(range(self.md.geometry.raid_disks)) - in_use
+
+    @property
+    def recovering(self) -> list[AttachedMember]:
+        """The members that have a role and get writes, but are not yet committed as in sync."""
+        members = self.members.values()
+        return [
+            m for m in members if m.entry.role >= 0 and not m.committed_in_sync and not m.failed
+        ]
+
+    def add(self, member: AttachedMember) -> None:
+        """Add a member. The mapping is replaced, because other threads read it without a lock."""
+        member.dir.enable_iostats()
+        if member.gate is not None:
+            member.gate.mirrors = partial(self._mirrors, member)
+            member.gate.is_last_copy = partial(self._is_last_copy_in_md, member)
+            member.gate.on_failure_due = lambda: self.on_failure_due()  # noqa: PLW0108 - late binding
+        self.members = {**self.members, member.device: member}
+
+    def _mirrors(self, member: AttachedMember) -> list[list[Disk]]:
+        good = [
+            m
+            for m in self.members.values()
+            if m is not member and m.committed_in_sync and not m.failed
+        ]
+        groups = (group for group in self.md.geometry.mirror_sets if member.entry.role in group)
+        return [[m.disk for m in good if m.entry.role in group] for group in groups]
+
+    def _is_last_copy_in_md(self, member: AttachedMember) -> bool:
+        """Return whether md sees a last copy. A failed mirror counts until md has set it faulty."""
+        others = (m for m in self.members.values() if m is not member and m.committed_in_sync)
+        roles = {m.entry.role for m in others if "faulty" not in m.dir.flags}
+        groups = (group for group in self.geometry.mirror_sets if member.entry.role in group)
+        return member.committed_in_sync and any(group.isdisjoint(roles) for group in groups)
+
+    def remove(self, device: DeviceId) -> None:
+        """Forget a member that md has removed, and remove its error gate."""
+        member = self.members.get(device)
+        self.members = {d: m for d, m in self.members.items() if d != device}
+        if member and member.gate and self.gates:
+            self.gates.remove(member.gate)
+
+    def attached(self, device: DeviceId) -> AttachedMember:
+        member = self.members.get(device)
+        if member is None:
+            raise DriverError(f"array {self.md.name}: device {device} is not attached on this node")
+        return member
+
+    def in_sync_besides(self, member: AttachedMember) -> list[AttachedMember]:
+        """Return the other members that md considers in sync, even if no commit says so yet."""
+        others = [m for m in self.members.values() if m is not member and not m.failed]
+        return [m for m in others if "in_sync" in m.dir.flags]
+
+    def mark_failed(self, member: AttachedMember) -> None:
+        if not member.failed and (member.committed_in_sync or "in_sync" in member.dir.flags):
+            self.just_failed += (member,)
+        member.failed = self.was_degraded = True
+
+    @property
+    def recently_failed(self) -> list[AttachedMember]:
+        """Failed members that may have taken a write which is still held. md will report success
+        for it (raid1.c, raid1_end_write_request: R1BIO_Uptodate stays set)."""
+        in_use = [m for m in self.members.values() if m.committed_in_sync and not m.failed]
+        return [*self.just_failed, *(m for m in in_use if "faulty" in m.dir.flags)]
+
+    def is_last_good(self, member: AttachedMember) -> bool:
+        """Return whether `member` has the only in-sync copy of some data."""
+        good = {
+            m.entry.role
+            for m in self.members.values()
+            if m is not member and m.committed_in_sync and not m.failed and "in_sync" in m.dir.flags
+        }
+        return member.committed_in_sync and any(
+            member.entry.role in roles and roles.isdisjoint(good)
+            for roles in self.md.geometry.mirror_sets
+        )
+
+    @property
+    def has_single_copy(self) -> bool:
+        """Whether some data has only one in-sync copy."""
+        return any(self.is_last_good(member) for member in self.members.values())
+
+    @property
+    def wants_gates(self) -> bool:
+        """Whether members get error gates. A read-only array has no writes to protect."""
+        return self.gates is not None and self.gates.enabled and not self.md.read_only
+
+    @property
+    def ungated(self) -> list[AttachedMember]:
+        """The members in use that should have an error gate, but were attached without one."""
+        members = self.members.values()
+        return [m for m in members if self.wants_gates and not m.gate and not m.failed]
+
+    @property
+    def unknown_devices(self) -> list[MemberDir]:
+        """The devices that are attached to md but unknown to this driver."""
+        known = {member.dir.name for member in self.members.values()}
+        return [place for place in self.md.dir.members() if place.name not in known]
+
+    def retry_while_busy(self, step: Callable[[], None]) -> None:
+        """Repeat `step` while md is busy: for `MD_TIMEOUT_S`, or for `DISK_TIMEOUT_S` while md waits for a
+        disk. Then raise the last AttributeFault."""
+        now_s = time.monotonic()
+        end_s, last_s = now_s + MD_TIMEOUT_S, now_s + DISK_TIMEOUT_S
+        while True:
+            try:
+                step()
+                return
+            except SysfsError as error:
+                now_s = time.monotonic()
+                late = now_s >= end_s and (now_s >= last_s or not self.waits_for_devices)
+                if late or error.errno not in _TRANSIENT_ERRNOS:
+                    raise
+            time.sleep(POLL_S)

@@ -1,0 +1,92 @@
+"""The file in /run from which a new daemon takes over a running kernel array.
+
+The kernel knows members only by device name. Their UUIDs came from superblocks, which may be
+unreadable by now. The driver therefore notes each member when it is attached, in a file that lasts
+as long as the array can: until the next boot.
+"""
+
+import json
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.md.driver import DriverError
+
+NOTES_BYTES_MAX: Final = 64 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class TakeoverNotes:
+    """The notes of one array. `members` maps kernel names to (device number, UUID, path). The names
+    in `gated` are error gates, whose number and path describe the disk below. `Record`,
+    `MemberTable` and `AttachedMember` explain the other fields."""
+
+    array: ArrayId
+    slot_offset_sectors: int
+    read_only: bool
+    members: Mapping[str, tuple[tuple[int, int], DeviceId, str]]
+    full_sync: bool = False
+    gated: tuple[str, ...] = ()
+    just_failed: tuple[DeviceId, ...] = ()
+    blocked_as_proxy: tuple[DeviceId, ...] = ()
+
+
+def write_notes(path: Path, notes: TakeoverNotes) -> None:
+    """Replace the file atomically, or raise DriverError."""
+    text = json.dumps(
+        {
+            # Format 2 makes an older daemon refuse the array, as it cannot release error gates.
+            "format": 2 if notes.gated else 1,
+            "array": notes.array,
+            "slot_offset_sectors": notes.slot_offset_sectors,
+            "read_only": notes.read_only,
+            "members": notes.members,
+            "copies_all": notes.full_sync,
+            "gated": notes.gated,
+            "just_failed": notes.just_failed,
+            "standing_in": notes.blocked_as_proxy,
+        }
+    )
+    fresh = path.with_name(path.name + ".new")
+    try:
+        path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+        fresh.write_text(text)
+        os.replace(fresh, path)
+    except OSError as error:
+        raise DriverError(f"{path} cannot be written: {error.strerror}") from None
+
+
+def read_notes(path: Path) -> TakeoverNotes | None:
+    """Return the notes, or None if the file is missing. Raise DriverError if it is invalid."""
+    try:
+        with path.open("rb") as file:
+            raw = json.loads(file.read(NOTES_BYTES_MAX))
+        if raw.get("format", 1) not in (1, 2):
+            raise DriverError(
+                f"{path} was written by a newer version of mdcluster; install that version again"
+            )
+        return _parsed(raw)
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
+        raise DriverError(f"{path}: cannot read the record of a running array: {error}") from None
+
+
+def _parsed(raw: Any) -> TakeoverNotes:
+    members = {
+        str(name): ((int(major), int(minor)), DeviceId(str(device)), str(path))
+        for name, ((major, minor), device, path) in raw["members"].items()
+    }
+    return TakeoverNotes(
+        ArrayId(str(raw["array"])),
+        int(raw["slot_offset_sectors"]),
+        bool(raw["read_only"]),
+        members,
+        bool(raw.get("copies_all", True)),  # Older notes lack the field, so assume the worst.
+        tuple(map(str, raw.get("gated", ()))),
+        tuple(DeviceId(str(device)) for device in raw.get("just_failed", ())),
+        tuple(DeviceId(str(device)) for device in raw.get("standing_in", ())),
+    )

@@ -1,0 +1,55 @@
+"""The state of a running kernel array that is saved for the next daemon (`takeover_file.py`)."""
+
+import threading
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from mdcluster.md.kernel.device.array_device import ArrayDevice
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.device.takeover_file import TakeoverNotes, write_notes
+
+
+@dataclass(eq=False)
+class TakeoverState:
+    md: ArrayDevice
+    table: MemberTable
+    folder: Path
+    slot_offset_sectors: int = -1
+    full_sync: bool = False
+    """Whether md's next sync ignores the bitmap (`fullsync` in raid1.c and raid10.c). This holds
+    from the moment a device gets a new role until a sync completes."""
+    grown: bool = False  # The array has grown, and this host has not resynced the new space.
+    _write_lock: threading.Lock = field(default_factory=threading.Lock)
+
+    @property
+    def path(self) -> Path:
+        return self.folder / f"{self.md.dir.name}.json"
+
+    def save(self) -> None:
+        """Write the notes and wake `ArrayWatcher`. Call this after any change of the saved state."""
+        with self._write_lock:  # An older snapshot must not be written after a newer one.
+            write_notes(self.path, self._snapshot())
+        self.table.on_members_changed()
+
+    def _snapshot(self) -> TakeoverNotes:
+        members = [*self.table.members.values()]
+        return TakeoverNotes(
+            self.md.state.uuid,
+            self.slot_offset_sectors,
+            self.md.read_only,
+            {m.dir.name: (m.number, m.device, m.path) for m in members},
+            self.full_sync or self.grown,
+            tuple(m.dir.name for m in members if m.gate),
+            tuple(m.device for m in self.table.just_failed),
+            tuple(m.device for m in members if m.blocked_as_proxy),
+        )
+
+    def set_full_sync(self, on: bool) -> None:
+        if self.full_sync != on:
+            self.full_sync = on
+            self.save()
+
+    def mark_resynced(self) -> None:
+        """Record that md has completed a resync, so that its next sync follows the bitmap."""
+        self.full_sync = self.grown = False
+        self.save()

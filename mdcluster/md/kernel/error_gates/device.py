@@ -1,0 +1,277 @@
+"""The device-mapper devices of one member's error gate. `state.py` makes the decisions.
+
+    md -> gate (multipath) -> member                      the main path
+                           -> park (linear) -> member     failed, except in an outage
+
+A path error fails the main path, and the gate queues the I/O instead of returning the error. That
+needs no daemon. But a queueing gate keeps a CPU busy, so the daemon then moves the I/O into the
+suspended park device.
+
+The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is never
+suspended while md must not see errors. dm-multipath stops queueing when a suspend is interrupted,
+so killing the daemon would let the errors through.
+"""
+
+import errno
+import os
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from mdcluster.blockdev import ERROR_GATE_PREFIX, attribute, write_cache
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.error_gates.state import GatePosition
+from mdcluster.md.kernel.linux.dm import DmDevice, DmError
+from mdcluster.md.kernel.linux.sysfs import SYS
+
+REMOVE_S: Final = 3.0
+"""How long a removal waits for a program that has the device open."""
+SUSPEND_SETTLE_S: Final = 0.01
+"""The time that a suspend gets to block new I/O after it has turned queueing off."""
+
+
+class GateDevice:
+    """The device-mapper devices of one error gate. They are named after `member`, the disk's major
+    and minor number, which is unique because a disk belongs to at most one array."""
+
+    def __init__(self, member: tuple[int, int]) -> None:
+        self.member = member
+        name = f"{ERROR_GATE_PREFIX}{member[0]}_{member[1]}"
+        self._gate = DmDevice(name)
+        self._park = DmDevice(f"{name}-park")
+        self._shim = DmDevice(f"{name}-path")
+        self._main_path = self._park_path = ""  # the main path and the park path, as MAJOR:MINOR
+        self._sectors = 0
+        self.number = (0, 0)
+
+    @property
+    def path(self) -> str:
+        return f"/dev/dm-{self.number[1]}"
+
+    @property
+    def member_is_gone(self) -> bool:
+        return not _sysfs(_text(self.member)).exists()
+
+    # --- creation and removal ------------------------------------------------------------------
+
+    def create(self, member_path: str) -> None:
+        """Create an open error gate, replacing any that an earlier array has left on this disk."""
+        self.remove(deferred=False)
+        try:  # Check that the disk is unused, since device-mapper would share it with LVM.
+            os.close(os.open(member_path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
+        except OSError as error:
+            raise DriverError(f"{member_path} cannot be used: {error.strerror}") from None
+        self._sectors = self.member_sectors
+        try:
+            self._park_path = self._create_linear(self._park)
+            self._gate.create(self._uuid(self._gate))
+            self.number = self._gate.status().number
+            self.load_table()
+        except DriverError:
+            self.remove()
+            raise
+
+    def find(self) -> None:
+        """Look up the device numbers and size of an existing error gate."""
+        self.number = self._gate.status().number
+        self._sectors = int(attribute(_sysfs(_text(self.number)), "size") or 0)
+        self._park_path = _text(self._park.status().number)
+        self._main_path = _text(self._shim.status().number if self._shim.exists() else self.member)
+
+    def adopt(self, *, faulty: bool) -> GatePosition:
+        """Take over an earlier daemon's error gate, and return whether it is open, closed or
+        failing I/O. `faulty` means that md has already failed the member."""
+        self.find()
+        table = self._gate.status(table=True)
+        queues = "queue_if_no_path" in table.fields
+        if table.suspended:  # The earlier daemon was killed in `pass_errors`.
+            self.load_table()
+        elif faulty and not queues:
+            self.drop_parked()
+            return GatePosition.ERROR
+        elif not queues or self.failed_paths()[0]:
+            self.close()
+            self._gate.message("queue_if_no_path")
+            if self._park.status().target == "error":
+                self._reset_park()
+            return GatePosition.CLOSED
+        self.open(retry=False)  # The earlier daemon may have died while it was opening the gate.
+        self.unpark()
+        return GatePosition.OPEN
+
+    def remove(self, *, deferred: bool = True) -> None:
+        """Remove the devices. A busy device raises DmError, or with `deferred` goes when closed."""
+        if self._park.exists() and self._park.status().suspended:
+            self.drop_parked()
+        end_s = time.monotonic() + REMOVE_S
+        for device in (self._gate, self._park, self._shim):
+            while not _removed(device):
+                if time.monotonic() >= end_s:
+                    device.remove(deferred=deferred)
+                    break
+                time.sleep(0.02)
+
+    def _create_linear(self, device: DmDevice) -> str:
+        if not device.exists():
+            device.create(self._uuid(device))
+            device.set_table(self._sectors, "linear", f"{_text(self.member)} 0")
+        return _text(device.status().number)
+
+    def _uuid(self, device: DmDevice) -> str:
+        """Return a UUID like those of LVM's internal volumes, which LVM, blkid and fdisk skip."""
+        major, minor = self.member
+        kind = "gate" if device is self._gate else device.name.rpartition("-")[2]
+        return f"LVM-{f'mdcluster{major:04}{minor:07}':0<64}-{kind}"
+
+    # --- device-mapper messages, which never wait for I/O --------------------------------------
+
+    def failed_paths(self) -> tuple[bool, bool]:
+        """Return whether the main path has failed, and whether the park path has failed."""
+        words = self._gate.status().fields
+        main, side = (
+            words[words.index(path) + 1] == "F" for path in (self._main_path, self._park_path)
+        )
+        return main, side
+
+    def close(self) -> None:
+        """Fail both paths, so that no new request reaches the member."""
+        self._gate.message(f"fail_path {self._park_path}")
+        self._gate.message(f"fail_path {self._main_path}")
+
+    def open(self, *, retry: bool) -> None:
+        """Let I/O reach the member again. `retry` keeps the park path active, so that an error of
+        a parked request shows as a failure of that path."""
+        self._gate.message(f"reinstate_path {self._main_path}")
+        self._gate.message("switch_group 1")
+        if not retry:
+            self._gate.message(f"fail_path {self._park_path}")
+
+    def fail_io(self) -> None:
+        """Make all I/O fail, except for the requests that wait in the park device."""
+        self.close()
+        self._gate.message("fail_if_no_path")
+
+    def park(self) -> None:
+        """Send the queued I/O into the park device. Call `suspend_park` first."""
+        self._gate.message(f"reinstate_path {self._park_path}")
+
+    # --- calls that may wait for the member's I/O ----------------------------------------------
+
+    @property
+    def retry_in_flight(self) -> bool:
+        return attribute(_sysfs(self._park_path), "inflight").split() != ["0", "0"]
+
+    def suspend_park(self) -> None:
+        self._park.suspend()
+
+    def begin_standby(self) -> None:
+        """Let an open gate move its I/O to the park device at a path error, without a daemon."""
+        self.suspend_park()
+        self.park()
+
+    def end_standby(self) -> None:
+        self._gate.message(f"fail_path {self._park_path}")
+        self.unpark()
+
+    def unpark(self) -> None:
+        """Resume the park device, which sends its waiting requests to the member."""
+        self._park.resume()
+
+    def drop_parked(self) -> None:
+        """Fail the requests that wait in the park device. Empty flushes succeed."""
+        if self._park.status().suspended:
+            self._park.set_table(self._sectors or 1, "error")
+
+    def pass_errors(self) -> None:
+        """Retry the parked requests once, give md the result of each, and open the gate.
+
+        The gate is suspended meanwhile, because new requests would fail while all paths are failed.
+        """
+        with ThreadPoolExecutor(1) as pool:
+            suspending = pool.submit(self._gate.suspend)
+            while not suspending.done() and self._queues():
+                time.sleep(0.002)
+            wait([suspending], timeout=SUSPEND_SETTLE_S)
+            self.unpark()
+            suspending.result()
+        self.load_table()
+
+    @property
+    def member_sectors(self) -> int:
+        return int(attribute(_sysfs(_text(self.member)), "size") or 0)
+
+    @property
+    def is_smaller_than_disk(self) -> bool:
+        return self.member_sectors > int(attribute(_sysfs(_text(self.number)), "size") or 0)
+
+    @property
+    def drops_flushes(self) -> bool:
+        """Whether the gate drops flushes that the disk needs. A mapped device keeps the cache mode
+        that its disk had when the table was loaded."""
+        modes = [write_cache(_sysfs(_text(number))) for number in (self.member, self.number)]
+        return modes == ["write back", "write through"]
+
+    def reload(self) -> None:
+        """Adopt the disk's current size and cache mode. The gate must be open, with no writes."""
+        self._sectors = self.member_sectors
+        self._reset_park()
+        if self._shim.exists():
+            self._shim.set_table(self._sectors, "linear", f"{_text(self.member)} 0")
+        self.load_table()
+
+    def _queues(self) -> bool:
+        return "queue_if_no_path" in self._gate.status(table=True).fields
+
+    def _reset_park(self) -> None:
+        self._park.set_table(self._sectors, "linear", f"{_text(self.member)} 0")
+
+    def load_table(self) -> None:
+        """Load a new multipath table, with the main path open."""
+        if self._park.status().target == "error":
+            self._reset_park()
+        # dm-multipath would apply a SCSI device handler (ALUA) to both paths, and refuse the table.
+        shim = self._shim.exists() or _has_device_handler(_sysfs(_text(self.member)))
+        self._main_path = self._create_linear(self._shim) if shim else _text(self.member)
+        groups = " ".join(
+            f"round-robin 0 1 1 {path} 1" for path in (self._main_path, self._park_path)
+        )
+        features = "3 queue_if_no_path queue_mode bio"
+        self._gate.set_table(self._sectors, "multipath", f"{features} 0 2 1 {groups}")
+        self._gate.message(f"fail_path {self._park_path}")
+
+
+def remove_unused_gates() -> None:
+    """Remove the error gates of arrays that were stopped without a daemon. They lock the disks."""
+    names = {attribute(device, "dm/name"): device for device in SYS.glob("block/dm-*")}
+    for name in names:
+        major, _, minor = name.removeprefix(ERROR_GATE_PREFIX).removesuffix("-park").partition("_")
+        if name.startswith(ERROR_GATE_PREFIX) and name.endswith("-park"):
+            gate = names.get(name.removesuffix("-park"))
+            if gate is None or not any(gate.glob("holders/*")):
+                with suppress(DriverError):
+                    GateDevice((int(major), int(minor))).remove()
+
+
+def _removed(device: DmDevice) -> bool:
+    try:
+        device.remove()
+    except DmError as error:
+        if error.errno != errno.EBUSY:
+            raise
+        return False
+    return True
+
+
+def _has_device_handler(device: Path) -> bool:
+    disk = device / ".." if attribute(device, "partition") else device
+    return attribute(disk, "device/dh_state") not in ("", "detached")
+
+
+def _text(number: tuple[int, int]) -> str:
+    return f"{number[0]}:{number[1]}"
+
+
+def _sysfs(number: str) -> Path:
+    return SYS / "dev/block" / number

@@ -1,0 +1,427 @@
+"""The threads that run the error gates' state machines and probe disks during an outage.
+
+`state.py` has the states and the safety argument. One thread per host waits for device-mapper
+events. A gate has its own threads only during an outage.
+"""
+
+import logging
+import mmap
+import os
+import select
+import shutil
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.error_gates.device import GateDevice
+from mdcluster.md.kernel.error_gates.state import (
+    INHERITED_PHASES,
+    GateEvent,
+    GatePhase,
+    GatePolicy,
+    GatePosition,
+    GateState,
+    Reachability,
+)
+from mdcluster.md.kernel.linux import dm
+from mdcluster.md.kernel.linux.sysfs import SYS
+from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
+
+log = logging.getLogger(__name__)
+
+TICK_S: Final = 0.25
+"""The time between two probes, and between two retries."""
+_TOTAL_OUTAGE_TICK_S: Final = 1.0
+"""The slower tick once no disk has answered for `_TOTAL_OUTAGE_AFTER_S`. Failing reads cost CPU time."""
+_TOTAL_OUTAGE_AFTER_S: Final = 2.0
+MODULES: Final = ("dm_multipath", "dm_round_robin")
+
+
+class Disk(NamedTuple):
+    path: str
+    number: tuple[int, int]
+
+
+Mirrors = Callable[[], Sequence[Sequence[Disk]]]
+"""A function that lists, for each part of a member's data, the other disks that have a copy."""
+
+
+def has_multipath() -> bool:
+    """Return whether this kernel supports error gates, without loading any module."""
+    return (SYS / "module/dm_multipath").exists() or _modprobe("--dry-run")
+
+
+def _modprobe(*options: str) -> bool:
+    command = [shutil.which("modprobe") or "/sbin/modprobe", *options, "--all", *MODULES]
+    try:
+        return not subprocess.run(command, check=False, capture_output=True, timeout=30).returncode
+    except (OSError, subprocess.SubprocessError):
+        return False
+
+
+def is_reachable(disk: Disk) -> bool:
+    """Return whether the disk can be read directly, bypassing its error gate."""
+    try:
+        fd = os.open(disk.path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
+    except OSError:
+        return False
+    try:
+        with mmap.mmap(-1, BLOCK) as buffer:
+            for offset in (SUPER_OFFSET_BYTES, 0):  # A single bad sector is not an outage.
+                with suppress(OSError):
+                    os.preadv(fd, [buffer], offset)
+                    return os.fstat(fd).st_rdev == os.makedev(*disk.number)
+        return False
+    finally:
+        os.close(fd)
+
+
+class _Probe:
+    """A background test of whether a disk can be read, with one request at a time."""
+
+    def __init__(self, disk: Disk, retry_ms: int, done: Callable[[], None] = lambda: None) -> None:
+        self.reachability = Reachability()
+        self._disk, self._retry_ms, self._done = disk, retry_ms, done
+        self._busy = False
+
+    def poll(self) -> Reachability:
+        if not self._busy:
+            self._busy = True
+            threading.Thread(target=self._read, name="probe", daemon=True).start()
+        return self.reachability
+
+    def _read(self) -> None:
+        began_ms, answered = _now_ms(), is_reachable(self._disk)
+        self.reachability.record(began_ms, _now_ms(), answered=answered, retry_ms=self._retry_ms)
+        self._busy = False
+        self._done()
+
+
+class ErrorGate:
+    """One member's error gate. `MemberTable.add` sets its callbacks: `mirrors`, `is_last_copy`, and
+    `on_failure_due`, which is called when the member's failure should be proposed."""
+
+    def __init__(
+        self, disk: Disk, device: GateDevice, policy: GatePolicy, position: GatePosition
+    ) -> None:
+        self.disk, self.device = disk, device
+        self.state = GateState(policy, INHERITED_PHASES[position])
+        self.mirrors: Mirrors = lambda: [[]]
+        self.is_last_copy: Callable[[], bool] = lambda: False
+        self.on_failure_due: Callable[[], None] = lambda: None
+        self.report_count = 0
+        self.path_errors = 0
+        self._position = position
+        self._parked = False
+        self._probe = _Probe(disk, policy.retry_ms)
+        self._lock = threading.Lock()  # This guards state and messages, and is never held over I/O.
+        self._moving = threading.Lock()
+        self._wake = threading.Event()
+        self._has_thread = False
+        self._in_total_outage = False
+        self._ended = False
+
+    @property
+    def phase(self) -> GatePhase:
+        return self.state.phase
+
+    @property
+    def phase_age_s(self) -> float:
+        return (_now_ms() - self.state.phase_start_ms) / 1000
+
+    # --- calls that never wait for I/O ---------------------------------------------------------
+
+    def handle(self, event: GateEvent) -> None:
+        """Apply `event`. If the gate must close or fail its I/O, it does so before this returns."""
+        with self._lock:
+            if self._ended or not self.state.apply(event, _now_ms()):
+                return
+            self.path_errors += event is GateEvent.PATH_ERROR
+            self._close_if_required()
+        self.wake_thread()
+
+    def check(self) -> None:
+        """Begin an outage if device-mapper has failed a path that is in use."""
+        with self._lock:
+            if self._ended or self._position not in (GatePosition.OPEN, GatePosition.RETRY):
+                return
+            main, side = self.device.failed_paths()
+            if not (main or (side and self._position is GatePosition.RETRY)):
+                return
+        self.begin_outage()
+
+    def begin_outage(self) -> None:
+        if self.phase is GatePhase.IN_USE and _now_ms() >= self.state.passing_until_ms:
+            log.warning("%s: I/O failed; it is held and retried", self.disk.path)
+        self.handle(GateEvent.PATH_ERROR)
+
+    def _close_if_required(self) -> None:
+        position = self.state.position
+        if self._ended or self._position in (position, GatePosition.PASS, GatePosition.ERROR):
+            return
+        if position is GatePosition.CLOSED:
+            self.device.close()
+        elif position is GatePosition.ERROR:
+            self.device.fail_io()
+        else:
+            return
+        self._position, self._parked = position, False
+
+    def wake_thread(self) -> None:
+        """Start or wake this gate's thread, which ends when nothing is left to do."""
+        with self._lock:
+            idle, self._has_thread = not self._has_thread, True
+        self._wake.set()
+        if idle:
+            threading.Thread(target=self._run, name="gate", daemon=True).start()
+
+    def stop_proposing(self) -> None:
+        """Keep retrying, but propose no failure, because this node is leaving the array."""
+        with self._lock:
+            self.state.reported, self.state.leaving = False, True
+
+    def stop_managing(self) -> None:
+        """Stop managing the gate, and leave its devices as they are."""
+        with self._lock:
+            self._ended = True
+            self.state = GateState(self.state.policy, GatePhase.RELEASED)
+
+    # --- calls that may wait for the member's I/O ----------------------------------------------
+
+    def pause(self, on: bool) -> None:
+        """Hold all I/O, including reads, or let the I/O resume."""
+        with self._lock:
+            if self._ended or self.state.paused == on:
+                return
+            self.state.paused = on
+            self._close_if_required()
+        try:
+            self._apply_position()
+        finally:
+            if not self._is_idle():
+                self.wake_thread()
+
+    def reload(self) -> None:
+        """Follow an enlarged disk. Suspend all writes first, since an error may reach md."""
+        with self._moving:
+            if self.phase is not GatePhase.IN_USE or self._position is not GatePosition.OPEN:
+                raise DriverError(f"{self.disk.path}: its error gate is closed, and cannot grow")
+            self._replace_table(self.device.reload)
+        self.check()
+
+    def release(self) -> None:
+        """Give md errors for the I/O that the gate holds. `state.py` says when that is safe."""
+        self.handle(GateEvent.COMMITTED_FAULTY)
+        self.handle(GateEvent.DROPPED_EVERYWHERE)
+
+    def proposal_refused(self) -> None:
+        """Record that the cluster keeps the member, because it has the last copy."""
+        with self._lock:
+            self.state.proposal_refused(_now_ms())
+
+    def _apply_position(self) -> None:
+        """Bring the devices to the position that the state machine wants."""
+        with self._moving:
+            position = self.state.position
+            if self._ended:
+                return
+            if position is GatePosition.ERROR:
+                self.device.drop_parked()
+            elif self._position is GatePosition.ERROR:
+                self._replace_table(self.device.load_table)
+            elif position is GatePosition.CLOSED:
+                self._park()
+            elif position is GatePosition.PASS:
+                self._park()
+                if self._parked:
+                    self._replace_table(self.device.pass_errors)
+                    self.handle(GateEvent.ERRORS_PASSED)
+            elif position is not self._position:
+                self._open(position)
+
+    def _replace_table(self, load_table: Callable[[], None]) -> None:
+        """Replace the gate's table. The gate cannot be closed meanwhile, so this is safe only while
+        writes are suspended, or for a last copy, which no commit drops."""
+        with self._lock:
+            self._position = GatePosition.PASS
+        try:
+            load_table()
+        finally:
+            with self._lock:
+                self._position, self._parked = GatePosition.OPEN, False
+                self._close_if_required()
+
+    def _park(self) -> None:
+        if self._parked or self.device.retry_in_flight:
+            return
+        self.device.suspend_park()
+        with self._lock:
+            if self._position is GatePosition.CLOSED:
+                self.device.park()
+                self._parked = True
+
+    def _open(self, position: GatePosition) -> None:
+        with self._lock:
+            if self.state.position is not position:
+                return
+            if position is GatePosition.RETRY:
+                self.device.park()
+            self.device.open(retry=position is GatePosition.RETRY)
+            self._position, self._parked = position, False
+        self.device.unpark()
+
+    def _run(self) -> None:
+        mirrors: dict[Disk, _Probe] = {}
+        problem = ""
+        self._probe = _Probe(self.disk, self.state.policy.retry_ms, self._probed)
+        while True:
+            self._wake.clear()
+            phase = self.phase
+            try:
+                self._apply_position()
+                self._step(mirrors)
+            except DriverError as error:
+                if str(error) != problem and not self._ended:
+                    problem = str(error)
+                    log.error("%s: its error gate: %s", self.disk.path, error)
+            else:
+                problem = ""
+            with self._lock:
+                if self._ended or (self.phase is phase and not problem and self._is_idle()):
+                    self._has_thread = False
+                    return
+            answered = any(
+                probe.reachability.has_answered_for(0) for probe in (self._probe, *mirrors.values())
+            )
+            is_long = self.phase is GatePhase.OUTAGE and self.phase_age_s >= _TOTAL_OUTAGE_AFTER_S
+            self._in_total_outage = is_long and not answered
+            self._wake.wait(_TOTAL_OUTAGE_TICK_S if self._in_total_outage else TICK_S)
+
+    def _probed(self) -> None:
+        """Wake the gate's thread early if a long outage has ended or errors may pass to md."""
+        passes = _now_ms() < self.state.passing_until_ms and self.is_last_copy()
+        if (
+            (passes or self._in_total_outage)
+            and self._probe.reachability.has_answered_for(0)
+            and not self.state.paused
+        ):
+            self._wake.set()
+
+    def _is_idle(self) -> bool:
+        if self.state.in_outage or self.phase is GatePhase.FAILING:
+            return False
+        closed = self._position is GatePosition.CLOSED
+        return self._position is self.state.position and (self._parked or not closed)
+
+    def _step(self, mirrors: dict[Disk, _Probe]) -> None:
+        if self.phase in (GatePhase.OUTAGE, GatePhase.FAILING):
+            own, gone = self._probe.poll(), self.device.member_is_gone
+            self._report_if_due(own, mirrors)
+            event = self.state.after_probe(_now_ms(), own, is_last=self.is_last_copy(), gone=gone)
+            if event is GateEvent.GIVE_UP:
+                log.error("%s has the last copy and is unreachable; I/O fails", self.disk.path)
+            is_early = event is GateEvent.PROBE_ANSWERED and self.phase_age_s < TICK_S
+            if event is not None and not is_early:
+                self.handle(event)
+        elif self.phase is GatePhase.RETRYING:
+            done = self._position is GatePosition.RETRY and not self.device.retry_in_flight
+            self.check()
+            if done and self.phase is GatePhase.RETRYING and self.phase_age_s >= TICK_S:
+                log.info("%s: I/O works again", self.disk.path)
+                self.handle(GateEvent.RETRY_SUCCEEDED)
+        else:
+            self.check()  # A path error may have gone unnoticed while the table was replaced.
+
+    def _report_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
+        retry_ms = self.state.policy.retry_ms
+        mirrors = [
+            [probes.setdefault(disk, _Probe(disk, retry_ms)).poll() for disk in group]
+            for group in self.mirrors()
+        ]
+        with self._lock:
+            if not self.state.should_propose_failure(_now_ms(), own, mirrors):
+                return
+            self.report_count += 1
+            self.state.reported = True
+        self.on_failure_due()
+
+
+class ErrorGates:
+    """All error gates of this host. If not `enabled`, only existing gates are managed."""
+
+    def __init__(self, policy: GatePolicy, *, enabled: bool = True) -> None:
+        self.policy, self.enabled = policy, enabled
+        self.may_create: Callable[[], bool] = lambda: True
+        self._gates: dict[tuple[int, int], ErrorGate] = {}
+        self._lock = threading.Lock()
+        self._stop_fd: int | None = None
+
+    def create(self, disk: Disk) -> ErrorGate:
+        if self._stop_fd is None:
+            _modprobe()
+        device = GateDevice(disk.number)
+        device.create(disk.path)
+        return self._watch(ErrorGate(disk, device, self.policy, GatePosition.OPEN))
+
+    def adopt(self, disk: Disk, *, faulty: bool) -> ErrorGate:
+        """Take over an earlier daemon's error gate. `faulty` means md has failed the member."""
+        device = GateDevice(disk.number)
+        gate = self._watch(ErrorGate(disk, device, self.policy, device.adopt(faulty=faulty)))
+        gate.check()
+        gate.wake_thread()
+        return gate
+
+    def remove(self, gate: ErrorGate) -> None:
+        """Remove an error gate that md no longer uses."""
+        gate.stop_managing()
+        with self._lock:
+            self._gates.pop(gate.disk.number, None)
+        gate.device.remove()
+
+    def close(self) -> None:
+        """Stop managing all error gates. Open gates stay open, and closed gates stay closed."""
+        with self._lock:
+            gates, self._gates = self._gates, {}
+            if self._stop_fd is not None:
+                os.close(self._stop_fd)
+            self._stop_fd = None
+        for gate in gates.values():
+            is_open = gate.state.position is GatePosition.OPEN
+            gate.stop_managing()
+            with suppress(DriverError):
+                if is_open and not gate.device.retry_in_flight:
+                    gate.device.begin_standby()
+
+    def _watch(self, gate: ErrorGate) -> ErrorGate:
+        with self._lock:
+            self._gates[gate.disk.number] = gate
+            if self._stop_fd is None:
+                control = dm.open_control()
+                stop, self._stop_fd = os.pipe2(os.O_CLOEXEC)
+                threading.Thread(
+                    target=self._run, args=(control, stop), name="gates", daemon=True
+                ).start()
+        return gate
+
+    def _run(self, control: int, stop: int) -> None:
+        poller = select.poll()
+        poller.register(control, select.POLLIN)
+        poller.register(stop, select.POLLIN)
+        while stop not in dict(poller.poll(0)):
+            dm.arm_poll(control)
+            with self._lock:
+                gates = list(self._gates.values())
+            for gate in gates:
+                with suppress(DriverError):  # The gate is being removed.
+                    gate.check()
+            poller.poll()
+        os.close(control)
+        os.close(stop)
+
+
+def _now_ms() -> int:
+    return time.monotonic_ns() // 1_000_000

@@ -1,0 +1,197 @@
+"""The state machine of one member's error gate. It does no I/O and reads no clock.
+
+Guarantee: md sees no path error of a mirrored member until every node has stopped using the member.
+Otherwise md would acknowledge writes that miss a disk from which other nodes still read.
+
+* A path error closes the gate (`OUTAGE`), which retries the I/O whenever the disk answers a probe.
+* A committed failure keeps the gate closed (`ISOLATED`). md gets the errors only after the other
+  nodes have closed their gates too (`RELEASED`). No transition leads back from these two phases.
+* Only a last copy passes errors without a commit (`PASSING_ERRORS`, `FAILING`). It has no mirror on which
+  the write could succeed, so the application gets the error.
+* A node that is leaving the array releases its gates without a commit, but only while no
+  application write is in flight.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final
+
+SLOW_PROBE_MS: Final = 2000
+"""A successful probe still counts as an outage if it exceeds both this and the retry time."""
+PASS_ERRORS_WINDOW_MS: Final = 30_000
+"""For this long after an error of the last copy has reached md, further errors skip the retry time.
+md retries a failed request sector by sector, and each sector would otherwise wait."""
+
+
+class GatePhase(Enum):
+    IN_USE = auto()
+    OUTAGE = auto()
+    RETRYING = auto()
+    PASSING_ERRORS = (
+        auto()
+    )  # The last copy answers but refuses some requests, and those requests fail.
+    FAILING = auto()  # The last copy is unreachable, and the policy is to fail its I/O.
+    INHERITED = auto()  # An earlier daemon left the gate closed. The next commit shows why.
+    ISOLATED = auto()  # The member's failure is committed, but other nodes may still read it.
+    RELEASED = auto()  # No node uses the member, so md may see errors.
+
+
+class GateEvent(Enum):
+    PATH_ERROR = auto()
+    PROBE_ANSWERED = auto()
+    RETRY_SUCCEEDED = auto()
+    PASS_ERRORS = auto()
+    ERRORS_PASSED = auto()
+    GIVE_UP = auto()
+    COMMITTED_IN_USE = auto()
+    COMMITTED_FAULTY = auto()
+    DROPPED_EVERYWHERE = auto()
+
+
+class GatePosition(Enum):
+    """The way in which an error gate treats I/O."""
+
+    OPEN = auto()
+    CLOSED = auto()
+    RETRY = auto()
+    PASS = auto()  # The I/O is retried once, and its errors reach md.
+    ERROR = auto()
+
+
+_COMMITTED = {GateEvent.COMMITTED_FAULTY: GatePhase.ISOLATED}
+_LAST_COPY = {GateEvent.PASS_ERRORS: GatePhase.PASSING_ERRORS, GateEvent.GIVE_UP: GatePhase.FAILING}
+TRANSITIONS: Final[dict[GatePhase, dict[GateEvent, GatePhase]]] = {
+    GatePhase.IN_USE: {GateEvent.PATH_ERROR: GatePhase.OUTAGE, **_COMMITTED},
+    GatePhase.OUTAGE: {GateEvent.PROBE_ANSWERED: GatePhase.RETRYING, **_LAST_COPY, **_COMMITTED},
+    GatePhase.RETRYING: {
+        GateEvent.PATH_ERROR: GatePhase.OUTAGE,
+        GateEvent.RETRY_SUCCEEDED: GatePhase.IN_USE,
+        **_COMMITTED,
+    },
+    GatePhase.PASSING_ERRORS: {GateEvent.ERRORS_PASSED: GatePhase.IN_USE, **_COMMITTED},
+    GatePhase.FAILING: {GateEvent.PROBE_ANSWERED: GatePhase.IN_USE, **_COMMITTED},
+    GatePhase.INHERITED: {GateEvent.COMMITTED_IN_USE: GatePhase.OUTAGE, **_COMMITTED},
+    GatePhase.ISOLATED: {GateEvent.DROPPED_EVERYWHERE: GatePhase.RELEASED},
+    GatePhase.RELEASED: {},
+}
+POSITIONS: Final = {
+    GatePhase.IN_USE: GatePosition.OPEN,
+    GatePhase.OUTAGE: GatePosition.CLOSED,
+    GatePhase.RETRYING: GatePosition.RETRY,
+    GatePhase.PASSING_ERRORS: GatePosition.PASS,
+    GatePhase.FAILING: GatePosition.ERROR,
+    GatePhase.INHERITED: GatePosition.CLOSED,
+    GatePhase.ISOLATED: GatePosition.CLOSED,
+    GatePhase.RELEASED: GatePosition.ERROR,
+}
+INHERITED_PHASES: Final = {
+    GatePosition.OPEN: GatePhase.IN_USE,
+    GatePosition.CLOSED: GatePhase.INHERITED,
+    GatePosition.ERROR: GatePhase.RELEASED,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class GatePolicy:
+    """The settings `[policy] path_retry_ms` and `no_path`. `queue` means `no_path = "queue"`."""
+
+    retry_ms: int = 5000
+    queue: bool = True
+
+
+@dataclass(slots=True)
+class Reachability:
+    """The latest unbroken series of probes that a disk has answered."""
+
+    first_ms: int | None = None
+    last_ms: int = 0
+
+    def record(self, began_ms: int, ended_ms: int, *, answered: bool, retry_ms: int) -> None:
+        if not answered:
+            self.first_ms = None
+        elif self.first_ms is None or ended_ms - began_ms > max(retry_ms, SLOW_PROBE_MS):
+            self.first_ms = ended_ms
+        self.last_ms = ended_ms
+
+    def has_answered_for(self, span_ms: int) -> bool:
+        return self.first_ms is not None and self.last_ms - self.first_ms >= span_ms
+
+
+@dataclass(slots=True)
+class GateState:
+    policy: GatePolicy
+    phase: GatePhase = GatePhase.IN_USE
+    phase_start_ms: int = 0  # when the current phase began
+    outage_start_ms: int = 0  # when the retry time began to run
+    retried: bool = False  # A retry has already failed in this outage.
+    reported: bool = False  # The member's failure has been proposed to the cluster.
+    passing_until_ms: int = 0
+    leaving: bool = False  # This node is leaving the array, and proposes no failure.
+    paused: bool = False  # This node has no I/O lease.
+
+    @property
+    def position(self) -> GatePosition:
+        position = POSITIONS[self.phase]
+        flows = position in (GatePosition.OPEN, GatePosition.RETRY, GatePosition.PASS)
+        return GatePosition.CLOSED if self.paused and flows else position
+
+    @property
+    def in_outage(self) -> bool:
+        return self.phase in (GatePhase.OUTAGE, GatePhase.RETRYING, GatePhase.PASSING_ERRORS)
+
+    def apply(self, event: GateEvent, now_ms: int) -> bool:
+        """Apply `event`. Return False if the current phase has no transition for it."""
+        phase = TRANSITIONS[self.phase].get(event)
+        if phase is None:
+            return False
+        if phase is GatePhase.OUTAGE:
+            self.retried = self.phase is GatePhase.RETRYING
+            self.outage_start_ms = self.outage_start_ms if self.retried else now_ms
+        self.reported &= phase is not GatePhase.RELEASED
+        self.phase, self.phase_start_ms = phase, now_ms
+        return True
+
+    def after_probe(
+        self, now_ms: int, own: Reachability, *, is_last: bool, gone: bool = False
+    ) -> GateEvent | None:
+        """Return the event that follows from the member's latest probe, if any. `is_last` means
+        that some of its data has no other copy, and `gone` that the host has deleted the device."""
+        if self.paused or (own.last_ms <= self.phase_start_ms and not gone):
+            return None
+        retry_ms, answers = self.policy.retry_ms, own.has_answered_for(0) and not gone
+        is_over = now_ms >= self.outage_start_ms + retry_ms
+        if self.phase is GatePhase.OUTAGE and is_last:
+            # If the disk answers probes but still refuses a request, waiting longer cannot help.
+            refuses = is_over and self.retried and own.has_answered_for(retry_ms)
+            if answers and (refuses or now_ms < self.passing_until_ms):
+                self.passing_until_ms = now_ms + PASS_ERRORS_WINDOW_MS
+                return GateEvent.PASS_ERRORS
+            if is_over and not answers and (gone or not self.policy.queue):
+                return GateEvent.GIVE_UP
+        return GateEvent.PROBE_ANSWERED if answers else None
+
+    def should_propose_failure(
+        self, now_ms: int, own: Reachability, mirrors: Sequence[Sequence[Reachability]]
+    ) -> bool:
+        """Return whether to propose the member's failure now.
+
+        `mirrors` lists the other copies of each part of its data. A copy of each part must have
+        answered for the whole retry time, or a total outage would fail the last member to return.
+        """
+        retry_ms = self.policy.retry_ms
+        if (
+            self.phase is not GatePhase.OUTAGE
+            or self.reported
+            or now_ms < self.outage_start_ms + retry_ms
+        ):
+            return False
+        if self.leaving or not all(mirrors) or (own.has_answered_for(0) and not self.retried):
+            return False
+        answered = all(any(one.has_answered_for(retry_ms) for one in group) for group in mirrors)
+        return answered or not self.policy.queue
+
+    def proposal_refused(self, now_ms: int) -> None:
+        """Restart the retry time. The cluster keeps the member, which has become the last copy."""
+        if self.reported:
+            self.reported, self.outage_start_ms = False, now_ms

@@ -1,0 +1,148 @@
+"""Detection of members whose cache flushes fail, and of error gates that drop flushes.
+
+md discards the result of a flush (md.c, md_end_flush). The daemon therefore periodically flushes
+every member that was written since its last flush.
+"""
+
+import asyncio
+import logging
+import os
+import threading
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, DeviceId
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_disk, status_of
+from mdcluster.md.kernel.linux.sysfs import READ_BYTES_MAX
+from mdcluster.metadata.device import WRITE_REJECTED_ERRNOS
+from mdcluster.workers import IoTimeoutError, Workers
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S: Final = 2.0
+"""The time between flushes. md must keep the bitmap bit of a completed write longer than this."""
+
+
+class FlushMonitor:
+    """The task that flushes the members of all arrays. A hanging member delays no other member."""
+
+    def __init__(
+        self,
+        arrays: Callable[[], Iterable[KernelArray]],
+        report: Callable[[ArrayId, DeviceId, str], None],
+        deadline_ms: int,
+        reload_gates: Callable[[KernelArray], Awaitable[None]] | None = None,
+    ) -> None:
+        self._reload_gates = reload_gates
+        self._arrays = arrays
+        self._report = report
+        self._deadline_ms = deadline_ms
+        self._workers = Workers(2 * ARRAYS_MAX)
+        self._counters = _WriteCounters()
+        self._flushed_sectors: dict[AttachedMember, int] = {}
+        self._flushing: dict[AttachedMember, asyncio.Task[None]] = {}
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        self._task = self._task or asyncio.create_task(self._run())
+
+    def stop(self) -> None:
+        for task in filter(None, (self._task, *self._flushing.values())):
+            task.cancel()
+        self._task = None
+        self._counters.read(())
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            arrays = (array for array in self._arrays() if not array.md.read_only)
+            members = {
+                m: array for array in arrays for m in array.table.members.values() if _in_use(m)
+            }
+            written = await asyncio.to_thread(self._counters.read, members)
+            self._flushed_sectors = {m: self._flushed_sectors.get(m, 0) for m in members}
+            for member, sectors in written.items():
+                is_due = sectors is None or sectors != self._flushed_sectors[member]
+                if is_due and member not in self._flushing:
+                    check = self._check(members[member], member, sectors or 0)
+                    self._flushing[member] = asyncio.create_task(check)
+
+    async def _check(self, array: KernelArray, member: AttachedMember, sectors: int) -> None:
+        try:
+            why = await self._workers.run(member.path, self._deadline_ms, partial(_flush, member))
+            if not why:
+                await self._check_gate(array, member)
+        except IoTimeoutError:
+            return  # A timeout is no proof of failure. A hanging disk is handled elsewhere.
+        finally:
+            del self._flushing[member]
+        self._flushed_sectors[member] = sectors
+        if not (why and _in_use(member) and member in array.table.members.values()):
+            return
+        status = status_of(member)  # `ArrayWatcher` reports the failures that md has noticed.
+        if array in self._arrays() and not (status.faulty or status.blocked):
+            self._report(array.md.state.uuid, member.device, why)
+
+    async def _check_gate(self, array: KernelArray, member: AttachedMember) -> None:
+        gate, reload = member.gate, self._reload_gates
+        if not (gate and reload) or array.table.waits_at_gate:
+            return
+        if await self._workers.run(
+            member.path, self._deadline_ms, lambda: gate.device.drops_flushes
+        ):
+            log.warning("%s has turned its write cache on; reloading its error gate", member.path)
+            try:
+                await reload(array)
+            except DriverError as error:  # The next write leads to another attempt.
+                log.error("%s does not get the array's flushes yet: %s", member.path, error)
+
+
+def _in_use(member: AttachedMember) -> bool:
+    return member.entry.role >= 0 and not member.failed
+
+
+class _WriteCounters:
+    """A cache that keeps each member's `stat` file open, and parses it only after a change."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._fds: dict[AttachedMember, int] = {}
+        self._last: dict[AttachedMember, tuple[bytes, int | None]] = {}
+
+    def read(self, members: Collection[AttachedMember]) -> dict[AttachedMember, int | None]:
+        """Return the sectors written to each member, or None if the kernel does not count them."""
+        written = {}
+        with self._lock:
+            for member in members:
+                with suppress(OSError, DriverError):  # The member is being removed.
+                    written[member] = self._sectors(member)
+            for member in self._fds.keys() - written:
+                os.close(self._fds.pop(member))
+                self._last.pop(member, None)
+        return written
+
+    def _sectors(self, member: AttachedMember) -> int | None:
+        if member not in self._fds:
+            try:
+                self._fds[member] = os.open(member.dir.block / "stat", os.O_RDONLY | os.O_CLOEXEC)
+            except FileNotFoundError:
+                return None
+        text = os.pread(self._fds[member], READ_BYTES_MAX, 0)
+        if member not in self._last or self._last[member][0] != text:
+            self._last[member] = (
+                text,
+                member.dir.sectors_written if member.dir.has_iostats else None,
+            )
+        return self._last[member][1]
+
+
+def _flush(member: AttachedMember) -> str:
+    """Flush the disk below the error gate, since a daemon that blocked in the gate could not exit.
+    Path errors are ignored here, because the gate holds md's own flushes."""
+    return flush_disk(
+        member.path, member.number, only_errnos=WRITE_REJECTED_ERRNOS if member.gate else None
+    )

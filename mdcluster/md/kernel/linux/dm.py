@@ -1,0 +1,131 @@
+"""Device-mapper devices, through the ioctls of include/uapi/linux/dm-ioctl.h."""
+
+import errno
+import fcntl
+import os
+import struct
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from mdcluster.md.driver import DriverError
+
+CONTROL: Final = "/dev/mapper/control"
+
+_BUFFER_BYTES: Final = 1024
+"""With a larger buffer Python would hold its interpreter lock during the call."""
+_HEADER: Final = struct.Struct("=3IIIIiIIIQ128s129s7x")
+_TARGET: Final = struct.Struct("=QQiI16s")
+_REQUEST: Final = 3 << 30 | _HEADER.size << 16 | 0xFD << 8
+_CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS, _MESSAGE, _ARM_POLL = 3, 4, 6, 9, 12, 14, 16
+_SUSPENDED, _TABLE, _SKIP_LOCKFS, _NOFLUSH, _DEFERRED = 1 << 1, 1 << 4, 1 << 10, 1 << 11, 1 << 17
+_UDEV_COOKIE: Final = 0x4F << 16
+"""libdevmapper's flags that turn off udev's dm, subsystem, disk and other rules for a device."""
+
+
+class DmError(DriverError):
+    """A device-mapper call failed."""
+
+    def __init__(self, name: str, error: OSError) -> None:
+        super().__init__(f"device-mapper: {name}: {error.strerror}; see the kernel log")
+        self.errno = error.errno
+
+
+class DmStatus(NamedTuple):
+    """The status of a device with one target. `target` is empty while the device has no table."""
+
+    number: tuple[int, int]
+    suspended: bool
+    target: str
+    fields: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class DmDevice:
+    name: str
+
+    def create(self, uuid: str) -> None:
+        _call(_CREATE, self.name, uuid=uuid)
+
+    def set_table(self, sectors: int, target: str, arguments: str = "") -> None:
+        """Replace the table and resume. Waits for the I/O that is in flight below the device."""
+        text = arguments.encode() + bytes(8 - len(arguments) % 8)
+        table = _TARGET.pack(0, sectors, 0, _TARGET.size + len(text), target.encode()) + text
+        _call(_LOAD, self.name, table, targets=1)
+        self.resume()
+
+    def suspend(self) -> None:
+        """Make new I/O wait, and return when the I/O in flight has ended."""
+        _call(_SUSPEND, self.name, flags=_SUSPENDED | _SKIP_LOCKFS)
+
+    def resume(self) -> None:
+        _call(_SUSPEND, self.name, flags=_SKIP_LOCKFS | _NOFLUSH, cookie=_UDEV_COOKIE)
+
+    def message(self, text: str) -> None:
+        _call(_MESSAGE, self.name, bytes(8) + text.encode() + b"\0")
+
+    def status(self, *, table: bool = False) -> DmStatus:
+        reply = _call(_STATUS, self.name, flags=_NOFLUSH | (_TABLE if table else 0))
+        *_, start, targets, _, flags, _, _, number, _, _ = _HEADER.unpack_from(reply)
+        target, text = b"", b""
+        if targets:
+            target = _TARGET.unpack_from(reply, start)[4].rstrip(b"\0")
+            text = reply[start + _TARGET.size :].partition(b"\0")[0]
+        device = (os.major(number), os.minor(number))
+        return DmStatus(device, bool(flags & _SUSPENDED), target.decode(), text.decode().split())
+
+    def exists(self) -> bool:
+        try:
+            self.status()
+        except DmError as error:
+            if error.errno != errno.ENXIO:
+                raise
+            return False
+        return True
+
+    def remove(self, *, deferred: bool = False) -> None:
+        """Remove the device. An open device gives EBUSY, or with `deferred` goes when closed."""
+        try:
+            _call(_REMOVE, self.name, flags=_DEFERRED if deferred else 0, cookie=_UDEV_COOKIE)
+        except DmError as error:
+            if error.errno != errno.ENXIO:
+                raise
+
+
+def open_control() -> int:
+    try:
+        return os.open(CONTROL, os.O_RDWR | os.O_CLOEXEC)
+    except OSError as error:
+        raise DmError(CONTROL, error) from None
+
+
+def arm_poll(fd: int) -> None:
+    """Make this descriptor of the control device readable at the next event of any device."""
+    fcntl.ioctl(fd, _REQUEST | _ARM_POLL, _request(""))
+
+
+def _request(
+    name: str, data: bytes = b"", flags: int = 0, targets: int = 0, cookie: int = 0, uuid: str = ""
+) -> bytearray:
+    sizes = (_BUFFER_BYTES, _HEADER.size, targets)
+    header = _HEADER.pack(4, 0, 0, *sizes, 0, flags, cookie, 0, 0, name.encode(), uuid.encode())
+    return bytearray((header + data).ljust(_BUFFER_BYTES, b"\0"))
+
+
+def _call(
+    command: int,
+    name: str,
+    data: bytes = b"",
+    *,
+    flags: int = 0,
+    targets: int = 0,
+    cookie: int = 0,
+    uuid: str = "",
+) -> bytes:
+    buffer, fd = _request(name, data, flags, targets, cookie, uuid), open_control()
+    try:
+        fcntl.ioctl(fd, _REQUEST | command, buffer)
+    except OSError as error:
+        raise DmError(name, error) from None
+    finally:
+        os.close(fd)
+    return bytes(buffer)

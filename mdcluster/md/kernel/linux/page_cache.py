@@ -1,0 +1,50 @@
+"""Dropping an exclusive array's page cache when this node becomes its only user.
+
+Linux drops the cache at the last close, but the daemon keeps the device open. Pages that were read
+while another node was writing, if only by udev, would stay cached.
+"""
+
+import logging
+from functools import partial
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId
+from mdcluster.md.kernel import _helper, _syscalls
+from mdcluster.workers import IoTimeoutError, Workers
+
+log = logging.getLogger(__name__)
+
+DROP_DEADLINE_MS = 1000
+
+
+class PageCaches:
+    def __init__(self) -> None:
+        self._workers = Workers(ARRAYS_MAX)
+        self._join_count_at_drop: dict[
+            ArrayId, int
+        ] = {}  # the join counter `stays` at the last drop
+
+    async def drop_if_due(self, state: ArrayState, device: str) -> None:
+        """Drop the cache if due. `device` is the kernel name of a local exclusive array, or ''."""
+        if not device or len(state.running) != 1:
+            self._join_count_at_drop.pop(state.uuid, None)
+        elif self._join_count_at_drop.get(state.uuid) != state.last_join_epoch:
+            self._join_count_at_drop[state.uuid] = state.last_join_epoch
+            try:
+                # The drop starts writeback, which may wait for this commit, so it has a deadline.
+                await self._workers.run(
+                    device, DROP_DEADLINE_MS, partial(drop_page_cache, f"/dev/{device}")
+                )
+            except (IoTimeoutError, OSError) as error:
+                log.warning(
+                    "array %s: its page cache may be stale (%s); run blockdev --flushbufs /dev/%s",
+                    *(state.name, error, device),
+                )
+
+
+def drop_page_cache(path: str) -> None:
+    handle = _helper.call(_syscalls.open_device, path)
+    try:
+        _helper.call(_syscalls.drop_page_cache, handle)
+    finally:
+        _helper.call(_syscalls.close_device, handle)

@@ -1,0 +1,88 @@
+"""Admission of writes to a kernel array while md is in the state write-pending.
+
+Writing "active" to `array_state` unblocks every blocked write, including failed writes. The driver
+therefore does so under the lock `answering`, and only while `activated` is set. `MemberFailures.fail`
+clears that flag under the same lock before it fails a member.
+"""
+
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.device.array_device import ArrayDevice
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.device.takeover_state import TakeoverState
+
+
+class WritesBlockedError(DriverError):
+    """The step would make md wait for writes that a failure or a missing activation blocks."""
+
+
+@dataclass(eq=False)
+class WriteAdmission:
+    md: ArrayDevice
+    table: MemberTable
+    record: TakeoverState
+    activated: bool = False
+    activation_lock: threading.Lock = field(default_factory=threading.Lock)
+    early_release_lock: threading.Lock = field(default_factory=threading.Lock)
+    """Locked while an error gate is released ahead of `fail`, as md briefly blocks the member."""
+    _postponed: dict[str, Callable[[], None]] = field(default_factory=dict)
+
+    @property
+    def why_writes_wait(self) -> str:
+        """The reason why md blocks all writes although no member has failed, or ''."""
+        waits = not self.activated and self.md.dir.exists() and self.md.write_pending
+        return "writes wait until the array is activated" if waits else ""
+
+    def activate(self) -> None:
+        """Admit new writes and unblock waiting writes, unless a member failure is pending."""
+        with self.activation_lock:
+            if self.md.read_only or self.table.pending_failure():
+                return
+            self.activated = True
+            # During an outage only the failed mirror may have a write. `ArrayWatcher` admits writes later.
+            if not (self.table.just_failed and self.table.in_outage):
+                self._admit()
+        for name, step in list(self._postponed.items()):
+            self.run_or_postpone(name, step)
+
+    def _admit(self) -> None:
+        """Unblock all writes. The members that have just failed are out of date from now on."""
+        if self.table.just_failed:
+            self.table.just_failed = ()
+            self.record.save()
+        for member in self.table.members.values():
+            member.rescued_ranges.clear()
+        if not self.md.rejects_writes:
+            self.md.dir.write("array_state", "active")
+
+    def end_write_pending(self) -> None:
+        """End a write-pending state that md entered by itself, if the array was activated."""
+        with self.activation_lock:
+            waits = self.activated and not self.md.rejects_writes and self.md.write_pending
+            if waits and not self.table.pending_failure():
+                self._admit()
+
+    def end_write_pending_while_suspended(self) -> None:
+        """End write-pending while all writes are suspended and drained, which unblocks no write."""
+        with self.activation_lock:
+            if self.md.write_pending and not self.table.pending_failure():
+                self.md.dir.write("array_state", "active")
+
+    def run_or_postpone(self, name: str, step: Callable[[], None]) -> None:
+        """Run `step` now. If it raises PendingError, `activate` runs it again later. A newer step
+        with the same `name` replaces a postponed step."""
+        try:
+            step()
+        except WritesBlockedError:
+            self._postponed[name] = step
+        else:
+            self._postponed.pop(name, None)
+
+    def raise_if_writes_blocked(self) -> None:
+        with self.early_release_lock:
+            why = self.table.pending_failure() or self.why_writes_wait
+        if why:
+            raise WritesBlockedError(f"array {self.md.name}: failure pending: {why}")

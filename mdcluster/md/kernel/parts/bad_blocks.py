@@ -1,0 +1,112 @@
+"""Unreadable ranges in md's bad block lists, and read errors during a sync.
+
+md fails a read of a block that all members list. It removes a block from the lists when this host
+writes the block. The only other way to remove an entry is to attach the member again.
+"""
+
+from contextlib import suppress
+from dataclasses import dataclass
+
+from mdcluster.core.model import ranges
+from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.device.array_device import ArrayDevice
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.device.member_table import MemberTable
+
+
+@dataclass(eq=False)
+class BadBlocks:
+    md: ArrayDevice
+    table: MemberTable
+    unreadable: Ranges = ()  # the committed unreadable ranges, in array sectors
+    window: Range | None = None  # the range that md may copy now; None once the sync is stopped
+    repair_pending: bool = False  # The committed state lists sectors that need a repair.
+    source_failed: bool = False  # A trial read of a recovery's source has failed.
+
+    def set_unreadable(self, unreadable: Ranges) -> None:
+        self.add_to_all_members(ranges.difference(unreadable, self.unreadable))
+        self.unreadable = unreadable
+
+    def add_to_all_members(self, spans: Ranges) -> None:
+        for member in self._in_use():
+            self._acknowledge(member, self._to_device_sectors(member, spans))
+
+    def add_to_member(self, member: AttachedMember) -> None:
+        """Enter the unreadable ranges in a new member's list. Call this before md can read it."""
+        self._acknowledge(member, self._to_device_sectors(member, self.unreadable))
+
+    @property
+    def has_bad_blocks(self) -> bool:
+        """Whether any bad blocks are known. md must not run a sync then, because it would skip
+        those blocks and block the target member."""
+        return bool(self.unreadable) or any(m.dir.bad_blocks for m in self._in_use())
+
+    def members_with_stale_entries(self) -> list[AttachedMember]:
+        """Return the members whose bad block lists include blocks that are readable again."""
+        good = (
+            m for m in self._in_use() if m.committed_in_sync and not m.dir.unacknowledged_bad_blocks
+        )
+        return [
+            m
+            for m in good
+            if ranges.difference(
+                _ranges(m.dir.bad_blocks), self._to_device_sectors(m, self.unreadable)
+            )
+        ]
+
+    def rewritten_ranges(self) -> Ranges:
+        """Return the unreadable ranges that this host has written to."""
+        listed = [(m, _ranges(m.dir.bad_blocks)) for m in self._in_use() if m.committed_in_sync]
+        return tuple(
+            span
+            for span in self.unreadable
+            if any(ranges.difference(self._to_device_sectors(m, (span,)), bad) for m, bad in listed)
+        )
+
+    def clear_sync_read_errors(self) -> bool:
+        """Clear the traces of bad sectors in the sync window, so that they fail no member.
+
+        md repairs such a sector from a mirror and counts it in `errors`. If the repair fails, md
+        blocks the members concerned (raid1.c, fix_sync_read_error), and the driver copies the
+        window again. A failed write still shows as `write_error`. Return False if no sync runs.
+        """
+        window = self.window
+        if window is None:
+            return False
+        for member in self._in_use():
+            with suppress(DriverError):  # The member is being removed.
+                # With `max_read_errors` at 0, md repairs no application read. Any counted repair
+                # therefore comes from the sync, and is harmless.
+                if member.dir.errors and self.md.dir.read("max_read_errors") == "0":
+                    member.dir.write("errors", 0)
+                blocked = _ranges(member.dir.unacknowledged_bad_blocks)
+                was_read = blocked and "write_error" not in member.dir.flags
+                if was_read and not self.table.is_last_good(member):
+                    in_window = ranges.intersection(
+                        blocked, self._to_device_sectors(member, (window,))
+                    )
+                    self._acknowledge(member, in_window)
+        return True
+
+    def _in_use(self) -> list[AttachedMember]:
+        return [m for m in self.table.members.values() if m.entry.role >= 0 and not m.failed]
+
+    def _to_device_sectors(self, member: AttachedMember, spans: Ranges) -> Ranges:
+        start = member.entry.data_offset_sectors
+        return ranges.union(
+            (start + copy.offset_sectors, start + copy.offset_sectors + piece.length_sectors)
+            for span in spans
+            for piece in self.md.geometry.pieces(*span)
+            for copy in piece.copies
+            if copy.role == member.entry.role
+        )
+
+    @staticmethod
+    def _acknowledge(member: AttachedMember, extents: Ranges) -> None:
+        for lo, hi in extents:
+            member.dir.write("bad_blocks", f"{lo} {hi - lo}")
+
+
+def _ranges(extents: tuple[tuple[int, int], ...]) -> Ranges:
+    return ranges.union((first, first + length) for first, length in extents)

@@ -1,0 +1,155 @@
+"""Unblocking failed writes while md itself is waiting for them.
+
+Stopping a sync waits for such writes under md's lock, and so does moving a suspended range before
+Linux 6.7. The usual way to unblock writes needs that lock, so this module takes a lock-free way.
+"""
+
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Final
+
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.md.kernel.device.array_device import POLL_S, SAMPLE_GAP_S, ArrayDevice
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.parts.userspace_copy import (
+    MemberIoError,
+    copy_missed_writes,
+    failed_write_ranges,
+)
+
+REPORT_AGAIN_S: Final = 1.0
+"""The pause before a member is reported again when it still refuses the writes that it missed."""
+EXTENTS_PER_PAGE: Final = 128
+"""The number of bad extents that always fit into the one page that a sysfs read returns."""
+
+
+@dataclass(eq=False)
+class BlockedWrites:
+    md: ArrayDevice
+    table: MemberTable
+    _md_wait_count: int = 0  # the number of md operations that may be waiting for failed writes
+    # Writes that failed on these members may be unblocked.
+    _unblockable_members: set[DeviceId] = field(default_factory=set)
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+
+    @contextmanager
+    def md_waiting(self) -> Iterator[None]:
+        """Enclose an operation in which md may wait for failed writes while it holds its lock."""
+        with self._lock:
+            self._md_wait_count += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._md_wait_count -= 1
+                if not self._md_wait_count:
+                    self._unblockable_members.clear()
+
+    @property
+    def md_waits(self) -> bool:
+        return self._md_wait_count > 0
+
+    def unblock(self, failed: Iterable[DeviceId]) -> None:
+        """End md's wait for writes that failed only on these members or on last good members.
+
+        Only writing "active" works without md's lock. md then acknowledges each write that any
+        in-sync member has, so a member that stays in use first gets the writes that it missed.
+        """
+        failed = frozenset(failed)
+        while self.add_failed(failed):
+            if self._may_unblock():
+                time.sleep(SAMPLE_GAP_S)
+                if (
+                    self._md_wait_count
+                    and self._may_unblock()
+                    and self._copy_all_missed_writes(self._last_copies_with_errors())
+                ):
+                    self.md.dir.write("array_state", "active")
+            time.sleep(POLL_S)
+
+    def add_failed(self, failed: Iterable[DeviceId]) -> bool:
+        """Return whether md is waiting. If so, let a running `unblock` cover these members too."""
+        with self._lock:
+            if self._md_wait_count:
+                self._unblockable_members.update(failed)
+            return self._md_wait_count > 0
+
+    def _may_unblock(self) -> bool:
+        others = [
+            m for m in self.table.members.values() if m.device not in self._unblockable_members
+        ]
+        # `unblock` of a last good member may be queued behind the step that waits for its writes.
+        others = [
+            m for m in others if not (self.table.is_last_good(m) or self._failed_on_every_copy(m))
+        ]
+        return (
+            not self.table.pending_failure_of(others)
+            and self.md.thread_idle
+            and not self.table.writes_in_flight
+        )
+
+    def _failed_on_every_copy(self, member: AttachedMember) -> bool:
+        """Return whether all mirrors of `member` are failed, and refused the same writes as it did.
+
+        Such writes end in an error. `unblock_last_copy` misses them while the commit that fails
+        the last mirror is queued behind the step that waits for them.
+        """
+        groups = [group for group in self.md.geometry.mirror_sets if member.entry.role in group]
+        refused = failed_write_ranges(member)
+        if len(groups) != 1 or not 0 < len(refused) < EXTENTS_PER_PAGE:
+            return False  # The copies lie at different offsets, or md's list is empty or truncated.
+        mirrors = [
+            m
+            for m in self.table.members.values()
+            if m is not member and m.entry.role in groups[0] and "in_sync" in m.dir.flags
+        ]
+        if not mirrors or any(m.device not in self._unblockable_members for m in mirrors):
+            return False
+        return all(
+            any(start <= lo and hi <= end for start, end in ranges)
+            for ranges in map(failed_write_ranges, mirrors)
+            for lo, hi in refused
+        )
+
+    def unblock_last_copy(self) -> None:
+        """End md's wait for writes that failed on last good members. Those members stay in use, so
+        no commit is needed."""
+        if refusing := self._last_copies_with_errors():
+            self.unblock([member.device for member in refusing])
+
+    def _last_copies_with_errors(self) -> list[AttachedMember]:
+        refusing = [m for m in self.table.members.values() if self.table.pending_failure_of([m])]
+        return [m for m in refusing if self.table.is_last_good(m)]
+
+    def _copy_all_missed_writes(self, members: Iterable[AttachedMember]) -> bool:
+        """Copy to these members the writes that they missed. Return False if some may be left."""
+        for member in filter(self._shares_data, members):
+            extents = member.dir.unacknowledged_bad_blocks
+            if len(extents) >= EXTENTS_PER_PAGE:
+                return False  # md's list of extents may be truncated.
+            self.copy_missed_writes(member, extents)
+        return True
+
+    def _shares_data(self, member: AttachedMember) -> bool:
+        """Return whether a write that `member` refused may have succeeded on a mirror."""
+        mirrors = (*self.table.in_sync_besides(member), *self.table.recently_failed)
+        others, role = {m.entry.role for m in mirrors}, member.entry.role
+        return any(
+            role in group and not group.isdisjoint(others) for group in self.md.geometry.mirror_sets
+        )
+
+    def copy_missed_writes(
+        self, member: AttachedMember, refused: Iterable[tuple[int, int]]
+    ) -> None:
+        """Copy the `refused` extents to `member`. If that fails, make `ArrayWatcher` report it again."""
+        try:
+            copy_missed_writes(self.table, member, refused)
+        except MemberIoError:
+            member.set_in_transition(True)
+            time.sleep(REPORT_AGAIN_S)
+            member.set_in_transition(False)
+            raise

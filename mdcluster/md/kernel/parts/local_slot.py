@@ -1,0 +1,246 @@
+"""This node's bitmap slot in a kernel array.
+
+md keeps the bits in memory and in the slot on each member. They are raw before Linux 6.18 (external
+bitmap metadata), and follow md's own header since then (`metadata/bitmap_slot.py`). A sync copies only the
+chunks that md has marked as *needed*: chunks that were set when the array started, or were set
+through `bitmap_set_bits`. An application's write sets a bit without marking it as needed.
+`LocalBitmapSlot._needed` tracks the chunks that md is known to have marked.
+"""
+
+import logging
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from typing import Final, Protocol
+
+from mdcluster.md.driver import UNREADABLE_SLOT_WARNING, DriverError
+from mdcluster.md.kernel.device.array_device import ArrayDevice
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.parts.read_policy import ReadPolicy
+from mdcluster.metadata import bitmap as raw
+from mdcluster.metadata import bitmap_slot
+from mdcluster.metadata.device import DeviceReader, DeviceWriter
+from mdcluster.metadata.errors import DeviceError, MetadataError
+from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
+
+log = logging.getLogger(__name__)
+
+TEXT_BYTES_MAX: Final = 4000
+"""One write to a sysfs attribute is at most a page."""
+BIT_CLEAR_DELAY_S: Final = 5
+"""The minimum time without a write before md clears a bit (`bitmap/time_base`)."""
+_SECTOR: Final = 512
+
+
+class _Parts(Protocol):
+    md: ArrayDevice
+    table: MemberTable
+    reads: ReadPolicy
+
+
+class LocalBitmapSlot:
+    """This node's bitmap, at `offset_sectors` on each member. `has_header` adds md's header."""
+
+    def __init__(self, array: _Parts, offset_sectors: int, *, has_header: bool) -> None:
+        self.offset_sectors = offset_sectors
+        self._array = array
+        self._chunk_sectors = array.md.state.bitmap_chunk_sectors
+        self._array_sectors = array.md.geometry.array_sectors
+        self._chunk_count = raw.chunk_count(self._array_sectors, self._chunk_sectors)
+        self._bytes = array.md.state.slot_pages * BLOCK
+        self._needed = bytearray(self._bytes)
+        self._header = b""
+        if has_header:
+            self._header = bitmap_slot.encode_slot_header(
+                self._array_sectors, self._chunk_sectors, self._bytes, BIT_CLEAR_DELAY_S
+            )
+
+    def covers_size(self, size_sectors: int) -> bool:
+        """Return whether the slot is large enough if md uses `size_sectors` of each member."""
+        geometry = replace(self._array.md.geometry, size_sectors=size_sectors)
+        return raw.slot_bytes(geometry.array_sectors, self._chunk_sectors) <= self._bytes
+
+    def resize(self) -> None:
+        """Follow a resize of the array. On every host md marks the new space as needed, in memory
+        only (md-bitmap.c, md_bitmap_resize)."""
+        before, self._array_sectors = self._chunk_count, self._array.md.geometry.array_sectors
+        self._chunk_count = raw.chunk_count(self._array_sectors, self._chunk_sectors)
+        raw.set_range(self._needed, before, max(before, self._chunk_count))
+        raw.clear_range(self._needed, self._chunk_count, 8 * self._bytes)
+
+    @property
+    def size_sectors(self) -> int:
+        return self._bytes // _SECTOR
+
+    def write_layout(self, path: str, *, fresh: bool = False) -> None:
+        """Write the slot on one member in the format that this kernel expects.
+
+        `fresh` discards the existing bits.
+        """
+        at_bytes = self.offset_sectors * _SECTOR
+        if self._header and self._chunk_count > 8 * (self._bytes - len(self._header)):
+            raise DriverError(
+                f"array {self._array.md.name}: this kernel needs a {len(self._header)}-byte header "
+                "in each bitmap slot, and there is no room; run mdcadm --release and then --adopt, "
+                "or boot a kernel before 6.18"
+            )
+        try:
+            with DeviceReader(path) as reader:
+                found = reader.read(at_bytes, self._bytes)
+            empty = self._header.ljust(self._bytes, b"\0")
+            for data in (empty,) if fresh else bitmap_slot.conversion_writes(found, self._header):
+                with DeviceWriter(path, lambda: None) as writer:  # Own slots skip the write gate.
+                    writer.write(at_bytes, data)
+        except MetadataError as error:
+            raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
+
+    def load(self) -> None:
+        """Read the slot before md starts. md will mark every bit that it finds set as needed."""
+        self._mark(self._read_union(self.offset_sectors))
+        self.write_union_to_members()  # md reads only one member's copy, and never rewrites a bit that is set.
+
+    def write_union_to_members(self) -> None:
+        """Write the union of the slot's copies to all members. md must set no bit meanwhile."""
+        found = self._read(self.offset_sectors)
+        wanted = raw.union(filter(None, found.values()))
+        at_bytes = self.offset_sectors * _SECTOR
+        try:
+            for path in (path for path, bits in found.items() if bits not in (None, wanted)):
+                with DeviceReader(path) as reader:
+                    head = reader.read(at_bytes, self._bytes)[: len(self._header)]
+                with DeviceWriter(path, lambda: None) as writer:  # Own slots skip the write gate.
+                    writer.write(at_bytes, (head + wanted)[: self._bytes])
+        except MetadataError as error:
+            raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
+
+    def mark_needed_again(self) -> None:
+        """Mark the needed chunks again. md marks none when it loads a bitmap after the start."""
+        self._set_bits_in_md(list(raw.extents(bytes(self._needed), self._chunk_count)))
+
+    def set(self, lo_sectors: int, hi_sectors: int) -> None:
+        """Mark every chunk that overlaps these array sectors. The bits are durable on return."""
+        chunks = raw.chunks_covering(lo_sectors, hi_sectors, self._chunk_sectors)
+        if chunks:
+            self._set_bits_in_md([(chunks.start, chunks.stop)])
+
+    def merge(self, offsets_sectors: Iterable[int]) -> None:
+        """Mark every chunk that is set in the given slots on any member with a role.
+
+        The caller erases those slots next, so wait until the bits are on disk. md does not wait for
+        a bitmap page that is already being written (md-bitmap.c, __bitmap_unplug).
+        """
+        bits = raw.union(self._read_union(offset) for offset in offsets_sectors)
+        # Mark `_needed` again too, because md has unmarked the chunks it copied in a failed step.
+        self._set_bits_in_md(raw.extents(raw.union((bits, self._needed)), self._chunk_count))
+        self._array.md.wait_until(
+            lambda: self._is_on_disk(bits), "md did not write the requested bitmap bits"
+        )
+
+    def _is_on_disk(self, bits: bytes) -> bool:
+        """Return whether all of `bits` are set in this node's slot on disk."""
+        found = raw.union(filter(None, self._read(self.offset_sectors).values()))
+        return raw.count(raw.union((found, bits)), self._chunk_count) == raw.count(
+            found, self._chunk_count
+        )
+
+    def merge_own(self) -> None:
+        """Mark all bits of this node's slot as needed. They cover the writes a member missed."""
+        self.merge([self.offset_sectors])
+
+    def merge_from_member(self, path: str) -> None:
+        """Set the bits that a returning member has, before md overwrites its copy of the slot.
+
+        md clears a bit on the other members even if the accompanying flush never reaches this
+        member, which may since have lost its write cache.
+        """
+        try:
+            theirs = self._bits_on(path, self.offset_sectors)
+        except MetadataError as error:
+            raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
+        if theirs is None:
+            self.set(0, self._array_sectors)
+        elif not self._is_on_disk(theirs):
+            self._set_bits_in_md(raw.extents(theirs, self._chunk_count))
+
+    def mark_copied(self, lo_sectors: int, hi_sectors: int) -> None:
+        """Record that md has copied [lo, hi). Chunks that end in the range are no longer needed."""
+        first = lo_sectors // self._chunk_sectors
+        end = (
+            self._chunk_count
+            if hi_sectors >= self._array_sectors
+            else hi_sectors // self._chunk_sectors
+        )
+        if first < end:
+            raw.clear_range(self._needed, first, end)
+
+    def needed_sectors(self, lo_sectors: int, hi_sectors: int) -> int:
+        """Return how many sectors of [lo, hi) md has to copy."""
+        return sum(hi - lo for lo, hi in self.needed_ranges(lo_sectors, hi_sectors))
+
+    def needed_ranges(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
+        """Yield the parts of [lo, hi) that md has to copy."""
+        hi = min(hi_sectors, self._array_sectors)
+        return raw.sector_extents(
+            bytes(self._needed), hi, self._chunk_sectors, lo_sectors=lo_sectors
+        )
+
+    def next_needed(self, from_sectors: int) -> int | None:
+        """Return the first sector at or after `from_sectors` that md has to copy."""
+        return next((lo for lo, _ in self.needed_ranges(from_sectors, self._array_sectors)), None)
+
+    def next_dirty_sector(self, from_sectors: int) -> int | None:
+        """Return the first sector at or after `from_sectors` whose bit is set on disk."""
+        return next((lo for lo, _ in self.dirty_ranges(from_sectors, self._array_sectors)), None)
+
+    def dirty_ranges(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
+        """Yield the parts of [lo, hi) whose bits are set on disk."""
+        bits = raw.union(filter(None, self._read(self.offset_sectors).values()))
+        hi = min(hi_sectors, self._array_sectors)
+        return raw.sector_extents(bits, hi, self._chunk_sectors, lo_sectors=lo_sectors)
+
+    def _mark(self, bits: bytes) -> None:
+        for first, end in raw.extents(bits, self._chunk_count):
+            raw.set_range(self._needed, first, end)
+
+    def _set_bits_in_md(self, extents: Iterable[tuple[int, int]]) -> None:
+        """Make md mark these chunk ranges, in memory and on disk. md also lowers `resync_start`."""
+        text = ""
+        for first, end in extents:
+            word = f"{first}-{end - 1} " if end - first > 1 else f"{first} "
+            if len(text) + len(word) > TEXT_BYTES_MAX:
+                self._array.md.dir.write("bitmap_set_bits", text)
+                text = ""
+            text += word
+            raw.set_range(self._needed, first, end)
+        if text:
+            self._array.md.dir.write("bitmap_set_bits", text)
+        self._array.reads.apply()
+
+    def _read_union(self, offset_sectors: int) -> bytes:
+        """Return the union of a slot's copies, or all ones if any copy has a bad sector."""
+        found = self._read(offset_sectors)
+        if bad := [path for path, bits in found.items() if bits is None]:
+            log.warning(UNREADABLE_SLOT_WARNING, self._array.md.name, bad[0], offset_sectors)
+            return b"\xff" * self._bytes
+        return raw.union(filter(None, found.values()))
+
+    def _read(self, offset_sectors: int) -> dict[str, bytes | None]:
+        """Return each member's copy of a slot, by path. Recovering members count too: if a host
+        lost its in-sync members, its last writes and their bits may have reached no other disk."""
+        members = self._array.table.members.values()
+        paths = [m.path for m in members if m.entry.role >= 0 and not m.failed]
+        try:
+            return {path: self._bits_on(path, offset_sectors) for path in paths}
+        except MetadataError as error:
+            raise DriverError(
+                f"array {self._array.md.name}: bitmap slot at sector {offset_sectors}: {error}"
+            ) from error
+
+    def _bits_on(self, path: str, offset_sectors: int) -> bytes | None:
+        """Read one member's copy of a slot. Return None for a bad sector, and raise MetadataError
+        if the superblock cannot be read either."""
+        with DeviceReader(path) as reader:
+            try:
+                return bitmap_slot.strip_header(reader.read(offset_sectors * _SECTOR, self._bytes))
+            except DeviceError:
+                reader.read(SUPER_OFFSET_BYTES, BLOCK)
+                return None

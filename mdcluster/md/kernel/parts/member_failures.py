@@ -1,0 +1,301 @@
+"""Failing a member of a kernel array, and unblocking the writes that wait for the failure.
+
+No node may read a member that has missed an acknowledged write, and md acknowledges writes that
+miss a faulty member. A member with an error gate is therefore set faulty only once no node uses it.
+Until then the closed gate holds its I/O (`state.py`). A member without a gate is set faulty when
+its I/O has returned, or when all other nodes are about to do the same.
+"""
+
+import threading
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.md.driver import DriverError, MemberLostError
+from mdcluster.md.kernel.device.array_device import POLL_S, ArrayDevice
+from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.device.takeover_state import TakeoverState
+from mdcluster.md.kernel.error_gates.gates import ErrorGate, is_reachable
+from mdcluster.md.kernel.error_gates.state import GateEvent, GatePhase
+from mdcluster.md.kernel.parts import read_only
+from mdcluster.md.kernel.parts.admission import WriteAdmission
+from mdcluster.md.kernel.parts.bitmap import Bitmap
+from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
+from mdcluster.md.kernel.parts.freezer import Freezer
+from mdcluster.md.kernel.parts.read_policy import READ_ERRORS_MAX, ReadPolicy
+
+BAD_BLOCKS_MAX = 512
+"""The capacity of md's bad block list (MAX_BADBLOCKS of include/linux/badblocks.h)."""
+EARLY_RELEASE_S = 1.0
+"""How long a closed error gate waits for other nodes that are still applying the failure."""
+
+
+@dataclass(eq=False)
+class MemberFailures:
+    md: ArrayDevice
+    table: MemberTable
+    record: TakeoverState
+    admission: WriteAdmission
+    blocked: BlockedWrites
+    freezer: Freezer
+    reads: ReadPolicy
+    bitmap: Bitmap  # unused; kept so that the constructor stays compatible
+    refused_writes: int = 0  # how often writes that failed on a last copy were unblocked
+
+    def close_dropped_gates(self, state: ArrayState) -> None:
+        """Close the error gates of members that `state` has dropped. This method never waits.
+
+        Two kinds of member are left to `fail`: a member that md needs until its successor is in
+        sync, and a member that is split off, which must still get the writes in flight.
+        """
+        in_use = {m.device for m in state.writable}
+        replaced = {m.entry.role for m in self.table.members.values() if m.entry.replacement}
+        for member in self.table.members.values():
+            if member.gate is None:
+                continue
+            needed = member.committed_in_sync and (
+                member.entry.role in replaced or self.table.is_last_good(member)
+            )
+            if member.device in in_use:
+                member.gate.handle(GateEvent.COMMITTED_IN_USE)
+            elif member.phase is GatePhase.INHERITED or not (
+                needed or state.is_split(member.device)
+            ):
+                member.gate.handle(GateEvent.COMMITTED_FAULTY)
+
+    def fail(self, device: DeviceId, drain_s: float) -> None:
+        """Stop using a member. Its error gate closes, and `unblock` later sets it faulty in md.
+
+        A member without a gate is set faulty here, after its I/O, `fail_early` or at most `drain_s`.
+        """
+        member = self.table.attached(device)
+        if member.failed and "faulty" in member.dir.flags:
+            return
+        if self.md.read_only:
+            read_only.fail_member(self.md, member)
+            self.reads.apply()
+            return
+        if self.table.is_last_good(member):
+            raise MemberLostError(
+                f"array {self.md.name}: {member.path} is the last good member, it cannot be failed"
+            )
+        with self.admission.activation_lock:
+            self.admission.activated = False
+        if member.gate:
+            member.gate.handle(GateEvent.COMMITTED_FAULTY)
+        self.table.mark_failed(member)
+        self.record.save()
+        member.set_in_transition(False)
+        # Stop the sync even if md has already failed the member. The sync thread may be waiting for
+        # a failed write, and `fail_early` can end that wait only while this commit is being applied.
+        if self.freezer.syncing:
+            self.freezer.freeze()
+        if "faulty" in member.dir.flags:
+            return
+        if member.phase is GatePhase.ISOLATED and member.entry.role >= 0:
+            self.md.dir.write(
+                "max_read_errors", READ_ERRORS_MAX if self.table.has_single_copy else 0
+            )
+            return
+        if member.entry.role >= 0:
+            self._block_writes(member)
+            end_s = time.monotonic() + drain_s
+            while self._may_have_writes_in_flight(member) and time.monotonic() < end_s:
+                time.sleep(POLL_S)
+        self.md.set_faulty(member.md_number)
+        self.reads.set_read_error_policy()
+
+    def _block_writes(self, member: AttachedMember) -> None:
+        """Set `blocked` on the member. raid10 checks that flag only on its first roles, for any
+        write (raid10.c, wait_blocked_dev), so one of those members is blocked as a stand-in."""
+        member.dir.write("state", "blocked")
+        copies = self.md.geometry.copies
+        if self.md.state.level == 10 and member.entry.role >= copies:
+            first = (
+                m
+                for m in self.table.members.values()
+                if 0 <= m.entry.role < copies and not m.failed
+            )
+            if other := next(first, None):
+                other.blocked_as_proxy = True
+                self.record.save()
+                other.dir.write("state", "blocked")
+
+    def _unblock_proxies(self) -> None:
+        for member in self.table.members.values():
+            if member.blocked_as_proxy:
+                if "faulty" not in member.dir.flags and not member.dir.unacknowledged_bad_blocks:
+                    member.dir.write("state", "-blocked")
+                member.blocked_as_proxy = False
+                self.record.save()
+
+    def report(self, member: AttachedMember) -> None:
+        """Begin the failure of a member on which the driver's own I/O has failed. md has not seen
+        the error, so this closes the error gate or blocks writes, and `ArrayWatcher` reports that."""
+        if member.gate and not is_reachable(member.disk):
+            member.gate.begin_outage()
+        elif not self.table.is_last_good(member):
+            member.blocked_as_proxy = False
+            self._block_writes(member)
+
+    @staticmethod
+    def _may_have_writes_in_flight(member: AttachedMember) -> bool:
+        """Return whether the member may have writes in flight. The kernel cannot count those for a
+        device that is gone or has no path."""
+        place = member.dir
+        unknown = not member.gate and (place.is_gone or place.has_no_path)
+        waits = unknown or place.writes_in_flight > 0
+        return waits and "faulty" not in place.flags
+
+    def fail_early(self, failed: frozenset[DeviceId], *, applied_everywhere: bool) -> None:
+        """Stop waiting for the failed members' I/O. `applied_everywhere` means that no other node uses them."""
+        members = [m for m in self.table.members.values() if m.device in failed]
+        gated = [
+            m
+            for m in members
+            if m.gate and _may_release(m.gate, applied_everywhere=applied_everywhere)
+        ]
+        if self.blocked.md_waits:  # Setting `faulty` would block writes until md's lock is free.
+            self.release_awaited_gates(failed, applied_everywhere=applied_everywhere)
+            if applied_everywhere or gated:
+                self.blocked.unblock(failed)
+            return
+        for member in members:
+            if member in gated:
+                self._release_early(member)
+            elif (
+                member.failed
+                and not member.held_at_gate
+                and self._may_have_writes_in_flight(member)
+            ):
+                self.md.set_faulty(member.md_number)
+
+    def release_awaited_gates(
+        self, failed: frozenset[DeviceId], *, applied_everywhere: bool
+    ) -> None:
+        """Release these members' error gates if md waits for their I/O under its lock."""
+        for member in list(self.table.members.values()) if self.blocked.md_waits else ():
+            gate = member.gate
+            if (
+                gate
+                and member.device in failed
+                and _may_release(gate, applied_everywhere=applied_everywhere)
+            ):
+                gate.release()
+
+    def _release_early(self, member: AttachedMember) -> None:
+        """Release an error gate before `unblock`, because an earlier step waits for its I/O."""
+        with self.admission.early_release_lock:
+            if not self.table.is_last_good(member):
+                self.table.mark_failed(member)
+                self.record.save()
+            self._release_gate(member)
+            if "faulty" in member.dir.flags:
+                member.dir.write("state", "-write_error")
+                member.dir.write("state", "-blocked")
+
+    def _release_gate(self, member: AttachedMember) -> None:
+        """Set the member faulty and release its error gate.
+
+        `faulty` comes first, so that md does not retry the held writes sector by sector. If a
+        mirror is failing too, the release comes first, so that md records the missed writes.
+        """
+        assert member.gate is not None
+        if any(m.in_outage for m in self.table.members.values() if m is not member):
+            member.gate.release()
+            end_s = time.monotonic() + EARLY_RELEASE_S
+            while member.dir.writes_in_flight and time.monotonic() < end_s:
+                time.sleep(POLL_S)
+        try:
+            if "faulty" not in member.dir.flags and not self.table.is_last_good(member):
+                self.md.set_faulty(member.md_number)
+            if self.table.recovering and "faulty" in member.dir.flags:
+                _forbid_rewrites(member)
+        finally:
+            member.gate.release()
+
+    def unblock(self, device: DeviceId) -> None:
+        """Clear md's `blocked` flag of a member. Writes that a last good member refused now fail.
+
+        md's record of write errors is cleared first, for a faulty member too. Otherwise a raid10
+        would wait in each later write to those blocks (raid10.c, wait_blocked_dev).
+        """
+        member = self.table.members.get(device)
+        if member is None:
+            return
+        if member.gate and member.failed:
+            self._release_gate(member)
+            self.reads.set_read_error_policy()
+        status = status_of(member)
+        holds = not status.faulty and (status.blocked or status.unacknowledged_errors)
+        if holds and not self.table.is_last_good(member):
+            raise DriverError(
+                f"array {self.md.name}: {member.path} is not faulty; its writes stay blocked"
+            )
+        if status.faulty and not member.failed:  # md has failed the member by itself.
+            self.table.mark_failed(member)
+            self.reads.set_read_error_policy()
+            if member.gate:
+                member.gate.release()
+        if not status.faulty:
+            self.refused_writes += status.unacknowledged_errors > 0
+            if member.gate:
+                member.gate.proposal_refused()
+            self.blocked.unblock_last_copy()  # Before Linux 6.7, the next steps need md's lock.
+            self._fail_diverged_mirrors(member)
+            self._acknowledge(member)
+        # With `write_error` set, md would leave the member out of later writes to its bad blocks.
+        member.dir.write("state", "-write_error")
+        member.dir.write("state", "-blocked")
+        member.unblock_count += 1
+        self._unblock_proxies()
+
+    def _fail_diverged_mirrors(self, last: AttachedMember) -> None:
+        """Fail the recovering mirrors of `last`, which may have taken a write that it refused. A
+        bitmap bit would not help, since it is lost when this node stops the array cleanly."""
+        if "write_error" not in last.dir.flags:
+            return
+        roles = {
+            x for group in self.md.geometry.mirror_sets if last.entry.role in group for x in group
+        }
+        for member in self.table.recovering:
+            if member.entry.role in roles and "in_sync" not in member.dir.flags:
+                self.report(member)
+
+    def _acknowledge(self, member: AttachedMember) -> None:
+        """Acknowledge all bad blocks of the member, each after copying the missed writes to it. One
+        read shows only a page of md's list, and new entries may appear meanwhile."""
+        for _ in range(BAD_BLOCKS_MAX):
+            extents = member.dir.unacknowledged_bad_blocks
+            self.blocked.copy_missed_writes(member, extents)
+            for first, length in extents:
+                member.dir.write("bad_blocks", f"{first} {length}")
+            if not extents:
+                return
+
+
+def _forbid_rewrites(faulty: AttachedMember) -> None:
+    """Set `failfast`, so that md does not rewrite the reads that fail at the error gate.
+
+    md would write them to a recovering mirror (handle_read_error), which could undo another host's
+    write. The flag is set in a thread: it needs md's lock, whose holder may wait for this gate.
+    """
+
+    def set_failfast() -> None:
+        with suppress(DriverError):  # The member has been removed meanwhile.
+            faulty.set_flag("failfast", "failfast", on=True)
+
+    thread = threading.Thread(target=set_failfast, name="failfast", daemon=True)
+    thread.start()
+    thread.join(EARLY_RELEASE_S)
+
+
+def _may_release(gate: ErrorGate, *, applied_everywhere: bool) -> bool:
+    """Return whether md may see the errors of a member whose failure is committed. All other nodes
+    have closed their error gates, and `applied_everywhere` means that they have also applied the commit."""
+    if gate.phase is GatePhase.ISOLATED:
+        return applied_everywhere or gate.phase_age_s >= EARLY_RELEASE_S
+    return gate.state.in_outage and (applied_everywhere or gate.state.reported)

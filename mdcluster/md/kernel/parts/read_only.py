@@ -1,0 +1,88 @@
+"""The members of a read-only kernel array: making reads fail, and making a member readable.
+
+md cannot suspend reads or stop an open array, and a backup would take `array_size=0` for the end of
+the device. With `fail_last_dev`, every member can be set faulty, and reads then get EIO.
+
+A read-only array runs no recovery. A member becomes in sync only if md returns it to its former
+role while it has the `in_sync` flag (md.c, remove_and_add_spares). No step writes to a member.
+"""
+
+from contextlib import suppress
+
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.device.array_device import ArrayDevice
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.linux.page_cache import drop_page_cache
+from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
+from mdcluster.md.kernel.parts.read_policy import ReadPolicy
+
+
+def block_reads(table: MemberTable) -> None:
+    for member in table.members.values():
+        if member.entry.role >= 0:
+            fail_member(table.md, member)
+    drop_page_cache(table.md.device_path)
+
+
+def fail_member(array: ArrayDevice, member: AttachedMember) -> None:
+    """Fail a member, even if it has the last copy."""
+    member.failed = True
+    set_faulty(array, member.dir, member.md_number)
+
+
+def set_faulty(array: ArrayDevice, place: MemberDir, number: tuple[int, int]) -> None:
+    try:
+        if "faulty" not in place.flags:
+            array.dir.write("fail_last_dev", 1)
+            # Once the last member has failed, md returns EBUSY but still sets the device faulty.
+            with suppress(DriverError):
+                array.set_faulty(number)
+        if "faulty" not in place.flags:
+            raise DriverError(f"array {array.name}: md did not set {place.name} faulty")
+        if "blocked" in place.flags:
+            place.write("state", "-blocked")
+    except SysfsError:
+        if place.path.exists():  # Otherwise another thread has removed the device.
+            raise
+
+
+def make_readable(reads: ReadPolicy, member: AttachedMember) -> None:
+    """Mark an attached member as in sync, in place of any other member that has its role."""
+    array, role, place = reads.md, member.entry.role, member.dir
+    for other in reads.table.members.values():
+        if other is not member and other.dir.slot == role and not other.entry.replacement:
+            fail_member(array, other)
+            _set_role(array, other.dir, -1)
+    member.set_in_transition(True)
+    try:
+        with reads.resync_start_cleared():
+            _set_role(array, place, role)
+            set_faulty(array, place, member.number)
+            _set_role(array, place, -1)
+            place.write("state", "insync")
+            place.write("state", "re-add")
+            array.wait_until(
+                lambda: place.slot == role or reads.blocked,
+                f"md did not take {member.path} back",
+            )
+    except DriverError:
+        fail_member(array, member)  # The next attempt removes the member and starts afresh.
+        raise
+    finally:
+        member.set_in_transition(False)
+    if reads.blocked:  # Another thread has blocked reads meanwhile.
+        fail_member(array, member)
+
+
+def _set_role(array: ArrayDevice, place: MemberDir, role: int) -> None:
+    """Give a device `role`, or none for -1. Retry, because md's own thread changes roles too."""
+
+    def moved() -> bool:
+        with suppress(SysfsError):
+            if role >= 0:
+                place.write("state", "insync")  # Otherwise an incomplete raid10 refuses the device.
+            place.write("slot", role if role >= 0 else "none")
+        return place.slot == role
+
+    array.wait_until(moved, f"md did not change the role of {place.name}")

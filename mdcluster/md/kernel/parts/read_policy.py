@@ -1,0 +1,104 @@
+"""The members that a kernel array reads from, and md's handling of read errors."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass
+from typing import Final
+
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.md.kernel.device.array_device import ArrayDevice, kernel_version
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.parts.admission import WriteAdmission
+from mdcluster.md.kernel.parts.freezer import Freezer
+from mdcluster.md.kernel.parts.suspended_ranges import SuspendedRanges
+
+READ_ERRORS_MAX: Final = 20
+"""md's default for `max_read_errors` (MD_DEFAULT_MAX_CORRECTED_READ_ERRORS in md.c)."""
+
+
+@dataclass(eq=False)
+class ReadPolicy:
+    md: ArrayDevice
+    table: MemberTable
+    admission: WriteAdmission
+    ranges: SuspendedRanges
+    freezer: Freezer
+    pinned: bool = True
+    avoided: frozenset[DeviceId] = frozenset()  # the members that a raid1's balanced reads avoid
+    blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
+
+    def apply(self) -> None:
+        """Pin reads to the first in-sync member, or balance them over all members.
+
+        A raid10 reads its first copy above `resync_start` (raid10.c, read_balance), which a running
+        sync sets to its own position. A raid1 does the same, but on Linux 6.12 even if that member
+        is recovering (raid1.c, choose_first_rdev). So the other raid1 members become write-mostly
+        instead. That includes recovering members, which md reads below the recovery position.
+        """
+        self.admission.run_or_postpone("pin", self._set_write_mostly)
+        self.set_read_error_policy()
+        if not self.freezer.syncing:
+            pinned = self.pinned and self.md.state.level != 1
+            self.md.dir.write("resync_start", 0 if pinned else "none")
+
+    def _set_write_mostly(self) -> None:
+        first = None
+        if self.pinned and self.md.state.level == 1:
+            good = [
+                m
+                for m in self.table.members.values()
+                if m.committed_in_sync and "in_sync" in m.dir.flags
+            ]
+            first = min(good, key=lambda m: m.entry.role, default=None)
+        all_are = self.uses_failfast
+        avoided = self.avoided if self.md.state.level == 1 and not self.pinned else ()
+        wanted = {
+            member: all_are
+            or member.device in avoided
+            or (first not in (None, member) and member.entry.role >= 0)
+            for member in self.table.members.values()
+        }
+        changed = any(on != ("write_mostly" in m.dir.flags) for m, on in wanted.items())
+        with self.ranges.drained() if changed else nullcontext():
+            for member, on in wanted.items():
+                member.set_flag("writemostly", "write_mostly", on=on)
+
+    @property
+    def uses_failfast(self) -> bool:
+        """Whether members have `failfast`, with which even a sync's read error fails a member."""
+        return self._ignores_max_read_errors and not self.table.has_single_copy
+
+    @property
+    def _ignores_max_read_errors(self) -> bool:
+        """Whether this is a raid1 before Linux 6.8, which ignores `max_read_errors`. `failfast` is
+        the substitute, but it lets failed writes complete unless the member is write-mostly."""
+        return self.md.state.level == 1 and kernel_version() < (6, 8)
+
+    def set_read_error_policy(self) -> None:
+        """Make a read error fail the member, unless some data has only one copy.
+
+        Otherwise md would rewrite the block from a mirror (raid1.c, fix_read_error), which could
+        undo another host's write. Failing a last copy would make md refuse all writes.
+        """
+        alone = self.table.has_single_copy
+        self.md.dir.write("max_read_errors", READ_ERRORS_MAX if alone else 0)
+        for member in self.table.members.values():
+            # A faulty member keeps the `failfast` flag that `_forbid_rewrites` has set.
+            if not (member.failed and "faulty" in member.dir.flags):
+                member.set_flag(
+                    "failfast", "failfast", on=self._ignores_max_read_errors and not alone
+                )
+
+    def clear_resync_start(self) -> None:
+        """Clear `resync_start`. Otherwise md would resync as soon as it is unfrozen, since Linux
+        6.11 ahead of any recovery, and a raid10 would accept no member (raid10_add_disk)."""
+        self.md.dir.write("resync_start", "none")
+
+    @contextmanager
+    def resync_start_cleared(self) -> Iterator[None]:
+        """Clear `resync_start` while this context is open, and then restore the read policy."""
+        self.clear_resync_start()
+        try:
+            yield
+        finally:
+            self.apply()

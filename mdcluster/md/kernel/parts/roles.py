@@ -1,0 +1,407 @@
+"""Attaching and removing the members of a kernel array, and giving them roles.
+
+Every member gets the flag `external_bbl` before it has a role. md then blocks every failed write,
+and not only the first.
+"""
+
+import errno
+import logging
+import os
+import stat
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass, replace
+from functools import partial
+
+from mdcluster.blockdev import is_error_gate
+from mdcluster.core.model.array import Member, MemberState
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.md.driver import DriverError, MemberLostError
+from mdcluster.md.kernel.device.array_device import ArrayDevice
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.device.takeover_state import TakeoverState
+from mdcluster.md.kernel.error_gates.gates import Disk, is_reachable
+from mdcluster.md.kernel.linux.sysfs import MemberDir
+from mdcluster.md.kernel.parts import read_only
+from mdcluster.md.kernel.parts.admission import WriteAdmission
+from mdcluster.md.kernel.parts.bad_blocks import BadBlocks
+from mdcluster.md.kernel.parts.bitmap import Bitmap
+from mdcluster.md.kernel.parts.freezer import Freezer
+from mdcluster.md.kernel.parts.read_policy import ReadPolicy
+from mdcluster.md.kernel.parts.suspended_ranges import SuspendedRanges
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(eq=False)
+class MemberRoles:
+    md: ArrayDevice
+    table: MemberTable
+    record: TakeoverState
+    admission: WriteAdmission
+    ranges: SuspendedRanges
+    freezer: Freezer
+    reads: ReadPolicy
+    bitmap: Bitmap
+    bad_blocks: BadBlocks
+
+    def attach(self, entry: Member, path: str) -> AttachedMember:
+        """Attach a disk. An in-sync member gets its role now, and any other from `give_role`."""
+        number = _device_number(path)
+        place = self.md.member_dir(number)
+        # Without mdcluster's udev rule, stock `mdadm -I` may already have added the disk.
+        if place.path.exists():
+            self._detach(place, number)
+            self._wait_until_closed(path)
+        if self.bitmap.slot is not None:
+            self.bitmap.slot.write_layout(path)
+        member = AttachedMember(
+            entry, path, number, place, committed_in_sync=entry.state is MemberState.IN_SYNC
+        )
+        if self.table.gates and self.table.wants_gates and self.table.gates.may_create():
+            for stranger in filter(_is_gate, self.table.unknown_devices):
+                self._remove_unknown_device(stranger)
+            member.gate = self.table.gates.create(Disk(path, number))
+            member.dir = place = self.md.member_dir(member.md_number)
+        number = member.md_number
+        try:
+            self.md.dir.write("new_dev", f"{number[0]}:{number[1]}")
+            place.write("offset", entry.data_offset_sectors)
+            place.write("size", self.md.state.size_sectors // 2)
+            place.write("state", "external_bbl")
+            self.bad_blocks.add_to_member(member)
+            if member.committed_in_sync:
+                place.write("slot", entry.role)
+        except DriverError:
+            if place.path.exists():
+                self._detach(place, number)
+            if member.gate and self.table.gates:
+                self.table.gates.remove(member.gate)
+            raise
+        self.table.add(member)
+        self.record.save()
+        return member
+
+    def reattach(self, member: AttachedMember) -> None:
+        """Attach a member again, to give it an error gate or an empty bad block list. All writes
+        are suspended meanwhile. If this daemon dies in between, the next daemon adds the member."""
+        if self.table.is_last_good(member) or not is_reachable(member.disk):
+            return
+        with self.ranges.all_suspended():
+            self.md.wait_until(lambda: self.table.is_quiet, "md did not finish its writes")
+            member.set_in_transition(True)
+            problem = ""
+            while not self._is_replaced(member):  # Giving up would let writes miss the member.
+                try:
+                    self._attach_again(member)
+                except DriverError as error:
+                    if str(error) != problem:
+                        problem = str(error)
+                        log.error("array %s: writes stay suspended: %s", self.md.name, error)
+                    time.sleep(1)
+            log.info("array %s: %s was attached again", self.md.name, member.path)
+            self.admission.end_write_pending_while_suspended()
+
+    def _is_replaced(self, old: AttachedMember) -> bool:
+        new = self.table.members.get(old.device)
+        return new is not None and new is not old and new.dir.slot == old.entry.role
+
+    def _attach_again(self, member: AttachedMember) -> None:
+        if self.table.members.get(member.device) is member:
+            if member.entry.role >= 0:
+                self.md.set_faulty(member.md_number)
+                member.dir.write("state", "-blocked")
+                self.admission.end_write_pending_while_suspended()
+            self._detach(member.dir, member.number)
+            self.table.remove(member.device)
+            self.record.save()
+        self._wait_until_closed(member.path)
+        self.add(member.entry, member.path)
+
+    def _wait_until_closed(self, path: str) -> None:
+        """Wait until md's work queue has closed a removed disk, so an error gate can open it."""
+        if self.table.wants_gates:
+            self.md.wait_until(
+                lambda: not _is_open_exclusively(path), f"md did not let go of {path}"
+            )
+
+    def remove(self, device: DeviceId) -> None:
+        """Remove a faulty member or a spare. A pending failure can postpone this to `activate`."""
+        member = self.table.attached(device)
+        if member.entry.role >= 0 and not member.failed and "faulty" not in member.dir.flags:
+            raise DriverError(f"array {self.md.name}: {member.path} is in use, fail it first")
+        self.admission.run_or_postpone(f"remove {device}", partial(self._remove, member))
+
+    def _remove(self, member: AttachedMember) -> None:
+        if member not in self.table.members.values():
+            return
+        if member.held_at_gate and member.entry.role >= 0:
+            self.admission.raise_if_writes_blocked()
+        with self.ranges.drained():
+            member.set_in_transition(
+                member.entry.role < 0
+            )  # Do not report a removed spare as failed.
+            self._detach(member.dir, member.md_number)
+        self.table.remove(member.device)
+        self.record.save()
+
+    def _detach(self, place: MemberDir, number: tuple[int, int]) -> None:
+        """Set a device faulty, then remove it. "remove" alone would give a spare a vacant role, and
+        then find it busy (md.c, state_store and remove_and_add_spares)."""
+        running = self.md.dir.state != "inactive"
+        if running and self.md.read_only:
+            read_only.set_faulty(self.md, place, number)
+        elif running and "faulty" not in place.flags:
+            self.md.set_faulty(number)
+        self.table.retry_while_busy(partial(place.write, "state", "remove"))
+
+    def add(self, entry: Member, path: str) -> None:
+        """Add a spare, a recovering member or an in-sync member, or give a spare its role."""
+        if self.reads.blocked:
+            return
+        spare = self.table.members.get(entry.device)
+        if spare is not None and (spare.entry.role >= 0 or spare.failed or entry.role < 0):
+            raise DriverError(f"array {self.md.name}: {path} is already attached")
+        self._check_role(entry)
+        wanted = replace(entry, state=MemberState.RECOVERING) if entry.role >= 0 else entry
+        if spare is None:
+            if entry.bitmap_covered and self.bitmap.slot is not None:
+                self.bitmap.slot.merge_from_member(path)
+            with self.ranges.drained():
+                member = self.attach(wanted, path)
+        else:
+            member = spare
+        before, member.entry = member.entry, wanted
+        if entry.role < 0:
+            return
+        self.bad_blocks.add_to_member(member)
+        # A read-only array writes nothing, so a member needs no role until it is in sync.
+        if self.md.read_only:
+            self._mark_in_sync([member] if entry.state is MemberState.IN_SYNC else [])
+            return
+        try:
+            in_sync = entry.state is MemberState.IN_SYNC
+            self.give_role(member, None if in_sync else 0)
+            if in_sync:
+                with self.ranges.drained():
+                    self._finish_recovery([member])
+                member.committed_in_sync, member.entry = True, entry
+            self.reads.apply()
+        except DriverError:
+            if spare is not None and member.dir.slot < 0:
+                member.entry = before  # Keep the spare, as removing it waits for blocked writes.
+            elif member.dir.slot < 0:
+                self._detach(member.dir, member.md_number)
+                self.table.remove(entry.device)
+                self.record.save()
+            raise
+
+    def _check_role(self, entry: Member) -> None:
+        """Raise DriverError if the role is taken, unless `entry` replaces its in-sync member."""
+        same = [m for m in self.table.members.values() if m.entry.role == entry.role >= 0]
+        others = [m for m in same if not (m.failed or "faulty" in m.dir.flags)]
+        if others and not (entry.replacement and [m.committed_in_sync for m in others] == [True]):
+            raise DriverError(
+                f"array {self.md.name}: role {entry.role} belongs to {others[0].path}"
+            )
+
+    def give_role(self, member: AttachedMember, valid_sectors: int | None) -> None:
+        """Give a member its role. It is valid below `valid_sectors`, or everywhere if that is None.
+
+        Writing "insync" before `slot` makes md recover by the bitmap (md.c, slot_store and
+        saved_raid_disk). If another member has the role, md treats this member as its replacement,
+        until the recovery ends or the other member is faulty and removed.
+        """
+        member.dir.write("recovery_start", "none" if valid_sectors is None else valid_sectors)
+        if member.entry.bitmap_covered and valid_sectors is not None:
+            member.dir.write("state", "insync")
+        else:
+            self.record.set_full_sync(True)
+        for other in self.table.members.values():
+            if other is not member and other.dir.slot == member.entry.role:
+                other.dir.write("state", "want_replacement")
+        with self.reads.resync_start_cleared() if self.md.state.level == 10 else nullcontext():
+            member.dir.write("slot", member.entry.role)
+
+    def mark_in_sync(self, devices: Iterable[DeviceId]) -> None:
+        """Mark recovered members as in sync, so that reads may use them. All writes are suspended
+        meanwhile. A pending failure postpones this until `activate`."""
+        members = [self.table.attached(device) for device in devices]
+        for member in members:
+            if member.failed or member.entry.role < 0:
+                what = "failed" if member.failed else "a spare"
+                kind = MemberLostError if member.failed else DriverError
+                raise kind(f"array {self.md.name}: {member.path} is {what}, not recovered")
+        names = " ".join(member.device for member in members)
+        self.admission.run_or_postpone(f"activate {names}", partial(self._mark_in_sync, members))
+
+    def _mark_in_sync(self, recovered: Iterable[AttachedMember]) -> None:
+        members = [m for m in recovered if m in self.table.members.values() and not m.failed]
+        fresh = [m for m in members if "in_sync" not in m.dir.flags]
+        if self.md.read_only:
+            for member in fresh:
+                read_only.make_readable(self.reads, member)
+        elif fresh:
+            with self.ranges.all_suspended(), self._replaced_by(fresh):
+                self.set_recovery_start(fresh, None)
+                self._finish_recovery(fresh)
+        for member in members:
+            member.committed_in_sync = True
+            member.entry = replace(member.entry, state=MemberState.IN_SYNC, replacement=False)
+        self.reads.apply()
+
+    @contextmanager
+    def _replaced_by(self, fresh: Iterable[AttachedMember]) -> Iterator[None]:
+        """Keep `ArrayWatcher` from reporting the members that md sets faulty as `fresh` replace them."""
+        roles = {m.entry.role for m in fresh if m.entry.replacement}
+        in_use = [m for m in self.table.members.values() if m.committed_in_sync and not m.failed]
+        replaced = [m for m in in_use if m.entry.role in roles]
+        for member in replaced:
+            member.set_in_transition(True)
+        try:
+            yield
+        except DriverError:
+            for member in replaced:
+                member.set_in_transition(False)
+            raise
+
+    def replaced_members(self) -> list[AttachedMember]:
+        """Return the faulty raid10 members that still share a role with their replacement. md
+        ignores the replacement (raid10.c, _enough), and would fail all I/O if the mirror failed."""
+        if self.md.state.level != 10:
+            return []
+        members = self.table.members.values()
+        roles = {m.entry.role for m in members if m.committed_in_sync and not m.failed}
+        out = (m for m in members if m.failed and m.dir.slot in roles)
+        return [m for m in out if "faulty" in m.dir.flags and "blocked" not in m.dir.flags]
+
+    def vacate_role(self, member: AttachedMember) -> None:
+        with self.ranges.all_suspended():
+            self.table.retry_while_busy(partial(member.dir.write, "slot", "none"))
+            self.admission.end_write_pending_while_suspended()
+
+    def set_recovery_start(
+        self, members: Iterable[AttachedMember], valid_sectors: int | None
+    ) -> None:
+        """Set the members' `recovery_start`, which md accepts only while a member has no role."""
+        for member in members:
+            with self._without_role(member, valid_sectors):
+                pass
+
+    @contextmanager
+    def _without_role(self, member: AttachedMember, valid_sectors: int | None) -> Iterator[None]:
+        """Take a member out of its role temporarily. The caller must suspend all writes."""
+        member.set_in_transition(True)
+        try:
+            self.md.set_faulty(member.md_number)
+            member.dir.write("state", "-blocked")
+            if self.admission.activated:
+                self.md.dir.write("array_state", "active")
+            self.table.retry_while_busy(partial(member.dir.write, "slot", "none"))
+            member.dir.write("state", "re-add")
+            try:
+                yield
+            finally:
+                self.give_role(member, valid_sectors)
+        finally:
+            member.set_in_transition(False)
+
+    @contextmanager
+    def setting_bits(self) -> Iterator[None]:
+        """Enclose the setting of bitmap bits, and protect recovering members meanwhile.
+
+        Setting bits lowers `resync_start`. Above it, a raid1 reads its first member, since Linux
+        6.9 even a recovering member (raid1.c, choose_first_rdev), so those leave their roles.
+        While a role is vacant, recovering members also get the whole slot, because one of them may
+        be the only member left when the absent member returns.
+        """
+        exposed = [m for m in self.table.recovering if not m.entry.replacement]
+        if self.md.state.level != 1 or self.md.is_old_md:
+            exposed = []
+        shared = self.bitmap.slot if self.table.recovering and self.table.vacant_roles else None
+        if not exposed and shared is None:
+            yield
+            return
+        with self.ranges.all_suspended(), ExitStack() as roles:
+            for member in exposed:
+                roles.enter_context(self._without_role(member, 0))
+            try:
+                yield
+                if shared is not None:
+                    shared.write_union_to_members()
+            finally:
+                if exposed:
+                    self.reads.clear_resync_start()
+
+    def prevent_auto_recovery(self) -> None:
+        """Keep md from starting its own recovery. It would replace a member whose replacement has
+        failed by any spare (raid1.c, raid1_add_disk), and give a vacant role to a foreign disk."""
+        for place in self.table.unknown_devices:
+            self._remove_unknown_device(place)
+        replaced = {m.entry.role for m in self.table.members.values() if m.entry.replacement}
+        for member in self.table.members.values():
+            if member.committed_in_sync and not member.failed and member.entry.role not in replaced:
+                member.set_flag("want_replacement", "want_replacement", on=False)
+
+    def _remove_unknown_device(self, place: MemberDir) -> None:
+        """Remove a device left by an interrupted `attach` or by `mdadm -I`. mdadm sets no data
+        offset, so a recovery would overwrite the superblock (md.c, md_add_new_disk)."""
+        log.warning("array %s: removed %s, which is not a member", self.md.name, place.name)
+        with self.ranges.drained():
+            if "faulty" not in place.flags:  # Otherwise "remove" would first give it a role.
+                place.write("state", "faulty")
+            self.table.retry_while_busy(partial(place.write, "state", "remove"))
+
+    @contextmanager
+    def _spares_detached(self) -> Iterator[None]:
+        """Detach the spares while this context is open. Otherwise md would recover a spare, on this
+        host alone, into the role that a split keeps vacant."""
+        spares = [m for m in self.table.members.values() if m.entry.role < 0 and not m.failed]
+        if not spares or not self.table.vacant_roles:
+            yield
+            return
+        with self.ranges.all_suspended(), ExitStack() as detached:
+            for spare in spares:
+                self._remove(spare)
+                detached.callback(self.attach, spare.entry, spare.path)
+            yield
+
+    def _finish_recovery(self, members: Iterable[AttachedMember]) -> None:
+        """Run an empty recovery, so that md marks `members` as in sync and does nothing else."""
+        self.prevent_auto_recovery()
+        self.freezer.announce_sync()
+        with self._spares_detached(), self.reads.resync_start_cleared():
+            try:
+                self.md.dir.write("sync_max", "max")
+                self.freezer.start_action("recover")
+                self.md.wait_until(
+                    lambda: all("in_sync" in m.dir.flags for m in members),
+                    "md did not activate a recovered member",
+                )
+                self.record.set_full_sync(False)
+            finally:
+                self.freezer.freeze()
+
+
+def _is_gate(place: MemberDir) -> bool:
+    return is_error_gate(place.block)
+
+
+def _is_open_exclusively(path: str) -> bool:
+    try:
+        os.close(os.open(path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
+    except OSError as error:
+        return error.errno == errno.EBUSY
+    return False
+
+
+def _device_number(path: str) -> tuple[int, int]:
+    try:
+        status = os.stat(path)
+    except OSError as error:
+        raise DriverError(f"{path} cannot be used: {error.strerror}") from None
+    if not stat.S_ISBLK(status.st_mode):
+        raise DriverError(f"{path} is not a block device, which the kernel driver requires")
+    return os.major(status.st_rdev), os.minor(status.st_rdev)

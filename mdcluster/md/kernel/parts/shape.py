@@ -1,0 +1,172 @@
+"""Changes to the shape of a running kernel array: its roles, its size and its bitmap."""
+
+import time
+from dataclasses import dataclass, replace
+from functools import partial
+
+from mdcluster.blockdev import attribute
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.device.array_device import SAMPLE_GAP_S, ArrayDevice, run_in_thread
+from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.device.takeover_state import TakeoverState
+from mdcluster.md.kernel.parts.admission import WriteAdmission
+from mdcluster.md.kernel.parts.bitmap import Bitmap
+from mdcluster.md.kernel.parts.freezer import Freezer
+from mdcluster.md.kernel.parts.read_policy import ReadPolicy
+from mdcluster.md.kernel.parts.roles import MemberRoles
+from mdcluster.md.kernel.parts.suspended_ranges import SuspendedRanges
+from mdcluster.md.raid import geometry_of
+
+
+@dataclass(eq=False)
+class ArrayShape:
+    md: ArrayDevice
+    table: MemberTable
+    record: TakeoverState
+    admission: WriteAdmission
+    ranges: SuspendedRanges
+    freezer: Freezer
+    reads: ReadPolicy
+    bitmap: Bitmap
+    roles: MemberRoles
+
+    def set_raid_disks(self, raid_disks: int) -> None:
+        """Change a raid1's number of roles, and compact them (raid1.c, raid1_reshape). If the array
+        is clean, md enters write-pending and waits for the driver (md.c, md_allow_write)."""
+        if self.md.state.level != 1:
+            raise DriverError(
+                f"array {self.md.name}: cannot change the number of devices of a raid10"
+            )
+        held = [m for m in self.table.members.values() if m.dir.slot >= 0]
+        if self.freezer.syncing or len(held) > raid_disks:
+            why = (
+                "a sync is running" if self.freezer.syncing else f"{len(held)} members have a role"
+            )
+            raise DriverError(
+                f"array {self.md.name}: cannot change to {raid_disks} raid devices: {why}"
+            )
+        if raid_disks == self.md.state.raid_disks and any(m.failed for m in held):
+            raise DriverError(f"array {self.md.name}: a faulty member still has its role")
+        # md compacts the roles only if their number changes, so an unchanged number is raised by
+        # one and lowered again. Lowering it first would let md clear bitmap bits.
+        same = self.md.state.raid_disks == raid_disks
+        with self.ranges.all_suspended():
+            for number in (raid_disks + 1, raid_disks) if same else (raid_disks,):
+                run_in_thread(
+                    partial(self.md.dir.write, "raid_disks", number),
+                    self.admission.end_write_pending_while_suspended,
+                )
+        self.table.was_degraded = True
+        self.md.state = replace(self.md.state, raid_disks=raid_disks)
+        self.md.geometry = geometry_of(self.md.state)
+        for member in held:
+            member.entry = replace(member.entry, role=member.dir.slot)
+        self.record.save()
+
+    def set_size(self, size_sectors: int, visible_sectors: int) -> None:
+        """Use `size_sectors` of each member, and expose `visible_sectors` of that to applications.
+
+        `array_size` is lowered first, since md never uses less than it exposes (raid1_resize). A
+        spectator changes only `array_size` (update_size), and grows when its array is restarted.
+        """
+        if size_sectors != self.md.state.size_sectors and not self.md.read_only:
+            self._check_size(size_sectors)
+            self.set_visible_size(min(visible_sectors, self.md.visible_sectors))
+            self._set_component_size(size_sectors)
+        if visible_sectors < self.md.state.size_sectors:
+            self.set_visible_size(visible_sectors)
+        else:
+            self.md.dir.write("array_size", "default")
+            self.md.visible_sectors = self.md.state.size_sectors
+
+    def set_visible_size(self, size_sectors: int) -> None:
+        """Set `array_size` so that applications see `size_sectors` of each member."""
+        shown = self.md.geometry.array_sectors_of(size_sectors)
+        self.md.dir.write("array_size", shown // 2)
+        self.md.visible_sectors = size_sectors
+
+    def _set_component_size(self, size_sectors: int) -> None:
+        """Set `component_size`. md drains all I/O and keeps only the bits that are marked as needed
+        (md-bitmap.c, md_bitmap_resize), so a degraded array marks all its bits before a shrink."""
+        if size_sectors > self.md.state.size_sectors:
+            self.reload_gates()
+            for member in self.table.members.values():
+                member.dir.write("size", size_sectors // 2)
+        elif self.bitmap.slot is not None and self.table.was_degraded:
+            self.bitmap.slot.merge_own()
+        self.record.grown = self.record.grown or size_sectors > self.md.state.size_sectors
+        self.record.save()
+        with self.ranges.all_suspended():
+            self.md.dir.write("component_size", size_sectors // 2)
+        self.md.state = replace(self.md.state, size_sectors=size_sectors)
+        self.md.geometry = geometry_of(self.md.state)
+        if self.bitmap.slot is not None:
+            self.bitmap.slot.resize()
+        self.reads.apply()
+
+    def reload_gates(self) -> None:
+        """Reload the error gates of disks that have grown or have turned their write caches on."""
+        gates = [m.gate for m in self.table.members.values() if m.gate and not m.failed]
+        if outdated := [
+            x for x in gates if x.device.is_smaller_than_disk or x.device.drops_flushes
+        ]:
+            with self.ranges.all_suspended():
+                self.md.wait_until(lambda: self.table.is_quiet, "md did not finish its writes")
+                for gate in outdated:
+                    gate.reload()
+
+    def _capacity_sectors(self, member: AttachedMember) -> int:
+        disk = self.md.root / "dev/block" / f"{member.number[0]}:{member.number[1]}"
+        now = int(attribute(disk, "size") or 0) - member.entry.data_offset_sectors
+        return max(now, member.entry.data_size_sectors)
+
+    def _check_size(self, size_sectors: int) -> None:
+        members = (m for m in self.table.members.values() if not m.failed)
+        small = [m for m in members if self._capacity_sectors(m) < size_sectors]
+        why = ""
+        if self.freezer.syncing:
+            why = "a sync is running"
+        elif small:
+            why = f"{small[0].path} has {self._capacity_sectors(small[0])}"
+        elif self.bitmap.slot is not None and not self.bitmap.slot.covers_size(size_sectors):
+            why = "its bitmap slot does not cover that size"
+        if why:
+            raise DriverError(
+                f"array {self.md.name}: cannot use {size_sectors} sectors of each member: {why}"
+            )
+
+    def set_bitmap(self, slot_offset_sectors: int, chunk_sectors: int = 0) -> None:
+        """Add a bitmap to the running array, or remove it if the offset is -1."""
+        if self.freezer.syncing:
+            raise DriverError(f"array {self.md.name}: cannot change its bitmap during a sync")
+        with self.ranges.all_suspended():
+            # A raid1 counts a failed write as drained, and that write would get no bit.
+            for gap_s in (0, SAMPLE_GAP_S):
+                time.sleep(gap_s)
+                self.md.wait_until(lambda: self.md.thread_idle, "md did not finish its writes")
+                self.admission.raise_if_writes_blocked()
+            try:
+                if slot_offset_sectors < 0:
+                    self._set_bitmap_location("none")
+                else:
+                    fresh = chunk_sectors not in (0, self.md.state.bitmap_chunk_sectors)
+                    if fresh:
+                        self.md.state = replace(self.md.state, bitmap_chunk_sectors=chunk_sectors)
+                    has_head = not (self.md.dir.path / "bitmap/metadata").exists()
+                    self.bitmap.configure(slot_offset_sectors, has_header=has_head, fresh=fresh)
+                    self._set_bitmap_location(f"+{slot_offset_sectors}")
+            finally:
+                self.bitmap.set_slot(self.bitmap.slot if self.bitmap.is_in_use() else None)
+
+    def _set_bitmap_location(self, location: str) -> None:
+        """Set `bitmap/location`, which md refuses while frozen (md-bitmap.c, location_store). The
+        array is unfrozen meanwhile, but `sync_max` keeps md from copying."""
+        self.roles.prevent_auto_recovery()
+        self.freezer.announce_sync()
+        with self.reads.resync_start_cleared():
+            try:
+                self.freezer.start_action("idle")
+                self.table.retry_while_busy(partial(self.md.dir.write, "bitmap/location", location))
+            finally:
+                self.freezer.freeze()

@@ -1,0 +1,132 @@
+"""Suspended write ranges of a kernel array.
+
+* No range is moved while a member failure is pending, because Linux 6.1 would wait for ever.
+* Before md waits for all I/O, the driver suspends all writes (`all_suspended`, `drained`).
+  Otherwise a write that fails meanwhile could be unblocked only after that wait.
+"""
+
+import logging
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from dataclasses import dataclass, field
+
+from mdcluster.md.kernel.device.array_device import (
+    MD_TIMEOUT_S,
+    POLL_S,
+    ArrayDevice,
+    kernel_version,
+    run_in_thread,
+)
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.parts.admission import WriteAdmission, WritesBlockedError
+from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(eq=False)
+class SuspendedRanges:
+    md: ArrayDevice
+    table: MemberTable
+    admission: WriteAdmission
+    blocked: BlockedWrites
+    requested_sectors: tuple[int, int] = (
+        0,
+        0,
+    )  # the range that the writer wants suspended for a sync
+    all_requested: bool = False  # This node has no I/O lease, or is leaving the array.
+    _suspend_all_count: int = 0  # the number of steps that need all writes suspended
+    _suspending: threading.Lock = field(default_factory=threading.Lock)
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def suspend(self, timeout_s: float = MD_TIMEOUT_S) -> None:
+        """Move md's suspended range as requested, and return when its writes have drained.
+
+        The overlap of the old and new range stays suspended. Wait for the end of an outage, and
+        raise DriverError if a member failure is still pending after `timeout_s`. Requests that
+        arrive meanwhile are applied too, because their callers may have timed out.
+        """
+        with self._suspending:
+            self._wait_for_unblock(timeout_s)
+            done: tuple[int, int] | None = None
+            while (wanted := self._target_range()) != done:
+                for attribute, value in range_move_writes(self.md.dir.suspended_sectors, wanted):
+                    self._wait_for_unblock(timeout_s)  # A write may fail between two steps.
+                    with self.blocked.md_waiting() if kernel_version() < (6, 7) else nullcontext():
+                        self.md.dir.write(attribute, value)
+                done = wanted
+
+    def _wait_for_unblock(self, timeout_s: float) -> None:
+        while self.table.in_outage and not self.table.pending_failure():
+            time.sleep(10 * POLL_S)  # Wait here, because Linux 6.1 would wait under md's lock.
+        problem = "failure pending: not every node has applied it"
+        self.md.wait_until(lambda: not self.table.pending_failure(), problem, timeout_s)
+
+    @property
+    def is_as_requested(self) -> bool:
+        lo, hi = self._target_range()
+        held_lo, held_hi = self.md.dir.suspended_sectors
+        return (held_lo, held_hi) == (lo, hi) or (lo >= hi and held_lo >= held_hi)
+
+    def _target_range(self) -> tuple[int, int]:
+        if self.all_requested or self._suspend_all_count:
+            return 0, self.md.geometry.array_sectors
+        return self.requested_sectors
+
+    @contextmanager
+    def all_suspended(self) -> Iterator[None]:
+        """Suspend and drain all writes while this context is open. Raise PendingError if a member
+        failure is pending."""
+        if self.md.read_only:
+            yield
+            return
+        self._count_suspend_all(1)
+        try:
+            if not self.is_all_suspended():
+                self.suspend_unless_pending()
+            yield
+        finally:
+            self._count_suspend_all(-1)
+            with suppress(WritesBlockedError):  # `activate` moves the range later.
+                self.suspend_unless_pending()
+
+    def is_all_suspended(self) -> bool:
+        """Return whether md has the requested range, with no move under way and no failure pending.
+        If that range is the whole array, no write is inside md, even in the state write-pending."""
+        if self.table.pending_failure() or not self._suspending.acquire(blocking=False):
+            return False
+        try:
+            return self.is_as_requested
+        finally:
+            self._suspending.release()
+
+    def drained(self) -> AbstractContextManager[None]:
+        """Return a context for a step in which md, since Linux 6.7, waits for all I/O (md.c,
+        mddev_suspend). The context suspends all writes, except on Linux 6.1."""
+        return nullcontext() if self.md.is_old_md else self.all_suspended()
+
+    def _count_suspend_all(self, more: int) -> None:
+        with self._lock:
+            self._suspend_all_count += more
+
+    def suspend_unless_pending(self) -> None:
+        """Run `suspend` in a thread. If a write fails meanwhile, raise and let the thread go on."""
+        self.admission.raise_if_writes_blocked()
+        run_in_thread(self.suspend, self.admission.raise_if_writes_blocked)
+
+
+def range_move_writes(old: tuple[int, int], new: tuple[int, int]) -> list[tuple[str, int]]:
+    """Return the sysfs writes that move the suspended range, keeping the overlap suspended.
+
+    Each write stalls all I/O for an RCU grace period, so a range is emptied with one write, at the
+    position where the next window begins. A write returns after the range has drained.
+    """
+    (old_lo, old_hi), (lo, hi) = old, new
+    if lo >= hi:
+        return [("suspend_lo", old_hi) if old_lo else ("suspend_hi", 0)] * (old_lo < old_hi)
+    low = [("suspend_lo", lo)] * (lo != old_lo)
+    high = [("suspend_hi", hi)] * (hi != old_hi)
+    low_first = lo >= old_hi if old_lo >= old_hi else lo < old_lo
+    return low + high if low_first else high + low

@@ -1,0 +1,285 @@
+"""Copying between the members of a kernel array in user space, where md cannot be used."""
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from typing import Final
+
+from mdcluster.core.model import ranges
+from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
+from mdcluster.core.model.ranges import Range, Ranges
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_disk
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.error_gates.gates import is_reachable
+from mdcluster.md.raid import Piece, differing_sectors
+from mdcluster.md.salvage import (
+    MEDIUM_ERRORS,
+    PAGE_SECTORS,
+    PartialRead,
+    SalvageResult,
+    ranges_for_recovering_member,
+    salvage,
+)
+from mdcluster.metadata.device import DeviceReader, DeviceWriter
+from mdcluster.metadata.errors import MetadataError
+
+STEP_SECTORS: Final = 2048
+_SECTOR: Final = 512
+_CopyLocation = tuple[AttachedMember, int]
+"""A member, and a sector of its data area."""
+
+
+class MemberIoError(DriverError):
+    """A read from or a write to `member` has failed."""
+
+    def __init__(self, text: str, member: AttachedMember) -> None:
+        super().__init__(text)
+        self.member = member
+
+
+class BadSectorError(MemberIoError):
+    """A read has failed with a medium error, on a member that is otherwise healthy."""
+
+
+def copy(
+    array: MemberTable,
+    lo_sectors: int,
+    hi_sectors: int,
+    check: Callable[[], None],
+    kind: SyncKind,
+) -> tuple[int, int]:
+    """Return the first two results of `copy_range`. Raise DriverError for an unreadable sector."""
+    copied, different, unreadable = copy_range(array, (lo_sectors, hi_sectors), check, kind, ())
+    if unreadable:
+        raise DriverError(f"array {array.name}: no member can supply sector {unreadable[0][0]}")
+    return copied, different
+
+
+def copy_range(
+    array: MemberTable,
+    span: Range,
+    check: Callable[[], None],
+    kind: SyncKind,
+    known_unreadable: Ranges,
+) -> tuple[int, int, Ranges]:
+    """Copy the array sectors `span` durably from the first in-sync copy to the other copies.
+
+    RECOVER writes only to recovering members, REPAIR only differences, and CHECK nothing, but all
+    kinds fix bad sectors. Every node must have suspended the range. `check` is called before each
+    step and write, and raises to abort. `known_unreadable` are the committed unreadable ranges.
+
+    Return the number of sectors that had a target, the number that REPAIR or CHECK found different,
+    and the ranges that no member could supply. Raise RefusedError if a member's I/O fails.
+    """
+    written = [m for m in array.members.values() if m.entry.role >= 0 and not m.failed]
+    targets = array.recovering if kind is SyncKind.RECOVER else written
+    copied = different = 0
+    unreadable: Ranges = ()
+    for piece in _in_steps(array.geometry.pieces(*span)):
+        places = [
+            (m, c.offset_sectors) for c in piece.copies for m in written if m.entry.role == c.role
+        ]
+        source = next((place for place in places if place[0].committed_in_sync), None)
+        others = [place for place in places if place is not source and place[0] in targets]
+        if not others and kind is not SyncKind.REPAIR:  # REPAIR scans a last copy for bad sectors.
+            continue
+        if source is None:
+            raise DriverError(
+                f"array {array.name}: no member in sync has sector {piece.lo_sectors}"
+            )
+        check()
+        found = None
+        if not ranges.overlaps(known_unreadable, piece.lo_sectors, piece.hi_sectors):
+            with suppress(BadSectorError):
+                found = _copy_piece(piece, source, others, check, kind)
+        if found is None:
+            result = _salvage_piece(piece, places, check, kind, known_unreadable)
+            found, unreadable = (
+                result.mismatched_sectors,
+                ranges.union(unreadable, result.unreadable),
+            )
+        different += found
+        copied += piece.length_sectors
+    return copied, different, unreadable
+
+
+def is_readable(array: MemberTable, span: Range) -> bool:
+    """Return whether the first in-sync copy of each of these array sectors can be read."""
+    good = {m.entry.role: m for m in array.members.values() if m.committed_in_sync and not m.failed}
+    for piece in _in_steps(array.geometry.pieces(*span)):
+        source = next((copy for copy in piece.copies if copy.role in good), None)
+        if source is None:
+            return False
+        try:
+            _read(good[source.role], source.offset_sectors, piece.length_sectors)
+        except MemberIoError:
+            return False
+    return True
+
+
+def _copy_piece(
+    piece: Piece,
+    source: _CopyLocation,
+    others: list[_CopyLocation],
+    check: Callable[[], None],
+    kind: SyncKind,
+) -> int:
+    data, different = _read(*source, piece.length_sectors), 0
+    for member, at in others:
+        if kind in SCRUB_KINDS:
+            found = differing_sectors(data, _read(member, at, piece.length_sectors))
+            different += found
+            if not found or kind is SyncKind.CHECK:
+                continue
+        _write(member, at, data, check)
+    return different
+
+
+def _salvage_piece(
+    piece: Piece,
+    places: list[_CopyLocation],
+    check: Callable[[], None],
+    kind: SyncKind,
+    listed: Ranges,
+) -> SalvageResult:
+    """Copy a piece that has bad sectors, taking each sector from a mirror that can supply it."""
+    lo, sources = piece.lo_sectors, [place for place in places if place[0].committed_in_sync]
+    copies = [_read_pages(*place, piece, check) for place in sources]
+    found = salvage(lo, copies, kind, PAGE_SECTORS, listed)
+    recovering = [place for place in places if not place[0].committed_in_sync]
+    if recovering and kind not in SCRUB_KINDS and ranges.difference(found.unreadable, listed):
+        return found
+    writes = list(zip(sources, found.writes, strict=True))
+    writes += [
+        (place, ranges_for_recovering_member(lo, found, kind, PAGE_SECTORS)) for place in recovering
+    ]
+    for (member, at), spans in writes:
+        for first, end in spans:
+            part = found.data[(first - lo) * _SECTOR : (end - lo) * _SECTOR]
+            _write(member, at + first - lo, part, check)
+    return found
+
+
+def _read_pages(member: AttachedMember, at: int, piece: Piece, check: Callable[[], None]) -> bytes:
+    """Read a piece. Unreadable pages are filled with the poison pattern of `salvage.py`."""
+    with suppress(BadSectorError):
+        return _read(member, at, piece.length_sectors)
+    pages = []
+    for lo in range(piece.lo_sectors, piece.hi_sectors, PAGE_SECTORS):
+        hi = min(lo + PAGE_SECTORS, piece.hi_sectors)
+        check()
+        try:
+            pages.append(_read(member, at + lo - piece.lo_sectors, hi - lo))
+        except BadSectorError:
+            pages.append(PartialRead.of(lo, hi))
+    return PartialRead.joined(pages)
+
+
+def copy_missed_writes(
+    array: MemberTable, member: AttachedMember, refused: Iterable[tuple[int, int]]
+) -> None:
+    """Copy the writes that `member` has refused from its mirrors, so that they may succeed.
+
+    If a raid10's disks are no multiple of its copies, a member can have the last copy of some data
+    and share other data. It stays in use, and md would acknowledge writes that it lacks. `refused`
+    lists (first, length) in device sectors. Raise RefusedError while the member still refuses them.
+
+    The source may also be a mirror that was failed after it took the write. Such a range is copied
+    only once (`rescued`), because the failed mirror misses all later writes.
+    """
+    start = member.entry.data_offset_sectors
+    for first, length in refused:
+        lo, hi = first - start, first - start + length
+        for piece in _in_steps(array.geometry.pieces(*array.geometry.range_to_suspend(lo, hi))):
+            places = {copy.role: copy.offset_sectors for copy in piece.copies}
+            at = places.get(member.entry.role, hi)
+            begin, end = max(lo, at), min(hi, at + piece.length_sectors)
+            sources = [m for m in array.in_sync_besides(member) if m.entry.role in places]
+            if begin >= end:
+                continue
+            if not sources:
+                for mirror in array.recently_failed:
+                    if mirror is not member and mirror.entry.role in places:
+                        _copy_from_failed_mirror(
+                            array, member, mirror, (begin, end), places[mirror.entry.role] - at
+                        )
+                continue
+            source = next((m for m in sources if not m.dir.unacknowledged_bad_blocks), None)
+            if source is None:
+                raise MemberIoError(f"writes to {sources[0].path} fail too", sources[0])
+            data = _read(source, places[source.entry.role] + begin - at, end - begin)
+            _write(member, begin, data, lambda: None)
+
+
+def _copy_from_failed_mirror(
+    array: MemberTable,
+    member: AttachedMember,
+    mirror: AttachedMember,
+    span: tuple[int, int],
+    shift: int,
+) -> None:
+    """Copy `span` from a failed mirror, except for the parts that the mirror refused too. `shift`
+    is the offset of the mirror's copy relative to the member's, in sectors."""
+    if mirror not in array.members.values():
+        raise MemberIoError(f"{mirror.path} was removed, and may have a write that waits", member)
+    refused = [(lo - shift, hi - shift) for lo, hi in failed_write_ranges(mirror)]
+    for lo, hi in ranges.difference([span], refused + member.rescued_ranges):
+        data = _read(mirror, lo + shift, hi - lo)
+        try:
+            _write(member, lo, data, lambda: None)
+        except MemberIoError:
+            # The mirror may have refused the write too, which newer kernels do not record for a
+            # faulty member. The error is then harmless if both copies are equal.
+            if _read(member, lo, hi - lo) != data or flush_disk(member.path, member.number):
+                raise
+        member.rescued_ranges.append((lo, hi))
+
+
+def failed_write_ranges(member: AttachedMember) -> list[tuple[int, int]]:
+    """Return the ranges of the member's failed writes, in sectors from the start of its data."""
+    start = member.entry.data_offset_sectors
+    return [
+        (first - start, first - start + length)
+        for first, length in member.dir.unacknowledged_bad_blocks
+    ]
+
+
+def _in_steps(pieces: Iterable[Piece]) -> Iterator[Piece]:
+    for piece in pieces:
+        for past in range(0, piece.length_sectors, STEP_SECTORS):
+            lo = piece.lo_sectors + past
+            hi = min(lo + STEP_SECTORS, piece.hi_sectors)
+            copies = tuple(replace(c, offset_sectors=c.offset_sectors + past) for c in piece.copies)
+            yield Piece(lo, hi, copies)
+
+
+def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> bytes:
+    with _as_member_error(member), DeviceReader(member.path) as reader:
+        start = member.entry.data_offset_sectors + offset_sectors
+        try:
+            return reader.read(start * _SECTOR, length_sectors * _SECTOR)
+        except MetadataError as error:
+            cause = error.__cause__
+            if (
+                isinstance(cause, OSError)
+                and cause.errno in MEDIUM_ERRORS
+                and is_reachable(member.disk)
+            ):
+                raise BadSectorError(str(error), member) from error
+            raise
+
+
+def _write(
+    member: AttachedMember, offset_sectors: int, data: bytes, check: Callable[[], None]
+) -> None:
+    with _as_member_error(member), DeviceWriter(member.path, check, quiet=True) as writer:
+        writer.write_sectors((member.entry.data_offset_sectors + offset_sectors) * _SECTOR, data)
+
+
+@contextmanager
+def _as_member_error(member: AttachedMember) -> Iterator[None]:
+    try:
+        yield
+    except MetadataError as error:
+        raise MemberIoError(str(error), member) from error

@@ -1,0 +1,175 @@
+"""One thread that waits for changes in all kernel arrays, so that idle arrays cost nothing.
+
+md signals most changes on its sysfs files. A rewritten sector shows only in the kernel log, and a
+removed disk only in a uevent. Either event triggers a check of every array. A slow round-robin
+check of all arrays finds the changes that were not announced at all.
+"""
+
+import os
+import select
+import socket
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from typing import Final, Protocol
+
+from mdcluster.md.kernel.parts.read_errors import KMSG
+
+POLL_MS: Final = 200
+"""The time between two checks of an array that needs polling."""
+ROUND_MS: Final = 1000
+ARRAYS_PER_ROUND: Final = 4
+MD_MESSAGE: Final = b";md/raid"
+_NETLINK_KOBJECT_UEVENT: Final = 15  # linux/netlink.h
+_KERNEL_GROUP: Final = 1
+_RECORD_BYTES: Final = 8192
+
+Subscribe = Callable[[int], bool]
+"""A function that waits for changes of an open sysfs file. It returns False if it cannot."""
+
+
+class Watched(Protocol):
+    """An array under watch. Both methods run in the sentinel's thread, and must not block."""
+
+    def check(self, subscribe: Subscribe) -> bool:
+        """Check the array. Return True to request another check after `POLL_MS`."""
+
+    def close(self) -> None: ...
+
+
+class PollThread:
+    """The thread that checks all watched arrays. It runs only while needed, and is thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._watched: deque[Watched] = deque()
+        self._due: set[Watched] = set()
+        self._removed: list[Watched] = []
+        self._wake_fd: int | None = None  # an eventfd; None while the thread is not running
+
+    def add(self, one: Watched) -> None:
+        with self._lock:
+            if one not in self._watched:
+                self._watched.append(one)
+            if self._wake_fd is None:
+                self._wake_fd = fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+                threading.Thread(target=self._run, args=(fd,), name="sentinel", daemon=True).start()
+        self.wake(one)
+
+    def remove(self, one: Watched) -> None:
+        with self._lock:
+            if self._wake_fd is not None and one in self._watched:
+                self._watched.remove(one)
+                self._removed.append(one)
+                os.eventfd_write(self._wake_fd, 1)
+
+    def wake(self, one: Watched) -> None:
+        with self._lock:
+            if self._wake_fd is not None:
+                self._due.add(one)
+                os.eventfd_write(self._wake_fd, 1)
+
+    def _run(self, wake_fd: int) -> None:
+        with ExitStack() as stack:
+            stack.callback(os.close, wake_fd)
+            poller = _Poller(stack, wake_fd)
+            notified: set[Watched] = set()
+            restless: set[Watched] = set()
+            look_ms = round_ms = 0
+            sweeps = 0
+            while (watched := self._take_changes(notified)) is not None:
+                now_ms = _now_ms()
+                if now_ms >= look_ms and (restless or sweeps):
+                    notified |= watched if sweeps else restless
+                    look_ms, sweeps = now_ms + POLL_MS, max(sweeps - 1, 0)
+                if now_ms >= round_ms:
+                    notified.update(self._next_in_round())
+                    round_ms = now_ms + ROUND_MS
+                restless = (restless - notified) & watched
+                restless |= {one for one in notified & watched if poller.check(one)}
+                if not poller.has_kernel_events:
+                    sweeps = 1
+                until_ms = min(look_ms, round_ms) if restless or sweeps else round_ms
+                notified, is_news = poller.wait(until_ms - _now_ms())
+                if is_news:
+                    sweeps = 2  # Check twice, as raid10 logs a rewritten sector before counting it.
+
+    def _take_changes(self, due: set[Watched]) -> set[Watched] | None:
+        """Add the woken arrays to `due`. Return all watched arrays, or None to end the thread."""
+        with self._lock:
+            while self._removed:
+                self._removed.pop().close()
+            due |= self._due
+            self._due.clear()
+            if not self._watched:
+                self._wake_fd = None
+            return set(self._watched) or None
+
+    def _next_in_round(self) -> list[Watched]:
+        with self._lock:
+            self._watched.rotate(ARRAYS_PER_ROUND)
+            return list(self._watched)[:ARRAYS_PER_ROUND]
+
+
+class _Poller:
+    def __init__(self, stack: ExitStack, wake_fd: int) -> None:
+        self._epoll = stack.enter_context(select.epoll())
+        self._wake_fd = wake_fd
+        self._epoll.register(wake_fd, select.EPOLLIN)
+        self._owners: dict[int, Watched] = {}
+        self._event_streams: dict[
+            int, bytes
+        ] = {}  # the text to look for in each kernel event stream
+        self.has_kernel_events = False
+        with suppress(OSError):
+            log_fd = os.open(KMSG, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+            stack.callback(os.close, log_fd)
+            os.lseek(log_fd, 0, os.SEEK_END)
+            self._listen(log_fd, MD_MESSAGE)
+            kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+            events = socket.socket(socket.AF_NETLINK, kind, _NETLINK_KOBJECT_UEVENT)
+            stack.enter_context(events).bind((0, _KERNEL_GROUP))
+            self._listen(events.fileno(), b"ACTION=remove")
+            self.has_kernel_events = True
+
+    def _listen(self, fd: int, text: bytes) -> None:
+        self._epoll.register(fd, select.EPOLLIN)
+        self._event_streams[fd] = text
+
+    def check(self, one: Watched) -> bool:
+        def subscribe(fd: int) -> bool:
+            try:  # Use edge triggering, because a removed sysfs file stays ready for ever.
+                self._epoll.register(fd, select.EPOLLPRI | select.EPOLLET)
+            except OSError:
+                return False
+            self._owners[fd] = one
+            return True
+
+        return one.check(subscribe)
+
+    def wait(self, limit_ms: int) -> tuple[set[Watched], bool]:
+        """Return the arrays that md has signalled, and whether a kernel event may concern any."""
+        notified, is_news = set(), False
+        for fd, _ in self._epoll.poll(max(limit_ms, 0) / 1000):
+            if fd == self._wake_fd:
+                os.eventfd_read(fd)
+            elif fd in self._event_streams:
+                is_news |= _has_matching_event(fd, self._event_streams[fd])
+            else:
+                notified.add(self._owners[fd])
+        return notified, is_news
+
+
+def _has_matching_event(fd: int, text: bytes) -> bool:
+    try:
+        return text in os.read(fd, _RECORD_BYTES)
+    except BlockingIOError:
+        return False
+    except OSError:  # Records were lost, and any of them may have been relevant.
+        return True
+
+
+def _now_ms() -> int:
+    return time.monotonic_ns() // 1_000_000

@@ -1,0 +1,246 @@
+"""Claiming disks for a new array or as new members: the checks, and writing the nonce. Calls block.
+
+Every node must read the nonce back before the disk is used. A clone shows the nonce twice, and a
+wrong path does not show it at all. The block's old contents are restored if the claim is abandoned.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import NewMember
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
+from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.hints import already_member, free_member_hint
+from mdcluster.members.discovery.device_scan import (
+    DeviceScan,
+    DiskIdentity,
+    ExclusiveLock,
+    lock_exclusive,
+    scan_device,
+)
+from mdcluster.members.errors import MembersError
+from mdcluster.members.nonce_format import (
+    NONCE_OFFSET_BYTES,
+    Nonce,
+    decode_nonce,
+    encode_nonce,
+    new_value,
+)
+from mdcluster.members.ownership import adopted_reason
+from mdcluster.members.superblocks import uuid_of
+from mdcluster.metadata.device import DeviceReader, DeviceWriter
+from mdcluster.metadata.superblock import (
+    BLOCK,
+    FEATURE_RECOVERY,
+    ROLE_FAULTY,
+    ROLE_MAX,
+    ROLE_SPARE,
+    SECTOR,
+    md_uuid,
+)
+
+Check = Callable[[], None]
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimedDisk:
+    """A claimed disk, locked until it has a superblock. `original_block` is the block under the nonce."""
+
+    path: str
+    identity: DiskIdentity | None
+    nonce: Nonce
+    original_block: bytes
+    lock: ExclusiveLock = field(default_factory=ExclusiveLock, compare=False)
+
+
+def claim_problem(
+    array: ArrayId,
+    members: Sequence[NewMember],
+    looks: Sequence[DeviceScan],
+    arrays: Iterable[ArrayState],
+    force: bool,
+) -> str:
+    """Return why these disks cannot be claimed, or ''. `looks` is in the order of `members`.
+
+    The warnings that `force` overrides are reported together, because it overrides all of them.
+    """
+    names: dict[DiskIdentity, str] = {}
+    known = tuple(arrays)
+    state = next((state for state in known if state.uuid == array), None)
+    doubts = []
+    for member, seen in zip(members, looks, strict=True):
+        if seen.problem or seen.identity is None:
+            return seen.problem or f"{member.path}: cannot be read"
+        if seen.identity in names:
+            other = names[seen.identity]
+            return f"{member.path} is the same device as {other}: it is named twice"
+        names[seen.identity] = member.path
+        if state is not None and (
+            state.member(member.device) or state.removed_member(member.device)
+        ):
+            in_use = state.member(member.device) in state.writable
+            restored = force and in_use and seen.overwritten_member == (array, member.device)
+            problem = _too_small(member, seen) or (
+                "" if restored else _re_add_problem(state, member, seen)
+            )
+            if seen.other_cluster:
+                problem = _adopted(state, member.device, member.path, seen)
+        else:
+            problem = _too_small(member, seen) or _in_use_problem(member, seen, state, known)
+            if state is None or not _is_left_over(seen, known):
+                doubts.append(_overwrite_warning(array, member, seen, state))
+        if problem:
+            return problem
+    told = [kind for kind in doubts if kind and not force]
+    return Reason(Code.NEEDS_CONFIRMATION, "; ".join(told), OVERWRITE_HINT) if told else ""
+
+
+def loss_by_adding(seen: DeviceScan, arrays: Iterable[ArrayState]) -> str:
+    """Describe the data that --add would overwrite without asking, or return ''."""
+    if seen.superblock is None or not _is_left_over(seen, arrays):
+        return ""
+    return f"{seen.path} no longer has the data of the former array {seen.superblock.set_name}"
+
+
+def _is_left_over(seen: DeviceScan, arrays: Iterable[ArrayState]) -> bool:
+    """Whether the device was a member of an array that this cluster has forgotten."""
+    guarded = seen.superblock is not None and seen.superblock.has_guard_bit
+    ours = guarded and seen.header is not None and not seen.other_cluster
+    return ours and all(state.uuid != seen.array for state in arrays)
+
+
+def _too_small(member: NewMember, seen: DeviceScan) -> str:
+    needed = (member.data_offset_sectors + member.data_size_sectors) * SECTOR
+    least = max(needed, NONCE_OFFSET_BYTES + BLOCK)
+    if seen.size_bytes >= least:
+        return ""
+    missing = -(-(least - seen.size_bytes) // 1024)
+    return f"{member.path} is too small: {seen.size_bytes // 1024}K, {missing}K are missing"
+
+
+def _adopted(state: ArrayState, device: DeviceId, path: str, seen: DeviceScan) -> Reason:
+    hint = Hint("leave it to that cluster, and run ", mdcadm(state.name, "--remove", device))
+    return adopted_reason(path, seen.other_cluster, hint)
+
+
+def _re_add_problem(state: ArrayState, member: NewMember, seen: DeviceScan) -> str:
+    """Refuse a re-add unless the disk has the member's metadata and mdadm has not written to it."""
+    cause = f"{member.path} does not have that member's metadata: it was wiped or exchanged"
+    if (seen.array, seen.device) == (state.uuid, member.device) and not seen.lost_header:
+        if not seen.plain_md_problem:
+            return ""
+        cause = f"{member.path}: {seen.plain_md_problem}"
+    removal = ("--remove", member.device) if state.member(member.device) else ()
+    cure = mdcadm(state.name, *removal, "--add", member.path)
+    return Hint(cause, "; to use it as a new member, run ", cure)
+
+
+def _in_use_problem(
+    member: NewMember, seen: DeviceScan, state: ArrayState | None, arrays: tuple[ArrayState, ...]
+) -> str:
+    """Return a refusal if an array of this cluster still uses the disk, or ''."""
+    device = seen.device or (DeviceId(str(seen.nonce.device)) if seen.nonce else None)
+    for other in arrays:
+        present = other.member(device) if device is not None else None
+        if present is None:
+            if device is not None and (why := erase_problem(device, member.path, (other,))):
+                return why
+            continue
+        if seen.other_cluster:
+            return _adopted(other, present.device, member.path, seen)
+        if other.snapshot is not None and other.is_split(present.device):
+            return erase_problem(present.device, member.path, (other,))
+        if other is state:
+            return Reason(Code.CONFLICT, already_member(other, present, member.path))
+        cause = f"{member.path} is a member of array {other.name} (it is {present.state.label})"
+        return Hint(cause, "; ", free_member_hint(other, present))
+    return ""
+
+
+def _overwrite_warning(
+    array: ArrayId, member: NewMember, seen: DeviceScan, state: ArrayState | None
+) -> str:
+    """Describe the data that overwriting the disk would destroy, or return ''."""
+    if seen.other_cluster and seen.array == array:
+        return f"{member.path} belongs to another {seen.other_cluster}: it may have newer data"
+    if seen.superblock is not None and seen.array == array and not seen.written_by_mdadm:
+        if not _has_newer_data(seen, state):
+            return ""  # The disk was removed from this array and returns as a new member.
+        return (
+            f"{member.path} was in use without the current in-sync members: it may have newer data"
+        )
+    found = ""
+    if seen.superblock is not None:
+        name = seen.superblock.set_name or md_uuid(seen.superblock.set_uuid)
+        owner = ", of a cluster" if seen.superblock.has_guard_bit else ""
+        found = f"to be part of a raid array ({name}{owner})"
+    elif seen.md_problem:
+        found = f"to be part of a raid array ({seen.md_problem})"
+    elif seen.foreign_data:
+        found = f"to contain {seen.foreign_data}"
+    if found and state is not None and seen.block_bytes > state.block_bytes:
+        found += f", and would raise the array's block size to {seen.block_bytes} bytes"
+    return f"{member.path} appears {found}" if found else ""
+
+
+def _has_newer_data(seen: DeviceScan, state: ArrayState | None) -> bool:
+    """Whether the disk has data and marks all current in-sync members as failed.
+
+    The array was then adopted from the wrong member. Plain md records an absent member as a spare
+    (drivers/md/md.c, super_1_sync).
+    """
+    told = seen.superblock
+    if state is None or told is None or told.role > ROLE_MAX or told.feature_map & FEATURE_RECOVERY:
+        return False
+    known = dict(enumerate(told.dev_roles))
+    roles = {known.get(member.number, ROLE_SPARE) for member in state.in_sync}
+    failed = all(role > ROLE_MAX for role in roles)
+    return failed and (ROLE_FAULTY in roles or not told.has_guard_bit)
+
+
+def claim_disk(
+    seen: DeviceScan, array: ArrayId, member: NewMember, check: Check, *, exclusive: bool = True
+) -> ClaimedDisk:
+    """Write a nonce to the disk and read it back, or raise MembersError or MetadataError.
+
+    The claim fails if another change has claimed the disk since the scan `seen`.
+    """
+    path = seen.path
+    held = lock_exclusive(path) if exclusive else ExclusiveLock()
+    try:
+        now = scan_device(path)
+        if (now.superblock, now.nonce) != (seen.superblock, seen.nonce):
+            raise MembersError(f"{path} was just claimed by another operation")
+        with DeviceReader(path) as reader:
+            value = new_value(reader.read(0, NONCE_OFFSET_BYTES))
+            nonce = Nonce(uuid_of(array, "array"), uuid_of(member.device, "device"), value)
+            before = reader.read(NONCE_OFFSET_BYTES, BLOCK)
+            left = decode_nonce(before)
+            if left != seen.nonce:  # Another change has claimed the disk through a different path.
+                raise MembersError(f"{path} was just claimed by another operation")
+            if left is not None:
+                before = bytes(BLOCK)  # Never restore the stale nonce of a dead writer.
+            with DeviceWriter(path, check) as writer:
+                writer.write(NONCE_OFFSET_BYTES, encode_nonce(nonce))
+            if decode_nonce(reader.read(NONCE_OFFSET_BYTES, BLOCK)) != nonce:
+                raise MembersError(f"{path}: read-back verification failed")
+    except BaseException:
+        held.release()
+        raise
+    return ClaimedDisk(path, seen.identity, nonce, before, held)
+
+
+def undo_claim(disk: ClaimedDisk, check: Check) -> None:
+    """Restore the nonce block, unless it has been overwritten since, and unlock the disk."""
+    try:
+        with DeviceReader(disk.path) as reader:
+            if decode_nonce(reader.read(NONCE_OFFSET_BYTES, BLOCK)) != disk.nonce:
+                return
+        with DeviceWriter(disk.path, check) as writer:
+            writer.write(NONCE_OFFSET_BYTES, disk.original_block)
+    finally:
+        disk.lock.release()

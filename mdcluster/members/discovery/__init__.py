@@ -1,0 +1,1 @@
+"""Finding and identifying this host's disks, without writing to them."""

@@ -1,0 +1,317 @@
+"""Read-only scans of a device's metadata, exclusive locks, and the list of devices to scan."""
+
+import errno
+import os
+import re
+import stat
+from collections.abc import Container, Iterable, Sequence
+from dataclasses import dataclass, field
+from glob import iglob
+from itertools import islice
+from uuid import UUID
+
+from mdcluster.config.settings import PARTITIONS
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
+from mdcluster.core.model.ranges import Ranges
+from mdcluster.members.discovery.disks import (
+    is_hidden_by_device_mapper,
+    is_multipath_path,
+    list_partitions,
+    multipath_wwids,
+)
+from mdcluster.members.discovery.signatures import (
+    describe_contents,
+    tail_signature_bytes,
+    witness_id,
+)
+from mdcluster.members.errors import MembersError
+from mdcluster.members.nonce_format import Nonce, changed_since_nonce, plain_md_problem, read_nonce
+from mdcluster.members.verification import is_late_release
+from mdcluster.metadata.cluster_area import AreaHeader, may_have_header_of
+from mdcluster.metadata.device import DeviceReader
+from mdcluster.metadata.errors import (
+    MetadataError,
+    NoAreaError,
+    NoSuperblockError,
+    UnsupportedError,
+)
+from mdcluster.metadata.scan import MAX_DEVICES, read_header_copies, read_member
+from mdcluster.metadata.superblock import Superblock
+
+DiskIdentity = tuple[int, int]
+"""Identifies a disk under any path: (st_dev, st_ino) for a file, (0, st_rdev) for a device."""
+
+_GLOB = re.compile(r"[*?\[]")
+_DAMAGED = "damaged md metadata"
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceScan:
+    """The result of scanning one device. Text fields are '' if they do not apply."""
+
+    path: str
+    identity: DiskIdentity | None = None
+    size_bytes: int = 0
+    superblock: Superblock | None = None
+    header: AreaHeader | None = None
+    nonce: Nonce | None = None
+    changed_since_nonce: bool = (
+        False  # whether the bytes before the nonce changed after it was written
+    )
+    md_problem: str = ""  # describes md metadata that is damaged or has an unsupported version
+    foreign_data: str = ""  # describes other data on the device, such as a file system
+    problem: str = ""  # why the device cannot be used at all
+    stable_path: str = ""  # a path that is valid on all hosts; set only for devices a user named
+    block_bytes: int = 512  # the smallest possible write
+    other_cluster: str = ""  # the cluster that owns the device, if that is not this cluster
+    witness_id: str = ""  # the witness ID, if the device is a quorum disk
+    late_release: bool = False  # whether a former writer's late --release cleared the guard bit
+    tail_signature_bytes: int | None = None  # the offset of a foreign signature in the last MiB
+    lost_header: bool = False  # whether the header was overwritten while the superblock survived
+    last_commit: Entry | None = None  # the newest ring record; only `with_history` reads it
+    outdated: bool = False  # whether this in-sync member lacks a commit that was written to it
+    device: DeviceId | None = field(init=False, default=None)  # the device UUID in the superblock
+
+    def __post_init__(self) -> None:
+        if self.superblock is not None:
+            object.__setattr__(self, "device", str(self.superblock.device_uuid))
+
+    @property
+    def torn_device(self) -> DeviceId | None:
+        """The device UUID from the header if the superblock is damaged. It is not yet verified."""
+        if self.header is None or self.md_problem != _DAMAGED:
+            return None
+        return DeviceId(str(self.header.device_uuid))
+
+    @property
+    def overwritten_member(self) -> tuple[ArrayId, DeviceId] | None:
+        """The (array, device) IDs of a member whose superblock or header was overwritten."""
+        if self.superblock is not None and self.lost_header:
+            return _ids(self.superblock.set_uuid, self.superblock.device_uuid)
+        if self.superblock is not None or self.header is None or self.other_cluster:
+            return None
+        return _ids(self.header.array_uuid, self.header.device_uuid)
+
+    @property
+    def unreadable(self) -> Ranges:
+        """The array sectors that may hold poison on this disk, according to its last commit."""
+        state = self.last_commit.state if self.last_commit else None
+        return state.unreadable if isinstance(state, ArrayState) else ()
+
+    @property
+    def claimed_device(self) -> DeviceId | None:
+        """The device UUID in an intact nonce, which identifies a new member after a power cut."""
+        if self.nonce is None or self.changed_since_nonce:
+            return None
+        return DeviceId(str(self.nonce.device)) if self.md_problem in ("", _DAMAGED) else None
+
+    @property
+    def is_claimed(self) -> bool:
+        """Whether a cluster has written a nonce to the device, but no superblock yet."""
+        return self.nonce is not None and not self.changed_since_nonce
+
+    @property
+    def plain_md_problem(self) -> str:
+        """Why the device's plain md superblock excludes it from the cluster, or ''."""
+        if self.superblock is None or self.superblock.has_guard_bit or self.late_release:
+            return ""
+        return plain_md_problem(
+            self.nonce if self._nonce_matches_superblock else None, self.changed_since_nonce
+        )
+
+    @property
+    def written_by_mdadm(self) -> bool:
+        """Whether mdadm used the disk after an adoption claimed it, so it may hold unique data."""
+        return bool(self.plain_md_problem) and self._nonce_matches_superblock
+
+    @property
+    def _nonce_matches_superblock(self) -> bool:
+        of, nonce = self.superblock, self.nonce
+        ids = None if of is None else (of.set_uuid, of.device_uuid)
+        return nonce is not None and (nonce.array, nonce.device) == ids
+
+    @property
+    def array(self) -> ArrayId | None:
+        """The array UUID in the superblock."""
+        return None if self.superblock is None else ArrayId(str(self.superblock.set_uuid))
+
+    @property
+    def member_ids(self) -> tuple[ArrayId, DeviceId] | None:
+        """The (array, device) IDs in any cluster metadata on the disk, or None if it is plain."""
+        found: AreaHeader | Nonce | None = self.header or self.nonce
+        if self.superblock is not None:
+            ids = self.superblock.set_uuid, self.superblock.device_uuid
+            return _ids(*ids) if self.superblock.has_guard_bit or self.late_release else None
+        if isinstance(found, Nonce):
+            return _ids(found.array, found.device)
+        return _ids(found.array_uuid, found.device_uuid) if found is not None else None
+
+    @property
+    def version(self) -> CommitVersion | None:
+        """The commit version in the superblock's event count."""
+        return None if self.superblock is None else CommitVersion.of_events(self.superblock.events)
+
+
+def _ids(array: UUID, device: UUID) -> tuple[ArrayId, DeviceId]:
+    return ArrayId(str(array)), DeviceId(str(device))
+
+
+def identity_of(path: str) -> DiskIdentity:
+    """Return the path's identity. Raise MembersError unless it is a block device or a file."""
+    try:
+        status = os.stat(path)
+    except (OSError, ValueError) as error:
+        why = error.strerror if isinstance(error, OSError) else str(error)
+        raise MembersError(f"{path}: cannot be opened: {why}") from None
+    if stat.S_ISBLK(status.st_mode):
+        return 0, status.st_rdev
+    if stat.S_ISREG(status.st_mode):
+        return status.st_dev, status.st_ino
+    raise MembersError(f"{path}: is neither a block device nor a regular file")
+
+
+def scan_device(path: str, *, probe: bool = True) -> DeviceScan:
+    """Scan a device. Errors are returned in `DeviceScan.problem` rather than raised.
+
+    `probe` also searches for other software's data, which takes dozens of reads.
+    """
+    try:
+        identity = identity_of(path)
+        scanned_device = read_member(path, with_rings=False)
+        in_md = (
+            "" if scanned_device.superblock is not None else _md_problem(scanned_device.problems)
+        )
+        with DeviceReader(path) as device:
+            nonce = read_nonce(device, scanned_device.superblock)
+            used_since = changed_since_nonce(device, nonce)
+            foreign = (
+                describe_contents(device)
+                if probe and not in_md and scanned_device.superblock is None
+                else ""
+            )
+            unknown = probe and scanned_device.superblock is None and bool(foreign or in_md)
+            tail_bytes = tail_signature_bytes(device) if unknown else None
+            block_bytes = device.block_bytes
+            lost_header = scanned_device.header is None and _lacks_header(
+                device, scanned_device.superblock
+            )
+            witness = witness_id(device) if not in_md and scanned_device.superblock is None else ""
+    except MembersError as error:
+        return DeviceScan(path, problem=str(error))
+    except MetadataError as error:
+        return DeviceScan(path, identity, problem=str(error))
+    return DeviceScan(
+        path,
+        identity,
+        scanned_device.size_bytes,
+        scanned_device.superblock,
+        scanned_device.header,
+        nonce,
+        used_since,
+        in_md,
+        foreign,
+        block_bytes=block_bytes,
+        witness_id=witness,
+        late_release=is_late_release(
+            path, scanned_device.superblock, scanned_device.header, used_since
+        ),
+        tail_signature_bytes=tail_bytes,
+        lost_header=lost_header,
+    )
+
+
+def _lacks_header(device: DeviceReader, superblock: Superblock | None) -> bool:
+    if superblock is None or not superblock.has_guard_bit:
+        return False
+    copies = device.read_stable(lambda: read_header_copies(device, []))
+    return not may_have_header_of(copies, superblock.set_uuid, superblock.device_uuid)
+
+
+def _md_problem(problems: Sequence[MetadataError]) -> str:
+    """Describe a superblock that exists but is damaged or unsupported, or return ''."""
+    for problem in problems:
+        if isinstance(problem, UnsupportedError):
+            return problem.what
+        if not isinstance(problem, NoSuperblockError | NoAreaError):
+            return _DAMAGED
+    return ""
+
+
+class ExclusiveLock:
+    """An exclusive (O_EXCL) lock that keeps md, mount and mkfs on this host off a block device."""
+
+    def __init__(self, fd: int = -1) -> None:
+        self._fd = fd
+        self.released = False
+
+    def release(self) -> None:
+        """Release the lock. Repeated calls do nothing."""
+        self.released = True
+        fd, self._fd = self._fd, -1
+        if fd >= 0:
+            os.close(fd)
+
+    def __del__(self) -> None:
+        """Release an abandoned lock, such as a lock acquired after its caller timed out."""
+        self.release()
+
+
+def lock_exclusive(path: str) -> ExclusiveLock:
+    """Lock a block device exclusively on this host. For a regular file, return a dummy lock.
+
+    Without the lock, each close after a write triggers udev, and mdadm assembles plain members.
+    Raise MembersError if the device is mounted, in an array, or locked by a daemon.
+    """
+    try:
+        if not stat.S_ISBLK(os.stat(path).st_mode):
+            return ExclusiveLock()
+        return ExclusiveLock(os.open(path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
+    except OSError as error:
+        if error.errno == errno.EBUSY:
+            text = f"{path}: Device or resource busy (mounted, or in use by an array)"
+            if is_multipath_path(multipath_wwids(), identity_of(path)[1]):
+                text = f"{path} is one path of a multipath device; name the map (multipath -ll)"
+            raise MembersError(text) from None
+        raise MembersError(f"{path}: cannot be opened: {error.strerror}") from None
+
+
+def candidate_paths(
+    patterns: Iterable[str], hints: Iterable[str] = (), skip: Container[DiskIdentity] = ()
+) -> tuple[str, ...]:
+    """Return up to `MAX_DEVICES` paths to scan: the `hints`, then the matches of `patterns`.
+
+    Each device appears once. Multipath paths and devices under device mapper are left out.
+    """
+    found: dict[DiskIdentity, str] = {}
+    names, wwids = [*hints], multipath_wwids()
+    for pattern in patterns:
+        names += islice(_expand(pattern), MAX_DEVICES)
+    for name in dict.fromkeys(names):
+        if len(found) >= MAX_DEVICES:
+            break
+        try:
+            identity = identity_of(name)
+        except MembersError:
+            continue  # The name is a directory or a socket, or was just removed.
+        if identity in found or identity in skip:
+            continue
+        if identity[0] != 0 or not (
+            is_hidden_by_device_mapper(identity[1]) or is_multipath_path(wwids, identity[1])
+        ):
+            found[identity] = name
+    return tuple(found.values())
+
+
+def _expand(pattern: str) -> list[str]:
+    if pattern == PARTITIONS:
+        return list(list_partitions())
+    if _GLOB.search(pattern):
+        return sorted(islice(iglob(pattern), MAX_DEVICES))
+    if os.path.isdir(pattern):
+        try:
+            return sorted(os.path.join(pattern, name) for name in os.listdir(pattern))
+        except OSError:
+            return []
+    return [pattern]

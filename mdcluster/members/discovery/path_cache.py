@@ -1,0 +1,44 @@
+"""The member path cache, which is kept across restarts. Calls block.
+
+Cached paths are scanned first but always verified, so a lost or wrong file costs only a search.
+"""
+
+import json
+import logging
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.files import read_bounded
+
+log = logging.getLogger(__name__)
+
+PATH_CACHE_FILE: Final = "members.json"
+"""The name of the cache file in the state directory."""
+BYTES_MAX: Final = 1 << 20
+
+
+def load_path_cache(path: Path) -> dict[DeviceId, str]:
+    """Return the cached paths, or an empty dict if the file is missing or unreadable."""
+    try:
+        data = json.loads(read_bounded(path, BYTES_MAX))
+        if not isinstance(data, dict) or not all(isinstance(x, str) for x in data.values()):
+            raise ValueError("expected a JSON object of paths")
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, RecursionError) as error:
+        log.warning("ignoring %s: %s; scanning for members instead", path, error)
+        return {}
+    return {DeviceId(device): place for device, place in data.items()}
+
+
+def save_path_cache(path: Path, places: Mapping[DeviceId, str]) -> None:
+    """Replace the cache file atomically, or raise OSError."""
+    new = path.with_suffix(".new")
+    with new.open("w", encoding="utf-8") as file:
+        file.write(json.dumps(places, indent=1, sort_keys=True) + "\n")
+        file.flush()
+        os.fsync(file.fileno())  # Without this, a power cut can leave an empty file on xfs.
+    new.replace(path)

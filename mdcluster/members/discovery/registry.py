@@ -1,0 +1,312 @@
+"""The mapping from device UUIDs to paths on this host.
+
+Device names differ between hosts and across reboots, so a path is only a hint, and the device UUID
+decides. The registry scans the configured globs and directories and the hints, read-only and in
+parallel. A hung device delays only one scan, by one deadline.
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from pathlib import Path
+
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.members.discovery.device_scan import (
+    DeviceScan,
+    DiskIdentity,
+    candidate_paths,
+    scan_device,
+)
+from mdcluster.members.discovery.path_cache import load_path_cache, save_path_cache
+from mdcluster.members.errors import MembersError
+from mdcluster.workers import IoTimeoutError, Workers
+
+
+@dataclass(frozen=True, slots=True)
+class OwnedMember:
+    """A member found on this host, with the array and cluster that its metadata names."""
+
+    device: DeviceId
+    array: ArrayId
+    array_name: str
+    cluster: str
+    cluster_uuid: str
+    other_cluster: str = ""  # the cluster that owns the member, if that is not this cluster
+
+
+PARALLEL_SCANS = 16
+RESCAN_MIN_MS = 1000
+REMEMBERED_MAX = 4096
+_SCAN_KEY = "scan of the member directories"
+log = logging.getLogger(__name__)
+
+
+class DeviceRegistry:
+    """The paths of this host's devices, by device UUID. Use it from a single event loop.
+
+    `patterns` is the `[driver] members` setting, and `places` is the path cache file. `in_use`
+    returns the members that md has open. A clone is never mistaken for such a member, even if
+    the original is unreadable or gone.
+    """
+
+    def __init__(
+        self,
+        patterns: Iterable[str],
+        workers: Workers,
+        scan_deadline_ms: int,
+        in_use: Callable[[], Mapping[DeviceId, DiskIdentity]] = dict,
+        path_cache: Path | None = None,
+    ) -> None:
+        self._path_cache = path_cache
+        self._patterns = tuple(patterns)
+        self._workers = workers
+        self._deadline_ms = scan_deadline_ms
+        self._in_use = in_use
+        self._paths: dict[DeviceId, str] = {}
+        self._identities: dict[DeviceId, DiskIdentity] = {}
+        self._owned: tuple[OwnedMember, ...] = ()
+        self.reappeared: frozenset[DeviceId] = frozenset()
+        """Members that md has open, but that the latest scan found only as different devices."""
+        self.absent: set[DeviceId] = set()
+        """Devices that once had a path, but that the latest scan did not find."""
+        self._hints = {} if path_cache is None else load_path_cache(path_cache)
+        self._cached_paths = dict(self._hints)
+        self._scanned_at_ms: float | None = None
+        self.after_scan: Callable[[DeviceScan], Awaitable[DeviceScan | None]] | None = None
+        """A hook that may amend a scan result, or return None to have the device read again."""
+        self.annotate: Callable[[DeviceScan], DeviceScan] = lambda seen: seen
+        """A hook that adds information from the cluster's state to each scan result."""
+        self._scans_begun = 0
+        self._last_scan: tuple[int, tuple[DeviceScan, ...]] = (0, ())
+        self._skipped: dict[
+            DeviceId, DiskIdentity
+        ] = {}  # open members that the last scan did not read
+        self._scan_lock = asyncio.Lock()
+        self._wanted: set[DeviceId] = set()  # devices that callers need the next scan to cover
+        self._saving = asyncio.Lock()
+        self._scan_slots = asyncio.Semaphore(PARALLEL_SCANS)
+
+    def path_of(self, device: DeviceId) -> str | None:
+        """Return the path at which the device was last seen, or None."""
+        return self._paths.get(device)
+
+    @property
+    def paths(self) -> dict[DeviceId, str]:
+        return dict(self._paths)
+
+    @property
+    def former_paths(self) -> dict[DeviceId, str]:
+        """The last known paths of missing devices, except paths that other devices now have."""
+        taken = {*self._paths.values()}
+        gone = self._cached_paths.keys() - self._paths.keys()
+        return {
+            device: self._cached_paths[device]
+            for device in gone
+            if self._cached_paths[device] not in taken
+        }
+
+    @property
+    def device_numbers(self) -> dict[DeviceId, tuple[int, int]]:
+        """The (major, minor) numbers of the known block devices."""
+        return {
+            device: (os.major(number), os.minor(number))
+            for device, (folder, number) in self._identities.items()
+            if folder == 0
+        }
+
+    @property
+    def owned(self) -> tuple[OwnedMember, ...]:
+        """The members with the guard bit that the latest scan found."""
+        return self._owned
+
+    def remember(self, device: DeviceId, path: str, identity: DiskIdentity | None = None) -> None:
+        """Record a path that has been verified to lead to the device."""
+        if len(self._paths) >= REMEMBERED_MAX and device not in self._paths:
+            self._make_room()
+        self._paths[device] = path
+        self.absent.discard(device)
+        if identity is not None:
+            self._identities[device] = identity
+
+    def hint(self, device: DeviceId, path: str) -> None:
+        """Record an unverified path, which later scans try first."""
+        if len(self._hints) >= REMEMBERED_MAX and device not in self._hints:
+            del self._hints[next(iter(self._hints))]
+        self._hints[device] = path
+
+    def _make_room(self) -> None:
+        """Forget devices that are not in use, up to half of the table. A scan finds them again."""
+        in_use = self._in_use()
+        idle = (device for device in self._paths if device not in in_use)
+        for device in tuple(islice(idle, REMEMBERED_MAX // 2)):
+            self.forget(device)
+
+    def forget(self, device: DeviceId) -> None:
+        """Drop the device's path, so that the next `find` scans for the device."""
+        self._paths.pop(device, None)
+        self._identities.pop(device, None)
+
+    async def save_paths(self) -> None:
+        """Save the members' paths to the cache file if they have changed."""
+        if not self._paths.items() <= self._cached_paths.items():
+            async with self._saving:  # A node that joins many arrays then writes the file once.
+                await self._write_path_cache()
+
+    async def _write_path_cache(self) -> None:
+        gone = {
+            device: path for device, path in self._cached_paths.items() if device not in self._paths
+        }
+        known = dict(islice((self._paths | gone).items(), REMEMBERED_MAX))
+        if self._path_cache is None or known == self._cached_paths:
+            return
+        save = partial(save_path_cache, self._path_cache, known)
+        try:
+            await self._workers.run(str(self._path_cache), self._deadline_ms, save)
+            self._cached_paths = known
+        except (OSError, IoTimeoutError) as error:
+            log.warning(
+                "cannot save the member path cache: %s; the next start may rescan devices", error
+            )
+
+    async def scan_device(self, path: str, *, probe: bool = True) -> DeviceScan:
+        """Scan one device. Errors are returned in `DeviceScan.problem` rather than raised."""
+        seen = await self._read(path, probe)
+        if self.after_scan is None:
+            return seen
+        return await self.after_scan(seen) or await self._read(path, probe)
+
+    async def _read(self, path: str, probe: bool) -> DeviceScan:
+        async with self._scan_slots:
+            try:
+                read = partial(scan_device, path, probe=probe)
+                return self.annotate(await self._workers.run(path, self._deadline_ms, read))
+            except IoTimeoutError as error:
+                return DeviceScan(path, problem=str(error))
+
+    async def scan_devices(
+        self, paths: Iterable[str], *, probe: bool = True
+    ) -> tuple[DeviceScan, ...]:
+        """Scan several devices concurrently, and return the results in the same order."""
+        return tuple(await asyncio.gather(*(self.scan_device(path, probe=probe) for path in paths)))
+
+    async def scan(
+        self, hints: Iterable[str] = (), *, only: Collection[DeviceId] | None = None
+    ) -> tuple[DeviceScan, ...]:
+        """Scan all candidate devices and record their paths. Only one scan runs at a time.
+
+        Callers share a scan that started after they called, since a node joins all arrays at once.
+        `only` names the wanted devices. Other members that md has open are then skipped, because
+        they can be neither these devices nor clones of them.
+        """
+        hints, asked = tuple(hints), self._scans_begun
+        self._wanted.update(only or ())
+        async with self._scan_lock:
+            number, looks = self._last_scan
+            covers = not self._skipped or (
+                only is not None and self._skipped.keys().isdisjoint(only)
+            )
+            if number > asked and covers and {one.path for one in looks}.issuperset(hints):
+                return looks
+            wanted, self._wanted = self._wanted, set()
+            skipped = {} if only is None else self._other_open_members({*wanted, *only}, hints)
+            skip = set(skipped.values())
+            self._scans_begun += 1
+            named = (*hints, *self._hints.values(), *self._paths.values())
+            try:
+                paths = await self._workers.run(
+                    _SCAN_KEY,
+                    self._deadline_ms,
+                    lambda: candidate_paths(self._patterns, named, skip),
+                )
+            except IoTimeoutError:
+                paths = tuple(dict.fromkeys(named))  # A directory hangs, so scan the known paths.
+            looks = await self.scan_devices(paths, probe=False)
+            self._scanned_at_ms = _now_ms()
+            self._record_scan(looks)
+            self._last_scan, self._skipped = (self._scans_begun, looks), skipped
+            return looks
+
+    def _other_open_members(
+        self, devices: Collection[DeviceId], paths: Collection[str]
+    ) -> dict[DeviceId, DiskIdentity]:
+        """Return the open members with a known path, except the given `devices` and `paths`."""
+        return {
+            device: identity
+            for device, identity in self._in_use().items()
+            if device not in devices
+            and self._identities.get(device) == identity
+            and self._paths.get(device) not in paths
+        }
+
+    def _record_scan(self, looks: Iterable[DeviceScan]) -> None:
+        self._owned = tuple(said for one in looks if (said := _owned(one)) is not None)
+        seen: dict[DeviceId, list[DeviceScan]] = {}
+        whole = {one.device for one in looks}
+        for one in looks:
+            for device in {one.torn_device, one.claimed_device} - whole | {one.device}:
+                if device is not None:
+                    seen.setdefault(device, []).append(one)
+        in_use = self._in_use()
+        self.absent = {*self._paths, *self._cached_paths} - seen.keys() - in_use.keys()
+        self.reappeared = frozenset(
+            device
+            for device in seen.keys() & in_use.keys()
+            if all(one.identity != in_use[device] for one in seen[device])
+        )
+        for device, same in seen.items():
+            # Among clones, trust only the disk that is open or was already known, or else none.
+            if device in in_use:
+                right = [one for one in same if one.identity == in_use[device]]
+            else:
+                right = [one for one in same if len(same) == 1 or self._knows(device, one)]
+            if right:
+                self.remember(device, right[0].path, right[0].identity)
+            elif device not in in_use or self._paths.get(device) in {one.path for one in same}:
+                self.forget(device)
+
+    def _knows(self, device: DeviceId, one: DeviceScan) -> bool:
+        known = self._identities.get(device)
+        return one.path == self._paths.get(device) if known is None else one.identity == known
+
+    async def find(self, device: DeviceId) -> str:
+        """Return the device's path, scanning if it is unknown. Raise MembersError if not found.
+
+        Missing devices cause at most one scan per `RESCAN_MIN_MS`.
+        """
+        if device not in self._paths:
+            await self.refresh()
+        path = self._paths.get(device)
+        if path is None:
+            raise MembersError(
+                f"device {device} was not found on this node; check its cabling and [driver] "
+                f"members = {list(self._patterns)} in the settings"
+            )
+        return path
+
+    async def refresh(self) -> None:
+        """Scan, unless the last scan ended less than `RESCAN_MIN_MS` ago."""
+        last = self._scanned_at_ms
+        if last is None or _now_ms() - last >= RESCAN_MIN_MS:
+            await self.scan()
+
+
+def _owned(seen: DeviceScan) -> OwnedMember | None:
+    superblock, header = seen.superblock, seen.header
+    if superblock is None or header is None or not superblock.has_guard_bit:
+        return None
+    return OwnedMember(
+        DeviceId(str(superblock.device_uuid)),
+        ArrayId(str(superblock.set_uuid)),
+        superblock.set_name,
+        header.cluster_name,
+        str(header.cluster_uuid),
+        seen.other_cluster,
+    )
+
+
+def _now_ms() -> float:
+    return asyncio.get_running_loop().time() * 1000

@@ -1,0 +1,154 @@
+"""Detection of other software's data on a disk, by libblkid and some extra magic numbers.
+
+The library is called directly because blkid(8) and wipefs(8) report a failed probe as an empty
+disk. All calls block.
+"""
+
+import ctypes
+import os
+from contextlib import ExitStack
+from functools import cache
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from mdcluster.metadata.device import DeviceReader
+
+LIBRARY = "libblkid.so.1"
+_SUBLKS_TYPE, _SUBLKS_USAGE, _SUBLKS_MAGIC, _SUBLKS_BADCSUM = 1 << 5, 1 << 7, 1 << 9, 1 << 10
+_PARTS_FORCE_GPT, _PARTS_MAGIC = 1 << 1, 1 << 3
+_FOUND_MAX: Final = 256  # ZFS alone has up to 128 signatures in each of its labels.
+_TAIL_BYTES: Final = 1 << 20
+
+_QUORUM_MAGIC: Final = b"MDCLQDSK"
+_QUORUM_ID: Final = slice(48, 64)  # the witness UUID's bytes; see docs/internals/FORMAT.md
+
+_NAMES: Final = {
+    "LVM2_member": "an LVM physical volume",
+    "crypto_LUKS": "a LUKS volume",
+    "VMFS_volume_member": "a VMFS volume",
+    "drbd": "DRBD metadata",
+    "isw_raid_member": "IMSM RAID metadata",
+    "ddf_raid_member": "DDF RAID metadata",
+    "ceph_bluestore": "a Ceph OSD",
+    "oracleasm": "an Oracle ASM disk",
+    "bcache": "a bcache or bcachefs device",
+    "ocfs2": "an ocfs2 file system",
+    "swap": "swap space",
+    **dict.fromkeys(("ext2", "ext3", "ext4"), "an ext2fs file system"),  # mdadm's wording
+}
+_MAGICS: Final = (
+    # libblkid does not know these two formats.
+    ("an SBD header", 0, b"SBD_SBD_"),
+    ("an mdcluster quorum disk", 0, _QUORUM_MAGIC),
+    # libblkid ignores the following formats if they are damaged, although they may be repairable.
+    ("an xfs file system", 0, b"XFSB"),
+    ("an LVM physical volume", 512, b"LABELONE"),
+    ("a partition table (GPT)", 512, b"EFI PART"),
+    ("an ext2fs file system", 1080, b"\x53\xef"),
+    ("swap space", 4086, b"SWAPSPACE2"),
+    ("a bcache or bcachefs device", 4120, b"\xc6\x85\x73\xf6"),
+    ("a ZFS device", 16404, b"\0\0\0\x07version"),
+    ("a jfs file system", 32768, b"JFS1"),
+    *(("an ocfs2 file system", at, b"OCFSV2") for at in (1024, 2048, 4096, 8192)),
+    ("a gfs2 file system", 65536, b"\x01\x16\x19\x70"),
+    ("a partition table or boot sector", 510, b"\x55\xaa"),
+)
+_MAGICS_BYTES: Final = 68 * 1024
+
+
+class Signature(NamedTuple):
+    kind: str  # libblkid's name for the format, such as "xfs" or "gpt"
+    description: str
+    offset_bytes: int
+    length_bytes: int
+    is_table: bool
+
+
+def tail_signature_bytes(device: DeviceReader) -> int | None:
+    """Return the offset of the first signature in the disk's last MiB, such as a backup GPT."""
+    try:
+        offsets = [one.offset_bytes for one in find_signatures(device.path)]
+    except OSError:
+        return None
+    start_bytes = max(device.size_bytes - _TAIL_BYTES, _TAIL_BYTES)
+    return min((at for at in offsets if at >= start_bytes), default=None)
+
+
+def describe_contents(device: DeviceReader) -> str:
+    """Describe the data on the disk. Return '' only if the probe succeeded and found nothing."""
+    head = device.read(0, min(device.size_bytes, _MAGICS_BYTES))
+    own = next((what for what, at, magic in _MAGICS if head.startswith(magic, at)), "")
+    try:
+        found = probe(device.path)
+        if "gpt" in found:
+            found.pop("PMBR", None)  # The protective MBR is part of the GPT.
+        return " and ".join(found.values()) or own
+    except OSError as error:
+        return own or f"unknown data (the signature check failed: {error.strerror or error})"
+
+
+def witness_id(device: DeviceReader) -> str:
+    """Return the witness ID of a quorum disk, or '' for any other device."""
+    head = device.read(0, _QUORUM_ID.stop) if device.size_bytes >= _QUORUM_ID.stop else b""
+    return str(UUID(bytes=head[_QUORUM_ID])) if head.startswith(_QUORUM_MAGIC) else ""
+
+
+def probe(path: str) -> dict[str, str]:
+    """Map the libblkid type of each signature found to a description, or raise OSError."""
+    return {one.kind: one.description for one in find_signatures(path)}
+
+
+def find_signatures(path: str) -> list[Signature]:
+    """Return all signatures on the disk, including backup copies, or raise OSError."""
+    blkid = _load(LIBRARY)
+    with ExitStack() as stack:
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
+        stack.callback(os.close, fd)
+        # libblkid reads through the page cache, which misses other hosts' writes, so drop it.
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        handle = ctypes.c_void_p(blkid.blkid_new_probe())
+        stack.callback(blkid.blkid_free_probe, handle)
+        whole = ctypes.c_int64(0)
+        _check(blkid.blkid_probe_set_device(handle, fd, whole, whole) if handle else -1)
+        flags = _SUBLKS_TYPE | _SUBLKS_USAGE | _SUBLKS_MAGIC | _SUBLKS_BADCSUM
+        blkid.blkid_probe_set_superblocks_flags(handle, flags)
+        blkid.blkid_probe_enable_partitions(handle, 1)
+        blkid.blkid_probe_set_partitions_flags(handle, _PARTS_FORCE_GPT | _PARTS_MAGIC)
+
+        def value(name: str) -> tuple[str, int]:
+            data, length = ctypes.c_char_p(), ctypes.c_size_t()
+            results = ctypes.byref(data), ctypes.byref(length)
+            blkid.blkid_probe_lookup_value(handle, name.encode(), *results)
+            return (data.value or b"").decode(errors="replace"), length.value
+
+        found = []
+        for _ in range(_FOUND_MAX):
+            if _check(blkid.blkid_do_probe(handle)):
+                break
+            table = value("PTTYPE")[0]
+            if not (kind := table or value("TYPE")[0]):
+                continue
+            noun = "a file system" if value("USAGE")[0] == "filesystem" else "a signature"
+            words = _NAMES.get(kind, f"{noun} of type {kind}")
+            magic = "PTMAGIC" if table else "SBMAGIC"
+            place = int(value(f"{magic}_OFFSET")[0] or 0), value(magic)[1]
+            words = f"a partition table ({table})" if table else words
+            found.append(Signature(kind, words, *place, is_table=bool(table)))
+            # Hide this signature and repeat the same prober, to find any backup copy.
+            if place[1] and not blkid.blkid_probe_hide_range(handle, *map(ctypes.c_uint64, place)):
+                blkid.blkid_probe_step_back(handle)
+        return found
+
+
+def _check(result: int) -> int:
+    if result < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number) if number else "libblkid gave no reason")
+    return result
+
+
+@cache
+def _load(name: str) -> ctypes.CDLL:
+    blkid = ctypes.CDLL(name, use_errno=True)
+    blkid.blkid_new_probe.restype = ctypes.c_void_p
+    return blkid

@@ -1,0 +1,94 @@
+"""Detection of writes to a member from outside the cluster. Calls block, and are thread-safe.
+
+Only the cluster writes a member's superblock and header. If either is missing, foreign or outdated,
+another program has written to the disk and may have damaged the data too. A torn or unreadable
+block is not evidence, because a power cut can cause it.
+"""
+
+from typing import NamedTuple
+
+from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.ids import CommitVersion
+from mdcluster.core.rules.old_copies import min_version
+from mdcluster.members.discovery.device_scan import DeviceScan, DiskIdentity, scan_device
+from mdcluster.metadata.cluster_area import may_have_header_of
+from mdcluster.metadata.device import DeviceReader
+from mdcluster.metadata.errors import DeviceLocation, MetadataError
+from mdcluster.metadata.scan import read_header_copies, read_member
+from mdcluster.metadata.superblock import MAGIC, SUPER_BYTES, SUPER_OFFSET_BYTES, decode
+
+_MAGIC_BYTES = MAGIC.to_bytes(4, "little")
+
+
+class ExpectedMetadata(NamedTuple):
+    """The IDs and the oldest commit version that an intact member may show."""
+
+    array: str
+    device: str
+    min_version: CommitVersion
+    identity: DiskIdentity | None  # the disk that md has open; another disk at its path is ignored
+
+
+def expected_metadata(
+    state: ArrayState, member: Member, on_members: CommitVersion, identity: DiskIdentity | None
+) -> ExpectedMetadata:
+    return ExpectedMetadata(
+        state.uuid, member.device, min_version(state, member, on_members), identity
+    )
+
+
+def read_superblock_and_headers(path: str) -> tuple[bytes, list[bytes]]:
+    """Return the raw superblock and header copies, or raise MetadataError."""
+    with DeviceReader(path) as reader:
+        return reader.read(SUPER_OFFSET_BYTES, SUPER_BYTES), read_header_copies(reader, [])
+
+
+def find_foreign_write(
+    path: str, expected: ExpectedMetadata, front: tuple[bytes, list[bytes]] | None = None
+) -> str:
+    """Describe a foreign write, or return ''. `front` reuses a fresh result of `read_superblock_and_headers`."""
+    try:
+        raw, headers = front or read_superblock_and_headers(path)
+    except MetadataError:
+        return ""
+    if _is_as_expected(raw, headers, path, expected):
+        return ""
+    seen = scan_device(
+        path, probe=False
+    )  # The first read may have raced with a write by the cluster.
+    if seen.problem or seen.is_claimed or expected.identity not in (None, seen.identity):
+        return ""
+    what = _evidence(seen, expected, has_magic=raw.startswith(_MAGIC_BYTES))
+    return what and f"{path} was overwritten outside the cluster: {what}"
+
+
+def _is_as_expected(
+    raw: bytes, headers: list[bytes], path: str, expected: ExpectedMetadata
+) -> bool:
+    try:
+        found = decode(raw, DeviceLocation(path, SUPER_OFFSET_BYTES))
+    except MetadataError:
+        return False
+    is_own = (str(found.set_uuid), str(found.device_uuid)) == expected[:2] and found.has_guard_bit
+    is_new = found.events >= expected.min_version.events
+    return is_own and is_new and may_have_header_of(headers, found.set_uuid, found.device_uuid)
+
+
+def _evidence(seen: DeviceScan, expected: ExpectedMetadata, *, has_magic: bool) -> str:
+    if seen.version is None:
+        return "" if has_magic else "its superblock is gone"
+    if (seen.array, seen.device) != expected[:2]:
+        return "it has the superblock of another device"
+    if seen.plain_md_problem:
+        return seen.plain_md_problem
+    if seen.lost_header:
+        return "its cluster metadata is gone"
+    if seen.version >= expected.min_version:
+        return ""
+    device = read_member(seen.path)  # A late write can revert the superblock, but not the rings.
+    newest = CommitVersion(*device.newest_version)
+    if newest >= expected.min_version or device.superblock is None:
+        return ""
+    return (
+        f"it is an old copy, with events {newest.events} instead of {expected.min_version.events}"
+    )

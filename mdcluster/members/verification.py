@@ -1,0 +1,110 @@
+"""Verification, before a write, that a path leads to the intended member. Calls block."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from uuid import UUID
+
+from mdcluster.members.errors import WrongDeviceError
+from mdcluster.members.nonce_format import changed_since_nonce, plain_md_problem, read_nonce
+from mdcluster.metadata import cluster_area, layout
+from mdcluster.metadata.cluster_area import AreaHeader
+from mdcluster.metadata.device import DeviceReader
+from mdcluster.metadata.errors import DeviceError, MetadataError, NewerFormatError
+from mdcluster.metadata.scan import read_header_copies, read_member
+from mdcluster.metadata.superblock import MAGIC, SUPER_OFFSET_BYTES, Superblock
+
+
+@dataclass(frozen=True, slots=True)
+class MemberProof:
+    """The metadata found on a verified member. Metadata of other arrays or devices is omitted."""
+
+    superblock: Superblock | None
+    header: AreaHeader | None
+    has_nonce: bool
+    plain_md_problem: str = ""
+    """Why the member's plain md superblock excludes it from the cluster, or ''."""
+    guarded: bool = False
+    """Whether the superblock has the guard bit, or lost it only to a former writer's late write."""
+
+
+def verify_member(path: str, array: UUID, device: UUID) -> MemberProof:
+    """Raise WrongDeviceError unless the disk identifies itself as this device of this array.
+
+    The superblock, or an intact nonce of a claim in progress, is sufficient. The area's header
+    counts only beside a torn superblock. If the superblock was replaced by other data, the disk
+    has been reused and the header is a leftover.
+    """
+    superblock = read_member(path, with_rings=False).superblock
+    with DeviceReader(path) as reader:
+        nonce = read_nonce(reader, superblock)
+        if nonce is not None and not _same_ids(nonce.array, nonce.device, array, device):
+            nonce = None
+        used_since = changed_since_nonce(reader, nonce)
+        header, problems = _header(reader)
+        torn = superblock is None and _looks_like_md(reader)
+    ours = superblock is not None and _same_ids(
+        superblock.set_uuid, superblock.device_uuid, array, device
+    )
+    if ours and nonce is None:
+        refuse_newer_format(problems)
+    claimed = nonce is not None and not used_since
+    if header is not None and not (
+        (ours or torn or claimed)
+        and _same_ids(header.array_uuid, header.device_uuid, array, device)
+    ):
+        header = None
+    if not (ours or header is not None or claimed):
+        raise WrongDeviceError(
+            f"{path}: this is not device {device} of the array; it was exchanged"
+        )
+    if superblock is None or not ours:
+        return MemberProof(None, header, nonce is not None)
+    guarded = superblock.has_guard_bit or is_late_release(path, superblock, header, used_since)
+    plain = "" if guarded else plain_md_problem(nonce, used_since)
+    return MemberProof(superblock, header, nonce is not None, plain, guarded)
+
+
+def is_late_release(
+    path: str, superblock: Superblock | None, header: AreaHeader | None, used_since: bool = False
+) -> bool:
+    """Whether a frozen writer's --release made the superblock plain after a later --adopt.
+
+    An adoption empties the rings, so all their commits are then newer than the superblock. An
+    adoption that was interrupted after its first commit looks the same, but also leaves a nonce.
+    `used_since` means that this nonce shows a later write by mdadm, and makes the result False.
+    """
+    if superblock is None or superblock.has_guard_bit or header is None or used_since:
+        return False
+    if not _same_ids(
+        header.array_uuid, header.device_uuid, superblock.set_uuid, superblock.device_uuid
+    ):
+        return False
+    commits = [one.version for ring in read_member(path).rings for one in ring.records_of("array")]
+    return bool(commits) and min(commits) > (superblock.term, superblock.seq)
+
+
+def refuse_newer_format(problems: Iterable[MetadataError]) -> None:
+    """Raise NewerFormatError if a newer version of mdcluster wrote the metadata."""
+    for problem in problems:
+        if isinstance(problem, NewerFormatError):
+            raise problem
+
+
+def _same_ids(found_array: UUID, found_device: UUID, array: UUID, device: UUID) -> bool:
+    return (found_array, found_device) == (array, device)
+
+
+def _looks_like_md(reader: DeviceReader) -> bool:
+    """Whether the superblock has md's magic number or, as after a power cut, is unreadable."""
+    try:
+        return int.from_bytes(reader.read(SUPER_OFFSET_BYTES, 4), "little") == MAGIC
+    except DeviceError:
+        return True
+
+
+def _header(reader: DeviceReader) -> tuple[AreaHeader | None, tuple[MetadataError, ...]]:
+    """Return the newest readable header and any errors, regardless of the superblock."""
+    if reader.size_bytes < layout.AREA_OFFSET_BYTES + layout.HEADER_BYTES * layout.HEADER_COPIES:
+        return None, ()
+    copies = reader.read_stable(lambda: read_header_copies(reader, []))
+    return cluster_area.newest_header(copies, reader.path)

@@ -1,0 +1,24 @@
+"""The types for a requested change and for the device scans from which it is built."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from mdcluster.control.verbs import MemberStep
+from mdcluster.core.model.changes import Change
+from mdcluster.members.discovery.device_scan import DeviceScan
+
+DeviceScans = Mapping[str, DeviceScan]
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeRequest:
+    """One change to propose. `force` overrides the writer's safety checks.
+
+    `step` is the part of a multi-step request to report once the change is done. `warning`
+    describes the data that the change loses.
+    """
+
+    change: Change
+    force: bool = False
+    step: MemberStep | None = None
+    warning: str = ""

@@ -1,0 +1,65 @@
+"""The `changed` event, which describes a commit in words.
+
+Only the writer emits `committed`. Every node emits `changed`, but only for commits that make a
+visible difference, which excludes sync checkpoints.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
+
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.quorum.stable_state import without_released
+from mdcluster.runtime import observe
+from mdcluster.runtime.attribution import NAME_MAX_CHARS, proposer_of
+from mdcluster.status.differences import DisplayNames, differences
+
+DESCRIPTION_MAX_CHARS: Final = 768
+
+
+class ChangeReporter:
+    """Compares each commit with the previous commit of the same entry.
+
+    `names` returns the current names of nodes and devices. `boots` returns node names by boot ID.
+    """
+
+    def __init__(
+        self,
+        known: Iterable[Entry],
+        names: Callable[[], DisplayNames],
+        names_by_boot_id: Callable[[], Mapping[str, str]],
+    ) -> None:
+        self._last = {entry.key: entry for entry in known}
+        self._names = names
+        self._names_by_boot_id = names_by_boot_id
+
+    def on_commit(self, entry: Entry) -> None:
+        """Emit `changed` for a commit that this node applies. Ignore repeated and older commits."""
+        before = self._last.get(entry.key)
+        if before is not None and entry.version <= before.version:
+            return
+        self._last[entry.key] = entry
+        if isinstance(entry.state, ClusterState):
+            self._last = without_released(self._last, entry.state)
+        state = before.state if before is not None else None
+        if state == entry.state:
+            return
+        what = "; ".join(differences(state, entry.state, self._names(), checkpoints=False))
+        if not what:
+            return
+        facts: observe.EventFields = {
+            "key": entry.key,
+            "term": entry.version.term,
+            "seq": entry.version.seq,
+        }
+        boots = self._names_by_boot_id()
+        askers = (proposer_of(proposal, boots) for proposal in _new_proposal_ids(before, entry))
+        by = ", ".join(dict.fromkeys(filter(None, askers)))
+        if by:
+            facts["by"] = by[:NAME_MAX_CHARS]
+        observe.notify("changed", {**facts, "what": what[:DESCRIPTION_MAX_CHARS]})
+
+
+def _new_proposal_ids(before: Entry | None, entry: Entry) -> list[str]:
+    """Return the proposal IDs that `entry` records and `before` does not."""
+    known = before.recent_proposals if before is not None else ()
+    return [proposal for proposal in entry.recent_proposals if proposal not in known]

@@ -1,0 +1,289 @@
+"""The last applied state of each local array, kept across stop and start.
+
+This process may restart an array after an abandoned stop or a failed attempt to apply a state.
+
+* Suspended ranges and pinned reads are restored before applications can use the array. An array
+  inherited from an earlier process stays wholly suspended until the core sets another range.
+* Writes are unblocked after a restart only if they were before, and no member has failed since.
+* A prepared stop lasts until its writer commits it, abandons it or prepares new devices, or until
+  a later term commits anything. A prepared switch to read-only rejects writes in the same way.
+* After an unclean stop, the array stays down and refuses stop requests until the core leaves it.
+* A failed restart is retried with backoff.
+
+Coroutines run in the array's queue. Ordinary methods take effect immediately.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Final
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules.geometry import array_size_sectors
+from mdcluster.errors import MdclusterError
+from mdcluster.md.driver import MdDriver
+from mdcluster.runtime.effects.work_queues import Work
+from mdcluster.runtime.interfaces import Applier
+
+log = logging.getLogger(__name__)
+
+EXPECTED_ERRORS: Final = (MdclusterError, OSError)
+"""The exceptions that work on arrays and members is expected to raise. Any other is a bug."""
+PREPARED_STOPS_MAX: Final = 1024
+RETRY_MIN_S: Final = 0.2
+RETRY_MAX_S: Final = 30.0
+RETRIES_MAX: Final = 100
+UNCLEAN_STOP_MESSAGE: Final = (
+    "a write may have reached only some members; a resync is being recorded, try again"
+)
+
+
+def error_text(error: BaseException) -> str:
+    """Return the error's message. It is never empty, because '' means success to the core."""
+    return str(error) or type(error).__name__
+
+
+@dataclass(slots=True, eq=False)
+class _ArrayRecord:
+    """The record of one array that this node runs, or is about to start or stop."""
+
+    state: ArrayState | None = None  # the latest state that the core asked to apply
+    suspended_sectors: tuple[int, int] | None = (
+        0,
+        0,
+    )  # the suspended range; None means the whole array
+    pinned: bool = True
+    avoided: tuple[DeviceId, ...] = ()
+    activated: bool = False
+    takeover_done: bool = True  # False until the sync of an inherited array has been stopped
+    clean: bool = True  # False once a stop has left a write unfinished
+    stopped_by: set[int] = field(default_factory=set)  # the operations that prepared a stop
+    read_only_by: set[int] = field(
+        default_factory=set
+    )  # the operations that prepared read-only mode
+    tries: int = 0
+    retry_timer: asyncio.TimerHandle | None = None
+
+    def set_state(self, state: ArrayState) -> None:
+        """Record the next state. If it fails a member, writes stay blocked after a restart."""
+        if self.state is not None and _writable_devices(self.state) - _writable_devices(state):
+            self.activated = False
+        self.state = state
+
+    @property
+    def target_state(self) -> ArrayState | None:
+        """The state to apply, made read-only while a switch to read-only is prepared."""
+        if self.state is None or not self.read_only_by:
+            return self.state
+        return replace(self.state, readonly=True)
+
+
+class ArrayRecords:
+    """The records of all local arrays. `put` appends work to an array's queue."""
+
+    def __init__(
+        self, driver: MdDriver, applier: Applier, put: Callable[[ArrayId, Work], None]
+    ) -> None:
+        self._driver = driver
+        self._applier = applier
+        self._put = put
+        self._records: dict[ArrayId, _ArrayRecord] = {}
+        self._stops: dict[int, ArrayId] = {}  # each prepared or refused stop, by operation number
+        self.all_suspended = False
+
+    def inherit(self, array: ArrayId) -> None:
+        """Record an array that the driver has taken over with all of its writes suspended."""
+        self._records[array] = _ArrayRecord(suspended_sectors=None, takeover_done=False)
+
+    def close(self) -> None:
+        """Drop all records and cancel the pending retries."""
+        for array in list(self._records):
+            self._drop(array)
+
+    def runs(self, array: ArrayId) -> bool:
+        return array in self._driver.arrays()
+
+    def has_ended(self, array: ArrayId) -> Callable[[], bool]:
+        """Return a test for whether the array has since stopped. A prepared stop is ignored."""
+        one = self._records.get(array)
+        return lambda: one is not None and self._records.get(array) is not one
+
+    def stopped_uncleanly(self, array: ArrayId) -> bool:
+        return array in self._records and not self._records[array].clean
+
+    def record_suspended_range(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
+        """Record the latest suspended range, so that a restart of the array restores it."""
+        if one := self._records.get(array):
+            one.suspended_sectors = (lo_sectors, hi_sectors)
+
+    async def pin_reads(self, array: ArrayId, on: bool, avoid: tuple[DeviceId, ...] = ()) -> None:
+        one = self._records.get(array) or _ArrayRecord()
+        avoided_before, one.pinned, one.avoided = one.avoided, on, avoid
+        if self.runs(array):
+            if avoid or avoided_before:
+                self._driver.avoid_reads(array, avoid)
+            await self._driver.pin_reads(array, on)
+
+    async def activate(self, array: ArrayId) -> None:
+        if one := self._records.get(array):
+            one.activated = True
+        if self.runs(array):
+            await self._driver.activate(array)
+
+    async def apply(self, entry: Entry) -> None:
+        """Apply a committed state. Raise an exception in `EXPECTED_ERRORS` if that is impossible now."""
+        state = entry.state
+        assert isinstance(state, ArrayState)
+        one = self._records.setdefault(state.uuid, _ArrayRecord())
+        one.set_state(state)
+        stopping = any(_term_of(op) >= entry.version.term for op in one.stopped_by)
+        if (stopping or not one.clean) and self._applier.wants(state):
+            return  # The array stays stopped. A later restart will use the recorded state.
+        self._forget_stops(state.uuid)
+        if state.readonly or not any(_term_of(op) >= entry.version.term for op in one.read_only_by):
+            self._forget(one.read_only_by)
+        await self._apply_recorded(one)
+
+    async def _apply_recorded(self, one: _ArrayRecord) -> None:
+        """Apply the recorded state. After a restart, unblock writes if they were unblocked."""
+        state = one.target_state
+        assert state is not None
+        array, ran = state.uuid, self.runs(state.uuid)
+        if ran and not one.takeover_done:
+            await self._driver.stop_sync(array)
+            one.takeover_done = True
+        await self._applier.apply(state, self._before_run)
+        if not self.runs(array):
+            self._drop(array)
+        elif one.activated and not ran:
+            await self._driver.activate(array)
+        one.tries = 0
+
+    async def _before_run(self, array: ArrayId) -> None:
+        """Restore suspended writes and pinned reads before applications can use the array.
+        The driver already lists the array, so a concurrent `SuspendAllWrites` cannot miss it."""
+        one = self._records[array]
+        assert one.state is not None
+        lo_sectors, hi_sectors = one.suspended_sectors or (0, array_size_sectors(one.state))
+        if one.avoided:
+            self._driver.avoid_reads(array, one.avoided)
+        await self._driver.pin_reads(array, one.pinned)
+        await self._driver.hold(array, lo_sectors, hi_sectors)
+        await self._driver.hold_all(array, self.all_suspended)
+
+    async def leave(self, array: ArrayId, *, force: bool) -> bool:
+        """Stop the array for good, and return True if every write completed on every member.
+
+        Without `force`, raise `ArrayBusyError` and change nothing if the array is in use.
+        """
+        one = self._records.get(array)
+        clean = await self._applier.leave(array, force=force)
+        self._drop(array)
+        return clean and (one is None or one.clean)
+
+    def _drop(self, array: ArrayId) -> None:
+        one = self._records.pop(array, None)
+        if one is not None and one.retry_timer is not None:
+            one.retry_timer.cancel()
+        for op in [op for op, stopped in self._stops.items() if stopped == array]:
+            del self._stops[op]
+
+    # --- prepared stops --------------------------------------------------------------------
+
+    def register_stop(self, op: int, array: ArrayId) -> bool:
+        """Register a stop operation for `abandon_stop`. Return False if there are too many."""
+        if op not in self._stops and len(self._stops) >= PREPARED_STOPS_MAX:
+            return False
+        self._stops[op] = array
+        return True
+
+    async def prepare_stop(self, op: int, array: ArrayId) -> str:
+        """Stop the array and keep it stopped for `op`. Return an error message, or ''."""
+        one = self._records.setdefault(array, _ArrayRecord())
+        if self.runs(array):
+            try:
+                one.clean = await self._driver.stop(array)
+            except EXPECTED_ERRORS as error:
+                return error_text(error)
+        if not one.clean:
+            return UNCLEAN_STOP_MESSAGE
+        one.stopped_by.add(op)
+        return ""
+
+    async def prepare_read_only(self, op: int, array: ArrayId) -> str:
+        """Make the array read-only and keep it so for `op`. Return an error message, or ''."""
+        one = self._records.setdefault(array, _ArrayRecord())
+        if self.runs(array):
+            try:
+                await self._driver.set_read_only(array, True)
+            except EXPECTED_ERRORS as error:
+                return error_text(error)
+        one.read_only_by.add(op)
+        return ""
+
+    def abandon_stop(self, op: int) -> None:
+        """Undo the stop or read-only switch of `op`, unless another operation still needs it."""
+        array = self._stops.pop(op, None)
+        if array is not None:
+            self._put(array, partial(self._resume, array, op))
+
+    async def _resume(self, array: ArrayId, op: int) -> None:
+        if one := self._records.get(array):
+            one.stopped_by.discard(op)
+            one.read_only_by.discard(op)
+            await self._restore(array)
+
+    async def discard_stops(self, array: ArrayId) -> None:
+        """Drop the prepared stops. A new prepare round shows that the writer is done with them."""
+        self._forget_stops(array)
+
+    def _forget_stops(self, array: ArrayId) -> None:
+        if one := self._records.get(array):
+            self._forget(one.stopped_by)
+
+    def _forget(self, ops: set[int]) -> None:
+        for op in ops:
+            self._stops.pop(op, None)
+        ops.clear()
+
+    async def _restore(self, array: ArrayId) -> None:
+        """Bring the array back to its last committed state, and retry later if that fails."""
+        one = self._records.get(array)
+        if one is None or one.target_state is None or one.stopped_by or not one.clean:
+            return
+        try:
+            if not self.runs(array):
+                await self._apply_recorded(one)
+            elif self._driver.status(array).read_only and not one.target_state.readonly:
+                await self._driver.set_read_only(array, False)
+        except EXPECTED_ERRORS as error:
+            self._try_again(array, one, error_text(error))
+
+    def _try_again(self, array: ArrayId, one: _ArrayRecord, why: str) -> None:
+        one.tries += 1
+        if one.tries >= RETRIES_MAX:
+            log.error(
+                "array %s: cannot restart it after %d tries: %s; stop it and assemble it again",
+                array,
+                one.tries,
+                why,
+            )
+            return
+        delay_s = min(RETRY_MIN_S * 2 ** min(one.tries - 1, 20), RETRY_MAX_S)
+        log.error("array %s: cannot restart it, retrying in %g s: %s", array, delay_s, why)
+        restore = partial(self._restore, array)
+        loop = asyncio.get_running_loop()
+        one.retry_timer = loop.call_later(delay_s, self._put, array, restore)
+
+
+def _writable_devices(state: ArrayState) -> set[DeviceId]:
+    return {m.device for m in state.writable}
+
+
+def _term_of(op: int) -> int:
+    """Return the term of the writer that issued this operation number (see `core/leader/commit/rounds.py`)."""
+    return op >> 32

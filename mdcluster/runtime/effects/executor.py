@@ -1,0 +1,737 @@
+"""Execution of the core's slow effects: driver calls, member I/O and fencing.
+
+Each queue runs its work in order, and different queues run concurrently.
+
+* Each array has a queue for `Apply`, `LeaveArray`, prepared stops and their cancellation,
+  `UnblockMembers`, `SampleMemberStates`, `ResumeWrites`, `PinReads`, the bitmap effects, `StartSync` and `StopSync`.
+* `SetSuspendedRange` and `LimitSync` start from the array's queue but do not block it: the writes that a
+  suspension drains may need the next `Apply`, and a copy takes long. Only `StartSync` waits for
+  the steps of the previous sync.
+* Superblock writes, probes, prepare rounds and fencing have their own queues, so a slow device
+  delays only the work that depends on it.
+
+An effect with a completion event gets exactly one, even on error, because the core counts them.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, TypeVar
+
+from mdcluster.core.effects import (
+    AllowReads,
+    Apply,
+    DropNonces,
+    Effect,
+    EraseSuperblock,
+    FailEarly,
+    Fence,
+    ForgetPrepared,
+    LeaveArray,
+    LimitSync,
+    MergeBits,
+    PinReads,
+    PrepareDevices,
+    ProbeMember,
+    ReadLeaveRecords,
+    ResumeWrites,
+    SampleMemberStates,
+    SetBits,
+    SetSuspendedRange,
+    StartSync,
+    StopSync,
+    SuspendAllWrites,
+    UnblockMembers,
+    WriteNonces,
+    WriteSuperblocks,
+    ZeroSlot,
+)
+from mdcluster.core.events import (
+    AdoptedElsewhere,
+    Applied,
+    ArrayInUse,
+    ArrayLeft,
+    BadSectors,
+    BitsSet,
+    Erased,
+    Event,
+    LeaveRecordsRead,
+    MemberFailed,
+    MembersOverwritten,
+    MemberStatesSampled,
+    NoncesWritten,
+    Preempted,
+    Prepared,
+    Probed,
+    RangeSuspended,
+    SlotZeroed,
+    StoppedUncleanly,
+    SuperblocksWritten,
+    SyncReached,
+    SyncStopped,
+)
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import FailureKind
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.md.driver import (
+    ArrayStatus,
+    CheckedSync,
+    HungError,
+    MdDriver,
+    MemberLostError,
+    SlidingSync,
+)
+from mdcluster.md.error_gate_driver import ErrorGateDriver
+from mdcluster.members import MemberDisks
+from mdcluster.members.errors import AdoptedError
+from mdcluster.members.slots import slot_offset_sectors
+from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS, ArrayRecords, error_text
+from mdcluster.runtime.effects.header_poll import OwnershipWatch
+from mdcluster.runtime.effects.reservations import MemberReservations
+from mdcluster.runtime.effects.work_queues import Work, WorkQueues
+from mdcluster.runtime.interfaces import Applier, Fencing
+from mdcluster.workers import IoTimeoutError
+
+log = logging.getLogger(__name__)
+
+Feed = Callable[[Event], None]
+E = TypeVar("E")
+
+STOP_RETRY_MIN_S = 0.1
+STOP_RETRY_MAX_S = 5.0
+RETRY_MIN_S = 0.05
+RETRY_MAX_S = 2.0
+MD_THREAD_POLLS = 8
+MD_THREAD_POLL_S = 0.002
+
+
+class Executor:
+    """Runs the effects passed to `start`, in the event loop, and passes their results to `feed`."""
+
+    def __init__(
+        self,
+        driver: MdDriver,
+        disks: MemberDisks,
+        applier: Applier,
+        fencing: Fencing,
+        feed: Feed,
+        on_fatal_error: Callable[[BaseException], None],
+        *,
+        inherited: Iterable[ArrayId] = (),
+        reservations: MemberReservations | None = None,
+        ownership: OwnershipWatch | None = None,
+    ) -> None:
+        """`inherited` lists the arrays that the driver took over from an earlier daemon process."""
+        self._driver = driver
+        self._gated_driver = driver if isinstance(driver, ErrorGateDriver) else None
+        self._members = disks
+        self._fencing = fencing
+        self._reservations = reservations
+        self._feed = feed
+        self._queues = WorkQueues(on_fatal_error)
+        self._arrays = ArrayRecords(driver, applier, self._queues.put)
+        self._ownership = ownership
+        self._ownership_unchecked = set(inherited)  # Another cluster may have adopted these arrays.
+        # Writes to arrays that another cluster has adopted stay suspended until the arrays stop.
+        self._adopted: set[ArrayId] = set()
+        if ownership is not None:
+            ownership.on_adopted = self._on_adopted
+            ownership.expected, ownership.on_overwritten = (
+                disks.expected_metadata,
+                self._on_overwritten,
+            )
+            self._queues.put(("ownership",), ownership.poll)
+            if isinstance(driver, CheckedSync):
+                driver.check_sources_with(ownership.find_foreign_write)
+        for array in self._ownership_unchecked:
+            self._arrays.inherit(array)
+        self._sync_start_errors: dict[
+            ArrayId, str
+        ] = {}  # the error of each array's last `StartSync`
+        self._sync_stop_counts: dict[
+            ArrayId, int
+        ] = {}  # counts `StopSync`s, which cancel queued sync steps
+        self.on_applied: Callable[[ArrayState], Awaitable[None]] | None = None
+        self._starters = self._starter_table()
+        driver.listen(self)
+
+    async def close(self) -> None:
+        if self._ownership is not None:
+            self._ownership.on_adopted = lambda _array, _why: None
+            self._ownership.on_overwritten = lambda _array, _found: None
+        self._arrays.close()
+        await self._queues.close()
+
+    def member_failed(
+        self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind = FailureKind.NONE
+    ) -> None:
+        """Pass a member failure from the driver to the core, unless this node was preempted."""
+        failure = MemberFailed(array, device, why, kind)
+
+        async def unless_preempted() -> None:
+            if not await self._is_preempted():
+                self._feed(failure)
+
+        if self._reservations is None:
+            self._feed(failure)
+        else:
+            self._queues.put(("failed", array, device), unless_preempted)
+
+    def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
+        self._feed(BadSectors(array, found, device))
+
+    async def _is_preempted(self) -> bool:
+        """Return whether this node's reservation key was preempted, and notify the core if so."""
+        path = await self._reservations.preempted_path() if self._reservations else ""
+        if path:
+            self._feed(Preempted(path))
+        return bool(path)
+
+    async def _check_ownership(self, array: ArrayId) -> None:
+        if self._ownership is not None:
+            await self._ownership.check(array)
+
+    def _on_adopted(self, array: ArrayId, why: str) -> None:
+        if self._runs(array) and array not in self._adopted:
+            self._adopted.add(array)
+            self._queue_suspend_array(array)
+        self._feed(AdoptedElsewhere(array, why))
+
+    def _on_overwritten(self, array: ArrayId, found: dict[DeviceId, str]) -> None:
+        self._feed(MembersOverwritten(array, tuple(sorted(found.items()))))
+
+    def start(self, effect: Effect) -> None:
+        """Start or queue one effect. Raise `QueueFullError` if too much work is queued."""
+        starter = self._starters.get(type(effect))
+        if starter is None:
+            raise TypeError(f"no effect for the executor: {effect!r}")
+        starter(effect)
+
+    def _starter_table(self) -> dict[type[Effect], Callable[[Any], None]]:
+        """Return the function that starts each type of effect, in the queue that it belongs to."""
+        disks = self._members
+        return {
+            Apply: self._begin_apply,
+            LeaveArray: self._in_array_queue(self._leave),
+            UnblockMembers: self._begin_unblock,
+            SampleMemberStates: self._in_array_queue(self._sample),
+            ResumeWrites: self._in_array_queue(self._activate),
+            PinReads: self._in_array_queue(self._pin_reads),
+            SetBits: self._in_array_queue(self._set_bits),
+            MergeBits: self._in_array_queue(self._merge_bits),
+            ZeroSlot: lambda e: self._queue_for_error_text(
+                e.array,
+                lambda e: disks.zero_slot(disks.state(e.array), e.index),
+                e,
+                lambda why: SlotZeroed(e.array, e.incarnation, why),
+            ),
+            StartSync: self._in_array_queue(self._start_sync),
+            StopSync: self._begin_stop_sync,
+            LimitSync: self._begin_limit_sync,
+            SetSuspendedRange: self._begin_suspend_range,
+            FailEarly: self._begin_fail_early,
+            SuspendAllWrites: self._suspend_all,
+            AllowReads: self._begin_allow_reads,
+            WriteSuperblocks: lambda e: self._queue_for_event(
+                ("meta", e.entry.key),
+                self._write_superblocks,
+                e,
+                lambda why: SuperblocksWritten(ArrayId(e.entry.key), e.entry.version, (), (), why),
+            ),
+            WriteNonces: lambda e: self._queue_for_event(
+                ("nonces", e.op),
+                self._write_nonces,
+                e,
+                lambda why: NoncesWritten(e.op, why, ()),
+            ),
+            DropNonces: lambda e: self._queues.put(("nonces", e.op), partial(self._drop_nonces, e)),
+            EraseSuperblock: lambda e: self._queue_for_error_text(
+                ("erase", e.op),
+                self._erase,
+                e,
+                lambda why: Erased(e.op, why),
+            ),
+            PrepareDevices: self._begin_prepare,
+            ForgetPrepared: lambda e: self._arrays.abandon_stop(e.op),
+            ProbeMember: lambda e: self._queue_for_error_text(
+                ("probe", e.array, e.device),
+                lambda e: disks.probe(disks.state(e.array), e.device),
+                e,
+                lambda why: Probed(e.op, why),
+            ),
+            Fence: self._begin_fence,
+            ReadLeaveRecords: self._begin_read_leave_records,
+        }
+
+    def _in_array_queue(self, work: Callable[[E], Awaitable[None]]) -> Callable[[Any], None]:
+        def put(effect: Any) -> None:
+            self._queues.put(effect.array, partial(work, effect))
+
+        return put
+
+    def _queue_for_event(
+        self,
+        key: Hashable,
+        call: Callable[[E], Awaitable[Event]],
+        effect: E,
+        failed: Callable[[str], Event],
+    ) -> None:
+        """Queue `call` and feed its result to the core. On error, feed `failed(message)`."""
+
+        async def work() -> None:
+            try:
+                event = await call(effect)
+            except EXPECTED_ERRORS as error:
+                log.error("%s: %s", type(effect).__name__, error_text(error))
+                event = failed(error_text(error))
+            self._feed(event)
+
+        self._queues.put(key, work)
+
+    def _queue_for_error_text(
+        self,
+        key: Hashable,
+        call: Callable[[E], Awaitable[str]],
+        effect: E,
+        answer: Callable[[str], Event],
+    ) -> None:
+        """Queue `call`, which returns an error message or '', and feed `answer(message)`."""
+
+        async def work(effect: E) -> Event:
+            return answer(await call(effect))
+
+        self._queue_for_event(key, work, effect, answer)
+
+    def _start_in_array_order(self, array: ArrayId, key: Hashable, work: Work) -> None:
+        """Move `work` to the queue `key` once the array's queue has reached it."""
+
+        async def start() -> None:
+            self._queues.put(key, work)
+
+        self._queues.put(array, start)
+
+    def _runs(self, array: ArrayId) -> bool:
+        return self._arrays.runs(array)
+
+    # --- commits and prepare rounds ----------------------------------------------------------
+
+    def _begin_apply(self, effect: Apply) -> None:
+        state = effect.entry.state
+        if self._gated_driver and isinstance(state, ArrayState):
+            with self._logging_errors("close an error gate", state.uuid):
+                self._gated_driver.committed(state)
+        self._queues.put(effect.entry.key, partial(self._apply, effect))
+
+    async def _apply(self, effect: Apply) -> None:
+        entry, problem, lost, block_bytes = effect.entry, "", False, 0
+        await self._queues.wait_idle((entry.key, "reads"))
+        array = ArrayId(entry.key)
+        if array in self._ownership_unchecked:
+            await self._check_ownership(array)
+            self._ownership_unchecked.discard(array)
+        try:
+            if not self._runs(array):
+                self._adopted.discard(array)
+            await self._arrays.apply(entry)
+            if self._runs(array):
+                block_bytes = self._driver.status(array).block_bytes
+            if self._reservations and isinstance(entry.state, ArrayState):
+                self._reservations.applied(entry.state)
+        except AdoptedError as error:
+            problem = error_text(error)
+            self._on_adopted(array, problem)
+        except EXPECTED_ERRORS as error:
+            problem, lost = error_text(error), isinstance(error, MemberLostError)
+        if self.on_applied is not None and isinstance(entry.state, ArrayState) and not problem:
+            await self.on_applied(entry.state)
+        self._feed(Applied(entry.key, entry.version, problem, lost, block_bytes))
+        if self._gated_driver and not problem and self._runs(array):
+            with self._logging_errors("add error gates", array):
+                await self._gated_driver.add_gates(array)
+
+    async def _leave(self, effect: LeaveArray) -> None:
+        """Stop the array. If a forced stop fails the node must exit, as its peers rely on it."""
+        try:
+            clean = await self._arrays.leave(effect.array, force=effect.force)
+        except EXPECTED_ERRORS as error:
+            if effect.force:
+                raise
+            self._feed(ArrayInUse(effect.array, error_text(error)))
+            return
+        self._feed(ArrayLeft(effect.array, clean))
+
+    def _begin_prepare(self, effect: PrepareDevices) -> None:
+        op, array = effect.op, effect.array
+        if effect.check_unused:
+            key = ("prepare", op)
+            if not self._queues.busy(key):  # The writer repeats its request while md is blocked.
+                self._queue_for_error_text(
+                    key, self._why_in_use, array, lambda why: Prepared(op, why, (), ())
+                )
+        elif not effect.stopping and not effect.readonly:
+            self._queues.put(array, partial(self._arrays.discard_stops, array))
+            if self._queues.busy(("prepare", op)):
+                return  # A repeated request would queue another device scan.
+            self._queue_for_event(
+                ("prepare", op),
+                self._prepare,
+                effect,
+                lambda why: Prepared(op, why, (), ()),
+            )
+        elif self._arrays.register_stop(op, array):
+            self._queues.put(array, partial(self._prepare_stop, effect))
+        else:
+            self._feed(Prepared(op, "too many stops are being prepared", (), ()))
+
+    async def _prepare(self, effect: PrepareDevices) -> Prepared:
+        """Check that this node can use the claimed devices or, without claims, can reshape."""
+        array, reshape = effect.array, not effect.claims
+        changes = reshape or any(claim.nonce for claim in effect.claims)
+        if changes and self._runs(array):
+            why = await self._driver.why_not_change(array, reshape=reshape)
+            if why:
+                return Prepared(effect.op, why, (), ())
+        if effect.size_sectors and (
+            why := await self._members.size_problem(array, effect.size_sectors)
+        ):
+            return Prepared(effect.op, why, (), ())
+        result = await self._members.prepare(effect.claims, named=effect.paths_are_local)
+        if self._reservations and not result.problem:
+            found = [claim for claim in effect.claims if claim.device in dict(result.found)]
+            if why := await self._reservations.register(found, running=self._runs(array)):
+                return Prepared(effect.op, why, (), ())
+        return Prepared(effect.op, result.problem, result.found, result.missing)
+
+    async def _why_in_use(self, array: ArrayId) -> str:
+        return await self._driver.why_in_use(array) if self._runs(array) else ""
+
+    async def _prepare_stop(self, effect: PrepareDevices) -> None:
+        prepare = self._arrays.prepare_read_only if effect.readonly else self._arrays.prepare_stop
+        problem = await prepare(effect.op, effect.array)
+        if self._arrays.stopped_uncleanly(effect.array):
+            self._feed(StoppedUncleanly(effect.array))
+        self._feed(Prepared(effect.op, problem, (), ()))
+
+    async def _write_superblocks(self, effect: WriteSuperblocks) -> SuperblocksWritten:
+        entry = effect.entry
+        written, failed = await self._members.write_superblocks(
+            entry, effect.on_members, late_writes=effect.late_writes
+        )
+        if any(reason_of(why).code == Code.INVALID for _, why in failed):
+            # Check now, because the next periodic check may be many seconds away.
+            await self._check_ownership(ArrayId(entry.key))
+        if adopted := [why for _, why in failed if reason_of(why).code == Code.CONFLICT]:
+            self._on_adopted(ArrayId(entry.key), adopted[0])
+        if failed and await self._is_preempted():
+            written, failed = (), ()
+        state = entry.state
+        if self._reservations and written and isinstance(state, ArrayState) and state.released:
+            done = (m.device for m in state.members if m.device not in dict(failed))
+            await self._reservations.clear(self._reservations.paths_of(done))
+        return SuperblocksWritten(ArrayId(entry.key), entry.version, written, failed)
+
+    async def _erase(self, effect: EraseSuperblock) -> str:
+        paths = self._reservations.paths_of([effect.device]) if self._reservations else []
+        why = await self._members.erase(effect.array, effect.device, effect.path, effect.force)
+        if self._reservations and not why:
+            await self._reservations.clear(paths)
+        return why
+
+    async def _write_nonces(self, effect: WriteNonces) -> NoncesWritten:
+        problem, nonces = await self._members.write_nonces(
+            effect.op, effect.array, effect.members, effect.force, effect.adopt
+        )
+        return NoncesWritten(effect.op, problem, nonces)
+
+    async def _drop_nonces(self, effect: DropNonces) -> None:
+        """Remove the nonces. A failure is only logged, since a leftover nonce is harmless."""
+        try:
+            await self._members.drop_nonces(effect.op)
+        except EXPECTED_ERRORS as error:
+            log.error(
+                "cannot remove identification marks (nonces) from the devices: %s",
+                error_text(error),
+            )
+
+    def _begin_unblock(self, effect: UnblockMembers) -> None:
+        """Release the error gates in a separate queue: the array's queue may wait for their I/O."""
+
+        async def release_gates(driver: ErrorGateDriver) -> None:
+            with self._logging_errors("release an error gate", effect.array):
+                if self._runs(effect.array):
+                    await driver.release_gates(effect.array, effect.devices)
+
+        if self._gated_driver:
+            self._queues.put((effect.array, "gates"), partial(release_gates, self._gated_driver))
+        self._queues.put(effect.array, partial(self._unblock, effect))
+
+    async def _unblock(self, effect: UnblockMembers) -> None:
+        for device in effect.devices if self._runs(effect.array) else ():
+            unblock = partial(self._driver.unblock, effect.array, device)
+            await self._retry_while_late("unblock", effect.array, unblock)
+
+    async def _sample(self, effect: SampleMemberStates) -> None:
+        array = effect.array
+        try:
+            what = why_writes_stay_blocked(self._driver.status(array)) if self._runs(array) else ""
+        except EXPECTED_ERRORS as error:
+            what = error_text(error)
+        self._feed(MemberStatesSampled(array, not what, what))
+
+    async def _activate(self, effect: ResumeWrites) -> None:
+        activate = partial(self._arrays.activate, effect.array)
+        await self._retry_while_late("activate", effect.array, activate)
+
+    def _begin_fail_early(self, effect: FailEarly) -> None:
+        """Bypass the array's queue, whose current work `FailEarly` is meant to end. Drop repeats."""
+        key = (effect.array, "hasten")
+        if not self._queues.busy(key):
+            self._queues.put(key, partial(self._fail_early, effect))
+
+    async def _fail_early(self, effect: FailEarly) -> None:
+        with self._logging_errors("hasten", effect.array):
+            if self._runs(effect.array):
+                await self._driver.hasten(
+                    effect.array, effect.failed, free=effect.applied_everywhere
+                )
+
+    # --- suspended writes, pinned reads and read leases --------------------------------------
+
+    def _suspend_all(self, effect: SuspendAllWrites) -> None:
+        """Suspend or resume the writes of every array, without waiting for the arrays' queues."""
+        self._arrays.all_suspended = effect.on
+        for array in self._driver.arrays():
+            if effect.on or self._ownership is None:
+                self._queue_suspend_array(array)
+            else:
+                self._queues.put((array, "resume"), partial(self._resume_writes, array))
+
+    async def _resume_writes(self, array: ArrayId) -> None:
+        """Check ownership first: another cluster may have adopted the members during the outage."""
+        await self._check_ownership(array)
+        self._queue_suspend_array(array)
+
+    def _queue_suspend_array(self, array: ArrayId) -> None:
+        self._queues.put((array, "all"), partial(self._suspend_array, array))
+
+    async def _suspend_array(self, array: ArrayId) -> None:
+        """Apply the latest `SuspendAllWrites`. The array may have started since this call was queued."""
+        with self._logging_errors("suspend all writes", array):
+            if self._runs(array):
+                on = self._arrays.all_suspended or array in self._adopted
+                await self._driver.hold_all(array, on)
+
+    def _begin_allow_reads(self, effect: AllowReads) -> None:
+        """Use a separate queue, because the array's queue may be stuck on a missed commit."""
+        allow = partial(self._driver.allow_reads, effect.array, effect.until_ms)
+        insist = partial(self._retry_while_late, "block reads", effect.array, allow)
+        self._queues.put((effect.array, "reads"), insist)
+
+    def _begin_suspend_range(self, effect: SetSuspendedRange) -> None:
+        array = effect.array
+
+        async def start() -> None:
+            self._arrays.record_suspended_range(array, effect.lo_sectors, effect.hi_sectors)
+            has_ended = self._arrays.has_ended(array)
+            self._queues.put((array, "hold"), partial(self._suspend_range, effect, has_ended))
+
+        self._queues.put(array, start)
+
+    async def _suspend_range(
+        self, effect: SetSuspendedRange, has_ended: Callable[[], bool]
+    ) -> None:
+        """Suspend a range. A stopped array succeeds at once, and gets the range when it starts."""
+        array, clean, problem, hung = effect.array, True, "", False
+        count = None
+        try:
+            if self._runs(array) and has_ended():  # The core would never resume this range.
+                clean, problem = False, "the array was restarted"
+            elif self._runs(array):
+                await self._driver.hold(array, effect.lo_sectors, effect.hi_sectors)
+                clean = await self._is_clean(array)
+                count = self._driver.write_count(array)
+        except EXPECTED_ERRORS as error:
+            clean, problem, hung = False, error_text(error), isinstance(error, HungError)
+        self._feed(
+            RangeSuspended(array, effect.lo_sectors, effect.hi_sectors, clean, problem, hung, count)
+        )
+
+    async def _is_clean(self, array: ArrayId) -> bool:
+        """Wait briefly for md's thread, which moving a range wakes and which may need this CPU."""
+        for _ in range(MD_THREAD_POLLS):
+            if (status := self._driver.status(array)).thread_idle:
+                return status.clean
+            await asyncio.sleep(MD_THREAD_POLL_S)
+        return False
+
+    async def _pin_reads(self, effect: PinReads) -> None:
+        pin_reads = partial(self._arrays.pin_reads, effect.array, effect.on, effect.avoid)
+        await self._retry_while_late("pin reads", effect.array, pin_reads)
+
+    async def _set_bits(self, effect: SetBits) -> None:
+        array, problem, dirty = effect.array, "", 0
+        try:
+            await self._driver.set_bits(array, effect.lo_sectors, effect.hi_sectors)
+            dirty = self._driver.next_dirty(array, 0)
+        except EXPECTED_ERRORS as error:
+            problem = error_text(error)
+        self._feed(BitsSet(array, effect.serial, dirty, problem))
+
+    async def _merge_bits(self, effect: MergeBits) -> None:
+        array, problem, dirty = effect.array, "", 0
+        try:
+            state = self._members.state(array)
+            offsets = [slot_offset_sectors(state, index) for index in effect.slots]
+            await self._driver.merge_bits(array, tuple(offsets))
+            dirty = self._driver.next_dirty(array, 0)
+        except EXPECTED_ERRORS as error:
+            problem = error_text(error)
+        self._feed(BitsSet(array, effect.serial, dirty, problem))
+
+    async def _start_sync(self, effect: StartSync) -> None:
+        """Start a sync. There is no completion event: the first `LimitSync` reports any error."""
+        await self._queues.wait_idle((effect.array, "sync"))
+        self._sync_start_errors.pop(effect.array, None)
+        try:
+            await self._driver.start_sync(effect.array, effect.kind, effect.position_sectors)
+        except EXPECTED_ERRORS as error:
+            log.error("array %s: cannot start the resync: %s", effect.array, error_text(error))
+            self._sync_start_errors[effect.array] = error_text(error)
+
+    def _begin_limit_sync(self, effect: LimitSync) -> None:
+        copy = partial(self._limit_sync, effect, self._sync_stop_counts.get(effect.array, 0))
+        self._start_in_array_order(effect.array, (effect.array, "sync"), copy)
+
+    async def _limit_sync(self, effect: LimitSync, stops: int) -> None:
+        array, serial = effect.array, effect.serial
+        overwritten = await self._ownership.find_foreign_write(array) if self._ownership else ""
+        if self._sync_stop_counts.get(array, 0) != stops:
+            return  # A later `StopSync` has cancelled this step.
+        if why := self._sync_start_errors.get(array, overwritten):
+            self._feed(SyncReached(array, serial, 0, 0, 0, 0, why))
+            return
+        try:
+            if effect.lead_sectors and isinstance(self._driver, SlidingSync):
+                step = await self._driver.slide_sync(array, effect.hi_sectors, effect.lead_sectors)
+            else:
+                step = await self._driver.limit_sync(array, effect.hi_sectors)
+            count = self._driver.write_count(array)
+        except EXPECTED_ERRORS as error:
+            self._feed(SyncReached(array, serial, 0, 0, 0, 0, error_text(error)))
+            return
+        self._feed(
+            SyncReached(
+                array,
+                serial,
+                step.position_sectors,
+                step.planned_sectors,
+                step.copied_sectors,
+                step.next_dirty_sectors,
+                "",
+                step.mismatched_sectors,
+                count,
+                step.unreadable,
+            )
+        )
+
+    def _begin_stop_sync(self, effect: StopSync) -> None:
+        self._sync_stop_counts[effect.array] = self._sync_stop_counts.get(effect.array, 0) + 1
+        self._queues.put(effect.array, partial(self._stop_sync, effect))
+
+    async def _stop_sync(self, effect: StopSync) -> None:
+        """Stop the sync, and report `SyncStopped` only once all copying has ended.
+
+        The report is queued behind the last sync step, which may need later work in the array's
+        queue to finish. If md hangs, the core is told, because all other nodes wait for this one.
+        """
+        again_s, hung = STOP_RETRY_MIN_S, False
+        while self._runs(effect.array):
+            try:
+                await self._driver.stop_sync(effect.array)
+                break
+            except HungError as error:
+                if not hung:
+                    hung = True
+                    self._feed(RangeSuspended(effect.array, 0, 0, False, error_text(error), hung))
+            except EXPECTED_ERRORS as error:
+                log.error("array %s: cannot stop the resync: %s", effect.array, error_text(error))
+            await asyncio.sleep(again_s)
+            again_s = min(2 * again_s, STOP_RETRY_MAX_S)
+        self._sync_start_errors.pop(effect.array, None)
+
+        async def answer() -> None:
+            self._feed(SyncStopped(effect.array, effect.serial))
+
+        self._queues.put((effect.array, "sync"), answer)
+
+    def _begin_fence(self, effect: Fence) -> None:
+        """Start fencing unless it is in progress. The core repeats `Fence` while it waits."""
+        key = ("fence", effect.incarnation)
+        if not self._queues.busy(key):
+            self._queues.put(key, partial(self._fence, effect))
+
+    def _begin_read_leave_records(self, effect: ReadLeaveRecords) -> None:
+        async def read() -> None:
+            disks = self._members
+            self._feed(
+                LeaveRecordsRead(await disks.leave_records.read(disks.arrays(), effect.incarnation))
+            )
+
+        key = ("leave records", effect.incarnation)
+        if not self._queues.busy(key):
+            self._queues.put(key, read)
+
+    async def _fence(self, effect: Fence) -> None:
+        """Report the result after this queue is idle, so that an immediate retry is not dropped."""
+        said = await self._fencing.fence(effect)
+        asyncio.get_running_loop().call_soon(self._feed, said)
+
+    async def _retry_while_late(self, what: str, array: ArrayId, call: Work) -> None:
+        """Retry `call` while md is slow. The core does not repeat it, and writes wait for it.
+
+        Later work in the same queue waits too, so the cluster notices a node whose md hangs.
+        """
+        pause_s, told = RETRY_MIN_S, ""
+        while True:
+            try:
+                await call()
+                return
+            except IoTimeoutError as error:
+                if str(error) != told:
+                    told = str(error)
+                    log.warning("array %s: cannot %s, retrying: %s", array, what, told)
+            except EXPECTED_ERRORS as error:
+                log.error("array %s: %s: %s", array, what, error_text(error))
+                return
+            await asyncio.sleep(pause_s)
+            if not self._runs(array):
+                return
+            pause_s = min(2 * pause_s, RETRY_MAX_S)
+
+    @contextmanager
+    def _logging_errors(self, what: str, array: ArrayId) -> Iterator[None]:
+        """Log and suppress an expected error of work that has no completion event."""
+        try:
+            yield
+        except EXPECTED_ERRORS as error:
+            log.error("array %s: %s: %s", array, what, error_text(error))
+
+
+def why_writes_stay_blocked(status: ArrayStatus) -> str:
+    """Return the reason why the array's writes must stay blocked, or '' if there is none.
+
+    md's write-pending state is no reason, since activation ends it. Neither is I/O on members
+    whose failure is committed.
+    """
+    for member in status.members:
+        if member.blocked or (member.unacknowledged_errors and not member.faulty):
+            return f"member {member.device} is blocked until every node has applied its failure"
+    if not status.thread_idle:
+        return "an I/O request is being retried"
+    if status.writes_in_flight:
+        return f"{status.writes_in_flight} write(s) in flight on remaining members"
+    return ""

@@ -1,0 +1,228 @@
+"""Periodic reads of member headers, to detect adoption, foreign writes and unreadable members.
+
+Each node reads the members of its own arrays, since its md writes without asking the writer.
+The writer also reads the members of all other arrays.
+"""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import chain
+from typing import Final, NamedTuple
+
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.handlers.health_samples import HealthSampler
+from mdcluster.md.driver import DiskIdentity, MdDriver
+from mdcluster.members.discovery.device_scan import identity_of
+from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.members.errors import AdoptedError, MembersError
+from mdcluster.members.foreign_writes import (
+    ExpectedMetadata,
+    find_foreign_write,
+    read_superblock_and_headers,
+)
+from mdcluster.members.ownership import Ownership
+from mdcluster.metadata.errors import MetadataError
+from mdcluster.runtime._poll_budget import PollBudget
+from mdcluster.status.measurements import HeaderRead
+from mdcluster.workers import IoTimeoutError, Workers
+
+POLL_S: Final = 1.0
+_SLOWEST_POLL: Final = 10
+"""A host that is slow to run the poll may stretch `POLL_S` by up to this factor."""
+ARRAYS_PER_POLL: Final = 16
+BATCH_MS: Final = 250
+_BATCH_KEY: Final = "ownership poll"
+_NO_ANSWER: Final = HeaderRead("it does not answer")
+_Overwritten = dict[DeviceId, str]
+
+
+class _PollResults(NamedTuple):
+    """The results for one array, filled in by the threads that read its members."""
+
+    overwritten: _Overwritten
+    probes: dict[DeviceId, HeaderRead]
+
+
+class _PolledMember(NamedTuple):
+    """A member to read. `identity` is None unless md has the member open."""
+
+    device: DeviceId
+    path: str
+    identity: DiskIdentity | None
+    expected: ExpectedMetadata | None
+    found: _PollResults
+
+
+class OwnershipWatch:
+    """Polls the members. The executor sets `on_adopted`, `expected` and `on_overwritten`.
+
+    `as_writer` returns all arrays while this node is the writer, and no arrays otherwise.
+    """
+
+    def __init__(
+        self,
+        ownership: Ownership,
+        driver: MdDriver,
+        registry: DeviceRegistry,
+        deadline_ms: int,
+        health_sampler: HealthSampler | None = None,
+        writer_arrays: Callable[[], Iterable[ArrayId]] = tuple,
+    ) -> None:
+        self._health_sampler = health_sampler
+        self._writer_arrays = writer_arrays
+        self._ownership = ownership
+        self._driver = driver
+        self._registry = registry
+        self._deadline_ms = deadline_ms
+        # These threads are separate, so that a slow read cannot fail a superblock write.
+        self._workers = Workers()
+        self.on_adopted: Callable[[ArrayId, str], None] = lambda _array, _why: None
+        self.expected: Callable[[ArrayId], Mapping[DeviceId, ExpectedMetadata]] = lambda _array: {}
+        self.on_overwritten: Callable[[ArrayId, _Overwritten], None] = lambda _array, _found: None
+        # Results are kept between polls, because a slow read may complete after its poll.
+        self._probes: dict[ArrayId, dict[DeviceId, HeaderRead]] = {}
+        self._overwritten: set[ArrayId] = set()  # arrays last reported to have overwritten members
+        self._loop = asyncio.get_running_loop()
+        ownership.on_refused = self._report_soon
+
+    async def poll(self) -> None:
+        """Check the arrays in rotation until cancelled. Arrays with problems are in every poll."""
+        due: list[ArrayId] = []
+        budget = PollBudget()
+        while True:
+            await asyncio.sleep(budget.period_s(POLL_S, _SLOWEST_POLL * POLL_S))
+            budget = PollBudget()
+            arrays = dict.fromkeys((*self._driver.arrays(), *self._writer_arrays()))
+            due = due or list(arrays)
+            batch, due = due[:ARRAYS_PER_POLL], due[ARRAYS_PER_POLL:]
+            self._probes = {array: self._probes.get(array, {}) for array in arrays}
+            if self._health_sampler:
+                self._health_sampler.keep_only(arrays)
+                batch += self._health_sampler.arrays_with_errors()[:ARRAYS_PER_POLL]
+            batch = [array for array in dict.fromkeys(batch) if array in arrays]
+            for array, results in (await self._check_arrays(batch)).items():
+                probes = {device: results.probes.pop(device) for device in [*results.probes]}
+                if self._health_sampler:
+                    self._health_sampler.record_poll(array, probes)
+
+    async def check(self, array: ArrayId) -> None:
+        """Read the members that md has open, and report any adoption before returning."""
+        await self._check_opened(array)
+
+    async def find_foreign_write(self, array: ArrayId, sources: Collection[DeviceId] = ()) -> str:
+        """Check the array now, and return a description of any foreign write to a member, or ''.
+
+        A member in `sources` must also answer in time, since a disk being formatted is slow.
+        """
+        results = await self._check_opened(array)
+        silent = (
+            f"{self._registry.path_of(device) or device} does not answer"
+            for device in sources
+            if results.probes.get(device) is _NO_ANSWER
+        )
+        return next(chain(results.overwritten.values(), silent), "")
+
+    async def _check_opened(self, array: ArrayId) -> _PollResults:
+        """Read the members that md has open, waiting for each read up to its deadline."""
+        results = _PollResults({}, {})
+        opened = (one for one in self._members(array, results) if one.identity is not None)
+        await asyncio.gather(*map(self._check_member, opened))
+        self._report_overwritten(array, results.overwritten)
+        return results
+
+    async def _check_arrays(self, arrays: Sequence[ArrayId]) -> dict[ArrayId, _PollResults]:
+        found = {array: _PollResults({}, self._probes.get(array, {})) for array in arrays}
+        await self._check_batch(deque(m for one in arrays for m in self._members(one, found[one])))
+        for array in arrays:
+            self._report_overwritten(array, found[array].overwritten)
+        return found
+
+    def _report_overwritten(self, array: ArrayId, found: _Overwritten) -> None:
+        if found or array in self._overwritten:
+            self.on_overwritten(array, dict(found))
+        (self._overwritten.add if found else self._overwritten.discard)(array)
+
+    def _members(self, array: ArrayId, results: _PollResults) -> Iterator[_PolledMember]:
+        expected, opened = self.expected(array), self._driver.in_use_by(array)
+        for device in opened or expected:
+            path = self._registry.path_of(device)
+            if path is None and opened:
+                path = self._registry.former_paths.get(device)
+            if path is None:
+                results.probes[device] = HeaderRead(
+                    "it is not found; check its path and [driver] members"
+                )
+            else:
+                yield _PolledMember(device, path, opened.get(device), expected.get(device), results)
+
+    async def _check_batch(self, unread: deque[_PolledMember]) -> None:
+        """Read all members in one thread, since a hand-off costs more than a read. If a member
+        blocks that thread, each remaining member gets its own thread."""
+
+        def read_all() -> None:
+            for member in _drain(unread):
+                self._read(member)
+
+        if unread:
+            with suppress(IoTimeoutError):
+                await self._workers.run(_BATCH_KEY, BATCH_MS, read_all)
+        await asyncio.gather(*map(self._check_member, _drain(unread)))
+
+    async def _check_member(self, member: _PolledMember) -> None:
+        try:
+            await self._workers.run(member.path, self._deadline_ms, partial(self._read, member))
+        except IoTimeoutError:
+            member.found.probes[member.device] = _NO_ANSWER
+
+    def _read(self, member: _PolledMember) -> None:
+        began_s = time.monotonic()
+        try:
+            front = read_superblock_and_headers(member.path)
+            took_ms = (time.monotonic() - began_s) * 1000 / (1 + len(front[1]))  # mean per read
+            read = HeaderRead(self._examine(member, front), took_ms)
+        except MembersError:
+            read = HeaderRead("it is gone")
+        except MetadataError as error:
+            read = HeaderRead(error.what)
+            self._is_adopted(member)  # The header may be readable although the superblock is not.
+        member.found.probes[member.device] = read
+
+    def _examine(self, member: _PolledMember, front: tuple[bytes, list[bytes]]) -> str:
+        """Return why the device is not the expected member, or ''. Adoption of an open member and
+        foreign writes to it are not returned, but reported to the core."""
+        if self._is_adopted(member, front[1]):
+            return "another cluster has adopted it" * (member.identity is None)
+        why = find_foreign_write(member.path, member.expected, front) if member.expected else ""
+        if member.identity is None:
+            return why
+        if why:
+            member.found.overwritten[member.device] = why
+        return "another device has its name now" * (identity_of(member.path) != member.identity)
+
+    def _is_adopted(self, member: _PolledMember, headers: list[bytes] | None = None) -> bool:
+        try:
+            self._ownership.check(member.path, member.identity, headers)
+        except AdoptedError as error:
+            if member.identity is not None:
+                self._report_soon(member.identity, str(error))
+            return True
+        return False
+
+    def _report_soon(self, identity: DiskIdentity, why: str) -> None:
+        self._loop.call_soon_threadsafe(self._report, identity, why)
+
+    def _report(self, identity: DiskIdentity, why: str) -> None:
+        for array in self._driver.arrays():
+            if identity in self._driver.in_use_by(array).values():
+                self.on_adopted(array, why)
+
+
+def _drain(members: deque[_PolledMember]) -> Iterator[_PolledMember]:
+    """Yield and remove the members. Several threads may drain the same deque at once."""
+    with suppress(IndexError):
+        while True:
+            yield members.popleft()

@@ -1,0 +1,125 @@
+"""Application of committed states to this host's arrays.
+
+`mdcluster.md.plan` decides the steps, and `mdcluster.members` writes the metadata.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
+from mdcluster.core.model.ranges import difference
+from mdcluster.core.rules.geometry import survives_without
+from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver
+from mdcluster.md.kernel.linux.page_cache import PageCaches
+from mdcluster.md.plan import BeforeRun, MissingMemberError, plan, run_steps
+from mdcluster.members import MemberDisks
+from mdcluster.members.sector_backups import SectorBackups
+from mdcluster.members.slots import slot_offset_sectors
+
+
+class LocalArrays:
+    """The `Applier` that brings the driver's arrays to committed states."""
+
+    def __init__(
+        self,
+        me: Incarnation,
+        driver: MdDriver,
+        disks: MemberDisks,
+        *,
+        spectator: bool = False,
+        known: Iterable[ArrayState] = (),
+        overwritten: SectorBackups | None = None,
+    ) -> None:
+        """`known` has the array states that were in the journal when this process started.
+
+        An earlier process of this incarnation may have used the bitmap slots in those states.
+        Such a slot is not cleared, because it may be the only record of the chunks that differ.
+        """
+        self._me = me
+        self._driver = driver
+        self._members = disks
+        self._spectator = spectator
+        self._overwritten = overwritten
+        self._page_caches = PageCaches()
+        slots = ((state.uuid, state.slot_of(me)) for state in known)
+        self._used_slots = {(array, slot.index) for array, slot in slots if slot is not None}
+
+    def wants(self, state: ArrayState) -> bool:
+        if self._spectator:
+            return bool(state.running) and not state.exclusive
+        return self._me in state.running
+
+    async def apply(self, state: ArrayState, before_run: BeforeRun) -> None:
+        """Bring the array to `state`. A repeated call continues where a failed call stopped."""
+        try:
+            await self._apply(state, before_run)
+        except DriverError:
+            # md refuses some changes to a read-only array, such as more raid devices.
+            runs = self._spectator and state.uuid in self._driver.arrays()
+            if not runs or await self._driver.why_in_use(state.uuid):
+                raise
+            await self._driver.stop(state.uuid)
+            await self._apply(state, before_run)
+
+    async def _apply(self, state: ArrayState, before_run: BeforeRun) -> None:
+        here = state.uuid in self._driver.arrays()
+        wanted = self.wants(state)
+        paths = await self._members.paths_of(state) if wanted else {}
+        missing = [m.device for m in state.in_sync if m.device not in paths]
+        if wanted and self._spectator and missing and not survives_without(state, *missing):
+            raise MissingMemberError(
+                f"array {state.name}: not found on this node: {', '.join(missing)}; make the disks "
+                "visible here"
+            )
+        slot_sectors = -1
+        status = self._driver.status(state.uuid) if here else None
+        adds_bitmap = status is not None and state.writes_bitmap and not status.has_bitmap
+        if wanted and not self._spectator and (adds_bitmap or not here):
+            slot_sectors = await self._prepare_own_slot(state, stale=adds_bitmap)
+            status = self._driver.status(state.uuid) if here else None
+        if wanted and state.unreadable and not self._spectator:
+            await self._save_only_copies(state, status, paths)
+        steps = plan(
+            status,
+            state,
+            self._me,
+            paths,
+            slot_offset_sectors=slot_sectors,
+            spectator=self._spectator,
+        )
+        await run_steps(self._driver, steps, before_run)
+        device = self._driver.status(state.uuid).device if wanted and state.exclusive else ""
+        await self._page_caches.drop_if_due(state, device)
+
+    async def _save_only_copies(
+        self, state: ArrayState, status: ArrayStatus | None, paths: Mapping[DeviceId, str]
+    ) -> None:
+        """Save the sectors that a recovery would overwrite although no other member has them."""
+        in_use = (
+            {m.device for m in status.members if m.role >= 0 and not m.faulty} if status else ()
+        )
+        new = difference(state.unreadable, status.unreadable if status else ())
+        if self._driver.outlives_daemon and not any(m.bitmap_covered for m in state.writable):
+            new = ()  # md has already overwritten the new ranges, except in a re-add.
+        for device, path in paths.items() if self._overwritten else ():
+            assert self._overwritten is not None
+            spans = new if device in in_use else state.unreadable
+            await self._overwritten.save(state, spans, {device: path})
+
+    async def _prepare_own_slot(self, state: ArrayState, *, stale: bool) -> int:
+        """Return the offset of this incarnation's bitmap slot, clearing it before its first use."""
+        slot = state.slot_of(self._me)
+        if slot is None:
+            raise DriverError(f"array {state.name}: the commit lists no bitmap slot for this node")
+        if stale or (state.uuid, slot.index) not in self._used_slots:
+            problem = await self._members.clear_own_slot(state, slot.index)
+            if problem:
+                raise DriverError(f"array {state.name}: bitmap slot {slot.index}: {problem}")
+            self._used_slots.add((state.uuid, slot.index))
+        return slot_offset_sectors(state, slot.index)
+
+    async def leave(self, array: ArrayId, *, force: bool) -> bool:
+        """Stop the array, and return once no write to its members can still land."""
+        if array not in self._driver.arrays():
+            return True
+        return await self._driver.stop(array, force=force)

@@ -1,0 +1,109 @@
+"""Maintenance of persistent reservations on the members of the cluster's arrays."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import replace
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import DeviceClaim
+from mdcluster.core.model.ids import DeviceId, NodeId
+from mdcluster.errors import MdclusterError
+from mdcluster.fence.registrations import Registrations
+from mdcluster.members.discovery.device_scan import DeviceScan
+from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.runtime._poll_budget import PollBudget
+
+log = logging.getLogger(__name__)
+
+POLL_S = 1.0
+POLL_PER_MEMBER_S = 0.05
+"""The polling period is at least this long per member, to limit the load with many members."""
+_POLL_MAX_S = 30.0
+
+
+class MemberReservations:
+    """Reservation hooks for the executor and the registry. They skip unconfigured devices."""
+
+    def __init__(self, registrations: Registrations, registry: DeviceRegistry) -> None:
+        self._registrations = registrations
+        self._registry = registry
+        self.preempted_path = registrations.preempted_member
+        self.problems: dict[DeviceId, str] = {}  # why fencing by reservation would fail on a member
+        registry.after_scan = self._after_scan
+
+    async def _after_scan(self, seen: DeviceScan) -> DeviceScan | None:
+        """Register this host's key on a scanned member. Return None to have the device read again,
+        since a reserved disk cannot be identified before this host has registered."""
+        if not self._registrations.is_listed(seen.path):
+            return seen
+        member = seen.superblock is not None and seen.superblock.has_guard_bit
+        locked = seen.superblock is None and await self._registrations.is_locked_out(seen.path)
+        try:
+            if member or locked:
+                await self._registrations.register(seen.path, verify=locked)
+        except MdclusterError as error:
+            return replace(seen, problem=str(error)) if locked else seen
+        return None if locked else seen
+
+    async def register(self, claims: Sequence[DeviceClaim], *, running: bool) -> str:
+        """Register this host's key on the claimed devices. Return an error message, or ''."""
+        try:
+            for claim in claims:
+                for path in self.paths_of([claim.device]):
+                    verify = bool(claim.nonce) or not running
+                    await self._registrations.register(path, verify=verify)
+        except MdclusterError as error:
+            return str(error)
+        return ""
+
+    async def keep_reserved(
+        self,
+        wanted: Callable[[], Iterable[DeviceId]],
+        users: Callable[[DeviceId], Collection[NodeId]] = lambda _: (),
+        in_use: Callable[[], Iterable[DeviceId]] = tuple,
+    ) -> None:
+        """Keep the `wanted` members reserved, and this node registered on the members `in_use`."""
+        while True:
+            mine, reserved = set(in_use()), set(wanted())
+            devices = sorted(mine | reserved)
+            self.problems = {d: why for d, why in self.problems.items() if d in devices}
+            began_s, budget = time.monotonic(), PollBudget()
+            await asyncio.gather(
+                *(
+                    self._refresh_member(d, d in mine, users(d) if d in reserved else None)
+                    for d in devices
+                ),
+            )
+            period_s = budget.period_s(max(POLL_S, POLL_PER_MEMBER_S * len(devices)), _POLL_MAX_S)
+            await asyncio.sleep(began_s + period_s - time.monotonic())
+
+    async def _refresh_member(
+        self, device: DeviceId, mine: bool, users: Collection[NodeId] | None
+    ) -> None:
+        path = self._registry.path_of(device)
+        if path is None:
+            return
+        try:
+            if mine and self._registrations.is_listed(path):
+                await self._registrations.refresh(path)
+            if users is not None:
+                await self._registrations.keep_reserved(path, users)
+        except MdclusterError as error:
+            if self.problems.get(device) != str(error):
+                log.warning("reservations cannot fence: %s", error)
+            self.problems[device] = str(error)
+        else:
+            self.problems.pop(device, None)
+
+    async def clear(self, paths: Iterable[str]) -> None:
+        await asyncio.gather(*map(self._registrations.clear, paths))
+
+    def applied(self, state: ArrayState) -> None:
+        for path in self.paths_of(m.device for m in state.members if state.released):
+            self._registrations.forget(path)
+
+    def paths_of(self, devices: Iterable[DeviceId]) -> list[str]:
+        paths = map(self._registry.path_of, devices)
+        return [path for path in paths if path and self._registrations.is_listed(path)]

@@ -1,0 +1,191 @@
+"""Exchange of wait reasons between nodes, on request for `mdcadm --why` and unasked for health.
+
+The exchange decides nothing, so it bypasses the core and the effect queue. It works without a
+writer and while a state directory hangs.
+"""
+
+import asyncio
+import json
+import secrets
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from dataclasses import dataclass
+from typing import ClassVar
+
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.control.protocol import LINE_MAX_BYTES
+from mdcluster.control.status import WhyData
+from mdcluster.core.model.cures import WireCures, from_wire
+from mdcluster.core.model.features import added
+from mdcluster.core.model.ids import NodeId, Text
+
+DEADLINE_S = 1.0
+REPEAT_S = 1.5
+PEER_WAITS_EXPIRY_S = 10.0
+"""A peer's waits expire after this time, in case the announcement of their end is lost."""
+ANNOUNCEMENT_TOKEN = 0
+"""The token of a `WhyReply` that answers no request. Older daemons ignore such replies."""
+_WAIT_OVERHEAD_BYTES = (
+    200  # JSON overhead per wait. It also keeps the wait count below `shape.ITEMS_MAX`.
+)
+WAITS_MAX = 256
+"""The most waits in one answer, which must fit in one message and in one control reply."""
+
+
+@dataclass(frozen=True, slots=True)
+class WhyRequest:
+    SINCE: ClassVar[int] = 3
+
+    token: int
+
+
+@dataclass(frozen=True, slots=True)
+class ShutdownRequest:
+    """Stops a daemon if `confirmed`, or else only checks. A `WhyReply` lists the obstacles."""
+
+    SINCE: ClassVar[int] = 5
+
+    token: int
+    confirmed: bool
+
+
+@dataclass(frozen=True, slots=True)
+class WaitRecord:
+    """The wire form of `WaitInfo`."""
+
+    subject: Text
+    reason: Text
+    since_ms: int
+    cause: str
+    by: tuple[Text, ...]
+    ends: Text
+    cures: WireCures = added((), since=6, optional=True)
+
+    def waiting(self) -> WaitInfo:
+        fields = self.subject, self.reason, self.since_ms, self.cause, self.by, self.ends
+        return WaitInfo(*fields, from_wire(self.cures))
+
+
+@dataclass(frozen=True, slots=True)
+class WhyReply:
+    SINCE: ClassVar[int] = 3
+
+    token: int
+    waits: tuple[WaitRecord, ...]
+
+
+Request = WhyRequest | ShutdownRequest
+
+
+class WaitExchange:
+    """Exchanges waits with peers. `send` returns False if the peer is disconnected or too old."""
+
+    def __init__(self, send: Callable[[NodeId, Request | WhyReply], bool]) -> None:
+        self._send = send
+        self._pending: dict[tuple[NodeId, int], asyncio.Future[WhyReply]] = {}
+        self.local_waits: Callable[[], tuple[WaitInfo, ...]] = tuple
+        self.on_shutdown: Callable[[NodeId, ShutdownRequest], Awaitable[tuple[WaitInfo, ...]]]
+        self._answering: set[asyncio.Task[None]] = set()
+        self._peer_waits: dict[NodeId, tuple[float, list[WaitInfo]]] = {}
+        self._announced: tuple[float, list[object]] = (0.0, [])
+
+    def announce(self, nodes: Iterable[NodeId], waits: tuple[WaitInfo, ...]) -> None:
+        """Send this node's waits to the peers when they change, and periodically while any last."""
+        now_s, keys = time.monotonic(), [wait.key for wait in waits]
+        then_s, before = self._announced
+        if keys != before or (keys and now_s - then_s >= REPEAT_S):
+            self._announced = now_s, [*keys]
+            for node in nodes:
+                self._reply(node, ANNOUNCEMENT_TOKEN, waits)
+
+    def peer_waits(self, nodes: Container[NodeId]) -> dict[NodeId, list[WaitInfo]]:
+        """Return the latest waits received from these nodes."""
+        oldest_s = time.monotonic() - PEER_WAITS_EXPIRY_S
+        self._peer_waits = {
+            n: x for n, x in self._peer_waits.items() if n in nodes and x[0] > oldest_s
+        }
+        return {node: waits for node, (_, waits) in self._peer_waits.items()}
+
+    async def ask(self, nodes: Iterable[NodeId]) -> dict[NodeId, list[WaitInfo]]:
+        """Ask the nodes for their waits. Nodes that miss the deadline are left out."""
+        answers = await self._ask(nodes, WhyRequest(_token()), DEADLINE_S)
+        self._peer_waits |= {node: (time.monotonic(), waits) for node, waits in answers.items()}
+        return answers
+
+    async def ask_shutdown(
+        self, nodes: Iterable[NodeId], confirmed: bool, deadline_s: float
+    ) -> dict[NodeId, list[WaitInfo]]:
+        return await self._ask(nodes, ShutdownRequest(_token(), confirmed), deadline_s)
+
+    async def _ask(
+        self, nodes: Iterable[NodeId], request: Request, deadline_s: float
+    ) -> dict[NodeId, list[WaitInfo]]:
+        loop = asyncio.get_running_loop()
+        asked = {(n, request.token): loop.create_future() for n in nodes if self._send(n, request)}
+        self._pending |= asked
+        try:
+            if asked:
+                await asyncio.wait(asked.values(), timeout=deadline_s)
+        finally:
+            for key in asked:
+                self._pending.pop(key, None)
+        return {
+            node: [wait.waiting() for wait in reply.result().waits]
+            for (node, _), reply in asked.items()
+            if reply.done()
+        }
+
+    def receive(self, node: NodeId, message: Request | WhyReply) -> None:
+        if isinstance(message, WhyRequest):
+            self._reply(node, message.token, self.local_waits())
+        elif isinstance(message, ShutdownRequest):
+            task = asyncio.create_task(self._answer_shutdown(node, message))
+            self._answering.add(task)
+            task.add_done_callback(self._answering.discard)
+        elif message.token == ANNOUNCEMENT_TOKEN:
+            self._peer_waits[node] = time.monotonic(), [wait.waiting() for wait in message.waits]
+        elif reply := self._pending.pop((node, message.token), None):
+            reply.set_result(message)
+
+    async def _answer_shutdown(self, node: NodeId, request: ShutdownRequest) -> None:
+        self._reply(node, request.token, await self.on_shutdown(node, request))
+
+    def _reply(self, node: NodeId, token: int, waits: tuple[WaitInfo, ...]) -> None:
+        # The codec rejects subclasses of `str`, such as `WaitCause`.
+        plain = (wait._replace(cause=str(wait.cause)) for wait in _oldest_waits(waits))
+        self._send(node, WhyReply(token, tuple(WaitRecord(*wait) for wait in plain)))
+
+
+def _token() -> int:
+    return secrets.randbits(62) + 1
+
+
+def _oldest_waits(waits: tuple[WaitInfo, ...]) -> Iterable[WaitInfo]:
+    """Return at most `WAITS_MAX` waits, preferring the oldest."""
+    if len(waits) <= WAITS_MAX:
+        return waits
+    return sorted(waits, key=lambda wait: -wait.since_ms)[:WAITS_MAX]
+
+
+def trim_to_fit_reply(waits: tuple[WaitInfo, ...]) -> tuple[WaitInfo, ...]:
+    """Drop waits, starting with the most frequent cause, until the rest fit in a control reply."""
+    while len(json.dumps(waits)) + _WAIT_OVERHEAD_BYTES * len(waits) > LINE_MAX_BYTES * 3 // 4:
+        cause, count = Counter(wait.cause for wait in waits).most_common(1)[0]
+        same = [wait for wait in waits if wait.cause == cause]
+        waits = (*(wait for wait in waits if wait.cause != cause), *same[: count // 2])
+    return waits
+
+
+def merge_waits(own: WhyData, answers: Mapping[str, Iterable[WaitInfo]]) -> WhyData:
+    """Merge the waits of this node, the writer and the other nodes, omitting duplicates."""
+    found = list(own.waiting)
+    for name in sorted(answers, key=lambda name: (name != own.writer, name)):
+        keys, texts = {w.key for w in found}, {(w.subject, w.reason) for w in found}
+        found += [
+            wait._replace(reason=f"{wait.reason} (reported by {name})")
+            for wait in answers[name]
+            if (wait.subject, wait.reason) not in texts
+            and (name == own.writer or wait.key not in keys)
+        ]
+    return own._replace(waiting=trim_to_fit_reply(tuple(found)), answered=tuple(sorted(answers)))

@@ -1,0 +1,207 @@
+"""Descriptions of the differences between two states of an entry. This module does no I/O."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+
+from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.cluster import ClusterState, Voter
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
+from mdcluster.core.rules.sync.bad_sectors import format_ranges, range_in_repair
+from mdcluster.core.rules.sync.crash_repair import is_repairing
+from mdcluster.metadata.superblock import SECTOR
+
+StateProperty = Callable[[ArrayState], object]
+
+
+@dataclass(frozen=True, slots=True)
+class DisplayNames:
+    """Display names of nodes, devices and arrays. `paths` covers only locally visible devices."""
+
+    writer: str
+    nodes: Mapping[NodeId, str]
+    paths: Mapping[DeviceId, str]
+    voters: tuple[str, ...]
+    arrays: Mapping[ArrayId, str] = field(default_factory=dict)
+    witness_votes: int = 0
+
+    @property
+    def quorum(self) -> str:
+        needed = (len(self.voters) + self.witness_votes) // 2 + 1
+        witness = f", the witness (counts as {self.witness_votes})" if self.witness_votes else ""
+        return f"{needed} of {', '.join(self.voters)}{witness}"
+
+    def node(self, incarnation: Incarnation) -> str:
+        return self.nodes.get(incarnation.node, incarnation.node)
+
+    def array(self, array: ArrayId) -> str:
+        name = self.arrays.get(array)
+        return f"{name} ({array})" if name else str(array)
+
+    def device(self, device: DeviceId) -> str:
+        path = self.paths.get(device)
+        return f"{path} ({device})" if path else str(device)
+
+
+def _configuration_differences(before: ClusterState, after: ClusterState) -> Iterator[str]:
+    if after.level != before.level:
+        yield f"feature level raised to {after.level}"
+    if after.witness is not None and after.witness != before.witness:
+        yield f"witness {after.witness.id} ({after.witness.kind}), votes: {after.witness.votes}"
+    elif after.witness != before.witness:
+        yield "witness removed"
+    old = dict(before.timing)
+    changed = [f"{k} {old[k]} -> {v}" for k, v in after.timing if old.get(k, v) != v]
+    if changed:
+        yield f"timings changed: {', '.join(changed)}"
+
+
+def _voter_differences(before: Iterable[Voter], after: Iterable[Voter]) -> Iterator[str]:
+    old, new = ({voter.name: voter for voter in voters} for voters in (before, after))
+    for name in sorted(old.keys() | new.keys()):
+        was, now = old.get(name), new.get(name)
+        if now is None:
+            yield f"{name} is no longer a voter"
+        elif was is None or (was.node is None) != (now.node is None):
+            yield f"{name} is a voter" if now.node else f"{name} is listed, but has no vote yet"
+        elif was.node != now.node:
+            yield f"{name} votes with a new identity"
+        elif was.priority != now.priority:
+            yield f"{name} has priority {now.priority}"
+
+
+def differences(
+    before: ArrayState | ClusterState | None,
+    after: ArrayState | ClusterState,
+    names: DisplayNames,
+    *,
+    checkpoints: bool = True,
+) -> Iterator[str]:
+    """Yield one line per difference. `checkpoints` includes the progress of a resync."""
+    if isinstance(after, ClusterState):
+        old = before.voters if isinstance(before, ClusterState) else ()
+        yield from _voter_differences(old, after.voters)
+        if isinstance(before, ClusterState):
+            yield from _configuration_differences(before, after)
+        known_gone = before.tombstones if isinstance(before, ClusterState) else ()
+        yield from (
+            f"array {names.array(one.array)} was removed from the cluster"
+            for one in after.tombstones
+            if one not in known_gone
+        )
+        return
+    assert before is None or isinstance(before, ArrayState)
+    if before is None:
+        yield f"new array {after.name}: raid{after.level}, {after.raid_disks} raid devices"
+    known = {m.device: m for m in before.members} if before else {}
+    for member in after.members:
+        old_word, new_word = _member(known.pop(member.device, None)), _member(member)
+        if before is not None and before.is_split(member.device):
+            old_word = "split off"
+        if after.is_split(member.device):
+            new_word = "split off"
+        if old_word != new_word:
+            yield f"{names.device(member.device)}: {old_word} -> {new_word}"
+    yield from _site_differences(before, after, names)
+    for gone in known.values():
+        yield f"{names.device(gone.device)}: {_member(gone)} -> not a member"
+    yield from _array_differences(before, after, names)
+    if after.snapshot or (before and before.snapshot):
+        yield from _property_difference(
+            "snapshot", lambda state: _snapshot(state, names), before, after
+        )
+    if checkpoints:
+        yield from _property_difference("in sync up to", _resync_position, before, after)
+
+
+def _site_differences(
+    before: ArrayState | None, after: ArrayState, names: DisplayNames
+) -> Iterator[str]:
+    sites = {m.device: m.site for m in before.members} if before else {}
+    for member in after.members:
+        if member.site != sites.get(member.device, ""):
+            yield f"{names.device(member.device)}: site {member.site or 'none'}"
+    old = before.deferred_fences if before else ()
+    for incarnation, device in sorted({*old} ^ {*after.deferred_fences}):
+        now = "can no longer write" if (incarnation, device) in old else "may still write"
+        yield f"{names.node(incarnation)} {now} to {names.device(device)}"
+
+
+def _snapshot(state: ArrayState, names: DisplayNames) -> str:
+    if (snapshot := state.snapshot) is None:
+        return "none"
+    readers = ", ".join(sorted(names.nodes.get(node, node) for node in snapshot.readers))
+    phase = f"assembled on {readers}" if readers else "ready" if snapshot.ready else "splitting"
+    return f"{snapshot.name} ({phase})"
+
+
+def _member(member: Member | None) -> str:
+    if member is None:
+        return "not a member"
+    word = member.state.label
+    return f"{word}, role {member.role}" if member.role >= 0 else word
+
+
+def _crash_repair(state: ArrayState) -> str:
+    if state.repair_sectors is None:
+        return "none"
+    return "running" if is_repairing(state) and not range_in_repair(state) else "pending"
+
+
+def _run_state(state: ArrayState) -> str:
+    if state.sync_only and state.active:
+        return "syncing without an owner"
+    if state.kept_stopped:
+        return "stopped, without syncs"
+    return "released" if state.released else "started" if state.active else "stopped"
+
+
+def _array_differences(
+    before: ArrayState | None, after: ArrayState, names: DisplayNames
+) -> Iterator[str]:
+    figures: dict[str, StateProperty] = {
+        "raid devices": lambda s: s.raid_disks,
+        "component size": lambda s: f"{s.size_sectors * SECTOR // 1024}K",
+        "state": _run_state,
+        "runs on": lambda s: ", ".join(sorted(map(names.node, s.running))) or "no node",
+        "writable": lambda s: "no" if s.readonly else "yes",
+        "paused": lambda s: "yes" if s.paused_since_s else "no",
+        "sync": lambda s: s.sync.kind.value if s.sync and not s.sync.background else "none",
+    }
+    for what, figure in figures.items():
+        yield from _property_difference(what, figure, before, after)
+    if before is not None:
+        yield from _property_difference("crash repair", _crash_repair, before, after)
+        yield from _property_difference(
+            "sectors to repair", lambda s: format_ranges(s.suspect_ranges) or "none", before, after
+        )
+        yield from _property_difference(
+            "unreadable sectors", lambda s: format_ranges(s.unreadable) or "none", before, after
+        )
+        yield from _property_difference("block size", lambda s: s.block_bytes, before, after)
+    if before is not None or after.exclusive:
+        yield from _property_difference(
+            "exclusive", lambda s: "yes" if s.exclusive else "no", before, after
+        )
+    if before is not None or not after.writes_bitmap:
+        yield from _property_difference("bitmap", lambda s: s.bitmap.value, before, after)
+    if before is not None:
+        yield from _property_difference(
+            "bitmap chunk", lambda s: f"{s.bitmap_chunk_sectors // 2}K", before, after
+        )
+    if before is not None and before.active and after.active:
+        for node, name in sorted(names.nodes.items()):
+            if before.is_started_on(node) != after.is_started_on(node):
+                yield f"{'started' if after.is_started_on(node) else 'stopped'} on {name}"
+
+
+def _resync_position(state: ArrayState) -> object:
+    return "the end" if state.resync_sectors is None else f"{state.resync_sectors}"
+
+
+def _property_difference(
+    what: str, figure: StateProperty, before: ArrayState | None, after: ArrayState
+) -> Iterator[str]:
+    now = figure(after)
+    was = figure(before) if before else None
+    if was != now:
+        yield f"{what}: {now}" if was is None else f"{what}: {was} -> {now}"

@@ -1,0 +1,284 @@
+"""Descriptions of dry runs: the steps that each node would take for a change.
+
+The md steps come from the real planner, `mdcluster.md.plan`. The other steps mirror the commit
+pipeline in `mdcluster.core.leader.commit.commits`. This module does no I/O.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
+from mdcluster.core.leader.commit.rounds import RoundKind
+from mdcluster.core.model.array import ArrayState, MemberState
+from mdcluster.core.model.changes import (
+    AddMember,
+    AdoptArray,
+    Change,
+    CreateArray,
+    DryRunPlan,
+    EraseDevice,
+    ForgetArray,
+    NewMember,
+    PlannedChange,
+    ReAddMember,
+    ReleaseArray,
+    RestoreSuperblocks,
+    SetSize,
+    TransferWriter,
+)
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.features import tag_of
+from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.rules.geometry import array_size_sectors, needs_sync
+from mdcluster.md import plan as md
+from mdcluster.metadata.superblock import SECTOR
+from mdcluster.status.differences import DisplayNames, differences
+
+NO_SLOT = 0
+
+
+def describe_plan(changes: Sequence[Change], plan: DryRunPlan, names: DisplayNames) -> DryRunData:
+    """Describe the effects of the changes, from the `plan` that the writer's dry run returned."""
+    told = []
+    for change, planned_change in zip(changes, plan.changes, strict=True):
+        known = {new.device: new.path for new in _new_members(change)}
+        here = replace(names, paths={**known, **names.paths})
+        told.append(_change(change, planned_change, here))
+    first, last = plan.changes[0].before, plan.changes[-1].after
+    lost = (names.array(one.array) for one in changes if isinstance(one, ForgetArray))
+    risks = tuple(f"the cluster forgets the array {name}" for name in lost)
+    if risks or not isinstance(last, ArrayState):
+        return DryRunData(names.writer, tuple(told), plan.waits, risks=risks)
+    before = first if isinstance(first, ArrayState) else None
+    sync = _sync(last) if before is None or _sync(before) != _sync(last) else ""
+    return DryRunData(
+        names.writer, tuple(told), plan.waits, sync, tuple(_shrink_risk(before, last))
+    )
+
+
+def _sync(state: ArrayState) -> str:
+    size = f"{state.size_sectors * SECTOR / (1 << 20):.0f} MiB"
+    if state.size_sectors * SECTOR >= 10 << 30:
+        size = f"{state.size_sectors * SECTOR / (1 << 30):.0f} GiB"
+    waiting = [m for m in state.members if m.state is MemberState.RECOVERING]
+    if state.degraded:
+        waiting += [m for m in state.members if m.state is MemberState.SPARE]
+    if waiting:
+        return (
+            "recover what it has missed"
+            if all(m.bitmap_covered for m in waiting)
+            else f"recover {size}"
+        )
+    return f"resync {size}" if state.resync_sectors == 0 else ""
+
+
+def _shrink_risk(before: ArrayState | None, after: ArrayState) -> Iterator[str]:
+    if before is not None and after.size_sectors < before.size_sectors:
+        end = f"{array_size_sectors(after) * SECTOR // 1024}K"
+        yield f"data beyond the first {end} of the array becomes inaccessible"
+
+
+def empty_plan(names: DisplayNames) -> DryRunData:
+    """Describe a request that needs no change."""
+    return DryRunData(names.writer, ())
+
+
+def fence_ack_plan(node: str, names: DisplayNames) -> DryRunData:
+    """Describe `--fence-ack`, which commits nothing itself but ends all waits for the fencing."""
+    goes_on = f"{node} is dropped from every array, and operations waiting for its fencing continue"
+    risk = "data may be corrupted if the node can still write"
+    return DryRunData(
+        names.writer,
+        (
+            ChangePlan(
+                "FenceAck",
+                nodes=(NodePlan(names.writer, (f"declares {node} fenced, without checking",)),),
+                afterwards=(goes_on, risk),
+            ),
+        ),
+        risks=(risk,),
+    )
+
+
+def reload_plan(names: DisplayNames) -> DryRunData:
+    """Describe `--reload`. The dry run does not read or validate the configuration files."""
+    follow = (
+        f"once a majority of voters have loaded the same clusterips, {names.writer} applies it: "
+        "one voter"
+    )
+    return DryRunData(
+        names.writer,
+        (ChangePlan("Reload", afterwards=(f"{follow} at a time is added or removed",)),),
+    )
+
+
+def _new_members(change: Change) -> Sequence[NewMember]:
+    if isinstance(change, CreateArray | AdoptArray | RestoreSuperblocks):
+        return change.members
+    if isinstance(change, AddMember):
+        return (change.member,)
+    return ()
+
+
+def _change(change: Change, planned_change: PlannedChange, names: DisplayNames) -> ChangePlan:
+    kind = tag_of(type(change))
+    if isinstance(change, TransferWriter):
+        return _transfer_plan(kind, change, names)
+    before, after = planned_change.before, planned_change.after
+    first = tuple(_prepare_steps(change, planned_change, names))
+    entry = tuple(differences(before, after, names))
+    if not entry:
+        return ChangePlan(kind, first)
+    return ChangePlan(
+        kind,
+        first,
+        entry,
+        f"{names.quorum} have stored the change",
+        tuple(_apply_steps(planned_change, names)),
+        _completion_condition(change, planned_change, names),
+        tuple(_later_effects(change, planned_change, names)),
+    )
+
+
+def _transfer_plan(kind: str, change: TransferWriter, names: DisplayNames) -> ChangePlan:
+    target = names.nodes.get(change.target, change.target)
+    if target == names.writer:
+        return ChangePlan(kind)
+    lets_go = "finishes the current resync window, closes its write gate and transfers the role"
+    return ChangePlan(
+        kind,
+        (NodePlan(names.writer, (lets_go,)), NodePlan(target, ("starts an election",))),
+        (f"writer: {names.writer} -> {target}",),
+        f"{names.quorum} vote for {target}",
+        (
+            NodePlan(
+                target, ("commits the current state in its own term, then opens its write gate",)
+            ),
+        ),
+        f"done once {target} is writer; a running sync resumes at its checkpoint",
+    )
+
+
+def _prepare_steps(
+    change: Change, planned_change: PlannedChange, names: DisplayNames
+) -> Iterator[NodePlan]:
+    """Yield each node's steps in the round that precedes the commit, if the change needs one."""
+    devices = [names.device(new.device) for new in _new_members(change)]
+    if isinstance(change, ReAddMember | EraseDevice):
+        devices = [names.device(change.device)]
+    told = ", ".join(devices)
+    if planned_change.round_kind == RoundKind.CLAIM:
+        yield NodePlan(names.writer, (f"writes an identification mark (nonce) to {told}",))
+        steps: tuple[str, ...] = (f"must find {told} and read the nonce back",)
+    elif planned_change.round_kind == RoundKind.STOP:
+        steps = ("stops the array, or refuses if it is in use there",)
+    elif planned_change.round_kind == RoundKind.READONLY:
+        steps = ("stops accepting writes, or refuses if the array is in use there",)
+    elif planned_change.round_kind == RoundKind.SPLIT:
+        steps = ("must answer, with no write stuck on a member",)
+    elif planned_change.round_kind == RoundKind.ERASE:
+        steps = (f"erases the superblock and cluster metadata on {told}",)
+    elif planned_change.round_kind == RoundKind.OPEN and isinstance(change, ForgetArray):
+        steps = ("must find none of the array's members",)
+    elif planned_change.round_kind == RoundKind.OPEN:
+        steps = ("can access every required member (checked just now)",)
+    else:
+        return
+    for incarnation in sorted(planned_change.participants, key=names.node):
+        yield NodePlan(names.node(incarnation), steps)
+
+
+def _apply_steps(change: PlannedChange, names: DisplayNames) -> Iterator[NodePlan]:
+    """Yield the writer's superblock writes, then the md steps of each node that runs the array."""
+    before, after = change.before, change.after
+    if isinstance(after, ClusterState):
+        return
+    assert before is None or isinstance(before, ArrayState)
+    plain = "plain superblocks" if after.released else "superblocks"
+    count = len(after.writable)
+    yield NodePlan(
+        names.writer,
+        (f"writes the commit record, then {plain}, on {count} member(s)",),
+    )
+    for incarnation in sorted(change.must_apply, key=names.node):
+        steps = tuple(_md_steps(before, after, incarnation, names))
+        yield NodePlan(names.node(incarnation), steps or ("md: nothing to do",))
+
+
+def _md_steps(
+    before: ArrayState | None, after: ArrayState, incarnation: Incarnation, names: DisplayNames
+) -> Iterator[str]:
+    status = md.expected_status(before, incarnation) if before is not None else None
+    paths = {m.device: names.paths.get(m.device, m.device) for m in after.members}
+    for step in md.plan(status, after, incarnation, paths, slot_offset_sectors=NO_SLOT):
+        yield f"md: {_step(step, names)}"
+
+
+def _step(step: md.Step, names: DisplayNames) -> str:
+    match step:
+        case md.Start(state, paths):
+            slot = "with its own bitmap slot; writes wait until all nodes have applied the change"
+            return f"assemble and run {state.name} from {len(paths)} member(s), {slot}"
+        case md.Stop():
+            return "stop (done while preparing)"
+        case md.Fail(_, device, split):
+            if split:
+                return f"suspend writes, stop using {names.device(device)}"
+            return f"set {names.device(device)} faulty, keep its failed writes blocked"
+        case md.Remove(_, device):
+            return f"remove {names.device(device)}"
+        case md.Add(_, member):
+            what = "as a spare" if member.role < 0 else f"for recovery, role {member.role}"
+            return f"add {names.device(member.device)} {what}"
+        case md.MarkInSync(_, devices):
+            return f"mark {', '.join(map(names.device, devices))} in sync"
+        case md.SetRaidDisksStep(_, raid_disks):
+            return f"{raid_disks} raid devices"
+        case md.SetBitmapStep(_, slot_offset_sectors):
+            return "remove the bitmap" if slot_offset_sectors < 0 else "add a bitmap"
+        case md.SetUnreadableStep(_, unreadable):
+            return f"fail reads of {len(unreadable)} unreadable range(s)"
+        case md.SetReadOnlyStep(_, on):
+            return "set read-only (done while preparing)" if on else "writable"
+        case md.ResizeStep(_, size_sectors, visible_sectors):
+            shown = (
+                "all" if visible_sectors == size_sectors else f"{visible_sectors * SECTOR // 1024}K"
+            )
+            return f"use {size_sectors * SECTOR // 1024}K of each member, expose {shown} of it"
+
+
+def _completion_condition(
+    change: Change, planned_change: PlannedChange, names: DisplayNames
+) -> str:
+    must = ", ".join(sorted(map(names.node, planned_change.must_apply)))
+    if isinstance(change, ReleaseArray):
+        return "done once every member has a plain md superblock and the array has left the cluster"
+    if not must:
+        return "done once it is committed"
+    return f"done, and blocked writes resume, once {must} have applied it or are fenced"
+
+
+def _later_effects(
+    change: Change, planned_change: PlannedChange, names: DisplayNames
+) -> Iterator[str]:
+    after = planned_change.after
+    if not isinstance(after, ArrayState):
+        return
+    if isinstance(change, SetSize) and isinstance(planned_change.before, ArrayState):
+        yield from _resize_effects(planned_change.before, after)
+    kind = after.sync.kind if after.sync and not after.sync.background else needs_sync(after)
+    if kind is not None and after.running and after.sync_blocked:
+        yield f"{kind.value} waits until the array is neither paused nor read-only"
+    elif kind is not None and after.running and after.exclusive:
+        yield f"{kind.value} by {' or '.join(map(names.node, after.running))}, as the writer"
+    elif kind is not None and after.running:
+        yield f"{kind.value} by {names.writer}; other nodes suspend writes to one window at a time"
+    elif kind is not None and after.exclusive and not (after.sync_blocked or after.kept_stopped):
+        yield f"{kind.value} by the node that activates it, or else by {names.writer}"
+
+
+def _resize_effects(before: ArrayState, after: ArrayState) -> Iterator[str]:
+    yield from _shrink_risk(before, after)
+    if after.old_size_sectors is not None:
+        what = "shown to applications" if after.size_sectors > before.size_sectors else "used by md"
+        yield f"the new size is {what} after a second commit"

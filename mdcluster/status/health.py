@@ -1,0 +1,307 @@
+"""Assessment of array and cluster health, on which every health report is based. It does no I/O."""
+
+from collections import defaultdict
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from mdcluster.control.arrays import ArrayDetail, ArrayStateName, Health, MdstatArray, WaitInfo
+from mdcluster.control.status import ClusterStatus, NodeRole
+from mdcluster.core.model.array import ArrayState, MemberState
+from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments
+from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules.hints import add_mirror, restore_mirror
+from mdcluster.core.rules.site_placement import indispensable_sites
+from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_in
+from mdcluster.core.rules.sync.unowned import is_unowned
+from mdcluster.core.view import NodeView
+from mdcluster.core.why import fencing_hint
+from mdcluster.status.views import names_of
+from mdcluster.status.wait_ages import with_cures
+
+PROBLEMS_MAX: Final = 64
+"""The most problems in one reply. The worst problems are kept."""
+SHARED_AFTER_MS: Final = 500
+"""Shorter waits are part of normal operation, and are not sent to other nodes."""
+SLOW_MS: Final = 5000
+MIGRATION_MS: Final = 900_000
+"""A migration that takes this long has probably left a second owner behind by mistake."""
+
+_NODE_WIDE: Final = frozenset({WaitCause.WRITER, WaitCause.LEASE, WaitCause.HUNG})
+"""The causes that affect every array on the reporting node."""
+_BLOCKING: Final = _NODE_WIDE | {
+    *(WaitCause.PATH, WaitCause.SUSPENDED, WaitCause.WRITES_BLOCKED, WaitCause.CATCHING_UP),
+    *(WaitCause.LEAVING, WaitCause.LEFT, WaitCause.UNKNOWN, WaitCause.REQUESTS),
+}
+"""The causes that make I/O wait or fail on the reporting node."""
+_DEGRADING: Final = frozenset(
+    {
+        WaitCause.FENCING,
+        WaitCause.MEMBER,
+        WaitCause.UNGATED,
+        WaitCause.FORK,
+        WaitCause.NOT_RUNNING,
+        WaitCause.RETRY,
+    }
+    | {WaitCause.STATE_DIRECTORY, WaitCause.VOTE, WaitCause.IO_ERROR}
+)
+_DEGRADING_IF_SLOW: Final = frozenset(
+    {
+        WaitCause.ANSWER,
+        WaitCause.APPLY,
+        WaitCause.QUORUM,
+        WaitCause.SUPERBLOCKS,
+        WaitCause.SUSPENDING,
+        WaitCause.RELEASE,
+    }
+)
+_ORDER: Final = (Health.BLOCKED, Health.DEGRADED, Health.HEALTHY)
+
+_Finding = tuple[Health, WaitInfo]
+
+
+class HealthReport(NamedTuple):
+    """A health rating and its reasons. `serving` names the responsive nodes that run the array."""
+
+    health: Health
+    problems: tuple[WaitInfo, ...] = ()
+    serving: tuple[str, ...] = ()
+
+
+def _is_problem(wait: WaitInfo) -> bool:
+    slow = wait.cause in _DEGRADING_IF_SLOW and wait.since_ms >= SLOW_MS
+    slow = slow or (wait.cause == WaitCause.TWO_OWNERS and wait.since_ms >= MIGRATION_MS)
+    return slow or wait.cause in _BLOCKING or wait.cause in _DEGRADING
+
+
+def waits_for_peers(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
+    """Return the waits that other nodes need for their own health assessment."""
+    lasting = (w for w in waits if w.since_ms >= SHARED_AFTER_MS and w.cause != WaitCause.WRITER)
+    return tuple(w for w in lasting if _is_problem(w) or w.cause == WaitCause.SLOW)
+
+
+class Assessment:
+    """A health assessment from this node's waits (`local`) and its peers' (`shared`, by name).
+
+    `absent` has the disks that this node no longer finds, so that no cure relies on them.
+    """
+
+    def __init__(
+        self,
+        view: NodeView,
+        local: Iterable[WaitInfo],
+        shared: Mapping[str, Iterable[WaitInfo]],
+        absent: Container[DeviceId] = (),
+    ) -> None:
+        self._absent = absent
+        self._view = view
+        self._names = names_of(view)
+        self._node_wide: list[WaitInfo] = []
+        self._by_subject: defaultdict[str, list[_Finding]] = defaultdict(list)
+        local = tuple(local)
+        self._slow = [wait for wait in local if wait.cause == WaitCause.SLOW]
+        for wait in filter(_is_problem, local):
+            is_mine = wait.cause != WaitCause.LEASE or wait.subject == view.name
+            if wait.cause in _NODE_WIDE and is_mine:
+                self._node_wide.append(wait)
+            else:
+                blocks = wait.cause in _BLOCKING and (is_mine or view.role == "spectator")
+                self._add(Health.BLOCKED if blocks else Health.DEGRADED, wait)
+        for name, waits in sorted(shared.items()):
+            for wait in waits:
+                if wait.cause == WaitCause.SLOW:
+                    self._slow.append(wait)
+                    continue
+                subject = name if wait.cause == WaitCause.HUNG else wait.subject
+                told = wait._replace(subject=subject, reason=f"{wait.reason} (reported by {name})")
+                self._add(Health.DEGRADED, told)
+
+    def _add(self, health: Health, wait: WaitInfo) -> None:
+        known = self._by_subject[wait.subject]
+        if all(other.key != wait.key for _, other in known):
+            known.append((health, wait))
+
+    def of_array(self, state: ArrayState) -> HealthReport:
+        serving = self._serving(state)
+        return _rate_findings(self._findings(state, serving), serving)
+
+    def _serving(self, state: ArrayState) -> tuple[str, ...]:
+        live = (
+            incarnation for incarnation in state.running if incarnation not in self._view.silent
+        )
+        return tuple(sorted(self._name(incarnation.node) for incarnation in live))
+
+    def with_slow_members(
+        self, waits: Iterable[WaitInfo], states: Iterable[ArrayState]
+    ) -> tuple[WaitInfo, ...]:
+        """Return the waits, with all nodes' reports of a slow member merged into one entry."""
+        found = [wait for wait in waits if wait.cause != WaitCause.SLOW]
+        for state in states if self._slow else ():
+            for member in state.in_sync:
+                if reports := [wait for wait in self._slow if member.device in wait.by]:
+                    found.append(_slow_member(reports, self._serving(state)))
+        return tuple(found)
+
+    def of_arrays(self, states: Iterable[ArrayState]) -> dict[ArrayId, HealthReport]:
+        return {state.uuid: self.of_array(state) for state in states}
+
+    def of_cluster(self, status: ClusterStatus, states: Sequence[ArrayState]) -> HealthReport:
+        found = [(Health.BLOCKED, wait) for wait in self._node_wide]
+        found += [(Health.DEGRADED, wait) for wait in (*_peer_problems(status), *status.problems)]
+        for state in states:
+            report = self.of_array(state)
+            found += [(report.health, wait) for wait in report.problems]
+        for health, wait in (one for known in self._by_subject.values() for one in known):
+            found.append((Health.BLOCKED if wait.cause == WaitCause.FORK else health, wait))
+        return _rate_findings(found)
+
+    def _name(self, node: NodeId) -> str:
+        return self._names.get(node, node)
+
+    def _findings(self, state: ArrayState, serving: tuple[str, ...]) -> list[_Finding]:
+        view, found = self._view, self._findings_about(state.name)
+        is_voter = view.cluster.voter(view.me.node) is not None
+        wanted_here = state.is_started_on(view.me.node) if is_voter else state.active
+        if state.active or state.sync_only:
+            health = Health.BLOCKED if wanted_here or state.sync_only else Health.DEGRADED
+            found += [(health, wait) for wait in self._node_wide]
+        # A problem of a serving node, such as a lost lease, degrades the array.
+        for name in serving:
+            waits = (wait for _, wait in self._by_subject.get(name, ()))
+            found += [(Health.DEGRADED, wait) for wait in waits if wait.cause in _NODE_WIDE]
+        silences = (
+            wait for _, wait in found if wait.cause in (WaitCause.FENCING, WaitCause.ANSWER)
+        )
+        explained = {name for wait in silences for name in wait.by}
+        for name in sorted({self._name(x.node) for x in view.silent.intersection(state.running)}):
+            if name not in explained:
+                text, ends = f"{name} ran it and does not answer", fencing_hint(name)
+                found.append(
+                    (
+                        Health.DEGRADED,
+                        WaitInfo(state.name, text, 0, WaitCause.ANSWER, (name,), ends),
+                    )
+                )
+        absent_here = is_voter and wanted_here and view.me not in state.running
+        if state.active and (absent_here or not serving):
+            found.append((Health.BLOCKED, _not_served(state, view.name if serving else "")))
+        if weakness := _single_point_of_failure(state, view.cluster.level, self._absent):
+            found.append((Health.DEGRADED, weakness))
+        if unreadable := unreadable_in(state):
+            text = f"no member can supply these sectors, so reads fail: {format_ranges(unreadable)}"
+            ends = "you overwrite them: restore the files that use them from a backup"
+            found.append(
+                (Health.DEGRADED, WaitInfo(state.name, text, 0, WaitCause.UNREADABLE, (), ends))
+            )
+        return found
+
+    def _findings_about(self, array: str) -> list[_Finding]:
+        """Return the findings about an array, excluding those about a node of the same name."""
+        of_nodes = (WaitCause.STATE_DIRECTORY, WaitCause.VOTE)
+        return [one for one in self._by_subject.get(array, ()) if one[1].cause not in of_nodes]
+
+
+def _rate_findings(findings: Iterable[_Finding], serving: tuple[str, ...] = ()) -> HealthReport:
+    """Rate the findings, worst first. Failing requests are listed after their possible causes."""
+    ranked = sorted(findings, key=lambda x: (_ORDER.index(x[0]), x[1].cause == WaitCause.REQUESTS))
+    problems = tuple(dict.fromkeys(with_cures(wait) for _, wait in ranked))[:PROBLEMS_MAX]
+    return HealthReport(ranked[0][0] if ranked else Health.HEALTHY, problems, serving)
+
+
+def _not_served(state: ArrayState, node: str) -> WaitInfo:
+    text = (
+        f"is started, but {node} does not serve it" if node else "is started, but no node serves it"
+    )
+    ends = "the array's other problems are fixed; it then starts automatically"
+    return WaitInfo(state.name, text, 0, WaitCause.NOT_RUNNING, (node,) if node else (), ends)
+
+
+def _single_point_of_failure(
+    state: ArrayState, level: int, absent: Container[DeviceId]
+) -> WaitInfo | None:
+    """Return why the array lacks redundancy, or None if it survives losing any member or site."""
+    name, by = state.name, tuple[str, ...]()
+    if state.degraded:
+        text = f"is degraded: {len(state.in_sync)} of {state.raid_disks} members are in sync"
+        ends = _degraded_advice(state, level, absent)
+    elif state.raid_disks == 1:
+        text = "has no mirror"
+        ends = Hint("you run ", add_mirror(state))
+    elif state.suspect_ranges:
+        text = f"a member may lack these sectors: {format_ranges(state.suspect_ranges)}"
+        ends = Hint("their repair has finished", _sync_prerequisite(state, level))
+    elif sites := indispensable_sites(state):
+        by = tuple(m.device for m in state.in_sync if m.site == sites[0])
+        text = f"site {sites[0]} has every copy of some data, which would be lost with it"
+        cure = mdcadm(name, "--add", DEVICE, "--replace", by[-1], "--with", DEVICE)
+        ends = Hint("you move a copy to a disk at another site: ", cure)
+    else:
+        return None
+    return WaitInfo(name, text, 0, WaitCause.DEGRADED, by, ends)
+
+
+def _degraded_advice(state: ArrayState, level: int, absent: Container[DeviceId]) -> str:
+    states = {member.state for member in state.members}
+    if state.snapshot is not None and state.degraded == 1:
+        return Hint("you run ", mdcadm("--rejoin", state.snapshot.name))
+    if MemberState.RECOVERING in states or (state.sync_blocked and MemberState.SPARE in states):
+        return Hint("the recovery has finished", _sync_prerequisite(state, level))
+    return Hint("you ", restore_mirror(state, absent))
+
+
+def _sync_prerequisite(state: ArrayState, level: int) -> str:
+    if state.sync_blocked:
+        arguments = "--resume" if state.paused_since_s else "--readwrite", state.name
+    elif not (state.active or is_unowned(state, level)):
+        arguments = start_arguments(state.name, exclusive=state.exclusive)
+    else:
+        return ""
+    return Hint(", which needs ", mdcadm(*arguments))
+
+
+def _slow_member(reports: Sequence[WaitInfo], serving: Sequence[str]) -> WaitInfo:
+    """Merge the reports. If only some nodes see the delay, blame their paths and not the disk."""
+    nodes = sorted({wait.by[0] for wait in reports})
+    where, ends = ", ".join(nodes), "the disk or the path to it is faster"
+    if unaffected := [node for node in serving if node not in nodes]:
+        text = f"not on {', '.join(unaffected)}, so the path is slow"
+        ends = f"the path from {where} is faster; check its cables, ports and multipath -ll"
+    elif len(nodes) > 1:
+        text = "every node sees that, so the disk or its storage box is slow"
+        ends = "the disk is faster; check the storage box, or replace the disk"
+    else:
+        text = "no other node runs the array"
+    by = (*nodes, reports[0].by[-1])
+    return reports[0]._replace(reason=f"{reports[0].reason}; {text}", by=by, ends=ends)
+
+
+def _peer_problems(status: ClusterStatus) -> Iterator[WaitInfo]:
+    for node in (one for one in status.nodes if one.role is not NodeRole.SPECTATOR):
+        if not node.alive or node.suspect:
+            ends = "its daemon runs and can be reached"
+            yield WaitInfo(node.name, "does not answer", 0, WaitCause.ANSWER, (node.name,), ends)
+        elif not all(link.up for link in node.links):
+            ends = "that network is repaired; mdcadm --cluster names the link"
+            yield WaitInfo(node.name, "a link to it is down", 0, WaitCause.LINK, (node.name,), ends)
+    if status.witness and status.witness.warning:
+        yield WaitInfo("witness", status.witness.warning, 0, WaitCause.WITNESS, (), "that is fixed")
+
+
+def state_with_health(word: ArrayStateName, report: HealthReport) -> ArrayStateName:
+    """Return "active" instead of "clean" if the array has any problem besides being degraded."""
+    troubled = any(wait.cause != WaitCause.DEGRADED for wait in report.problems)
+    return ArrayStateName.ACTIVE if troubled and word is ArrayStateName.CLEAN else word
+
+
+def detail_with_health(detail: ArrayDetail, report: HealthReport) -> ArrayDetail:
+    return detail._replace(state=state_with_health(detail.state, report), **report._asdict())
+
+
+def mdstat_with_health(array: MdstatArray, report: HealthReport | None) -> MdstatArray:
+    """Add the health to a row. An unchanged row is returned itself, so its text stays cached."""
+    report = report or HealthReport(Health.HEALTHY)
+    causes = tuple(dict.fromkeys(str(wait.cause) for wait in report.problems))
+    if (array.health, array.causes) == (report.health, causes):
+        return array
+    word = state_with_health(array.state, report)
+    return array._replace(state=word, health=report.health, causes=causes)

@@ -1,0 +1,178 @@
+"""Health findings from this node's recent measurements of each array. This module does no I/O.
+
+The rules look only at symptoms: a request has failed or stalled, or a member could not be read.
+"""
+
+from collections.abc import Container, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cures import Hint, mdcadm, start_arguments, stop_arguments
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules.geometry import survives_without
+from mdcluster.md.activity import ActivitySample, RequestCounts
+from mdcluster.md.io_counters import IoCounters
+from mdcluster.status.slow_members import MemberLatencies
+
+FAILED_READS_MAX: Final = 1
+"""This many consecutive failed reads are tolerated, since a read may race with a member change."""
+STALL_MS: Final = 5000
+RECOVERED_FAILURE_EXPIRY_MS: Final = 3000
+"""A failed request is reported for this long if other requests have succeeded since."""
+FAILURE_EXPIRY_MS: Final = 10_000
+"""A failed request is reported for this long if no request has succeeded since."""
+
+
+class HeaderRead(NamedTuple):
+    """The result of one read of a member's header. `problem` is '' if the read was good."""
+
+    problem: str
+    took_ms: float = 0
+
+
+@dataclass(slots=True)
+class _RequestHealth:
+    last: RequestCounts = field(default_factory=RequestCounts)
+    # When reads, and other requests, last made progress. None means that none are in flight.
+    progressed_ms: list[int | None] = field(default_factory=lambda: [None, None])
+    failed_ms: int | None = None
+    has_succeeded: bool = False  # whether a request has succeeded since `failed_ms`
+    problem: str = ""
+
+    def sample(self, activity: ActivitySample, now_ms: int) -> None:
+        counts, last = activity.requests, self.last
+        self.last = counts
+        for kind, waiting in enumerate(counts.in_flight):
+            moved = (
+                counts.completed[kind] != last.completed[kind] or self.progressed_ms[kind] is None
+            )
+            self.progressed_ms[kind] = (
+                (now_ms if moved else self.progressed_ms[kind]) if waiting else None
+            )
+        if counts.failed > last.failed:
+            self.failed_ms, self.has_succeeded = now_ms, False
+        elif counts.completed != last.completed:
+            self.has_succeeded = True
+        counts_for_ms = RECOVERED_FAILURE_EXPIRY_MS if self.has_succeeded else FAILURE_EXPIRY_MS
+        if self.failed_ms is not None and now_ms - self.failed_ms >= counts_for_ms:
+            self.failed_ms = None
+        stalled = any(at is not None and now_ms - at >= STALL_MS for at in self.progressed_ms)
+        if activity.refusal_reason or self.failed_ms is not None:
+            self.problem = f"fail ({activity.refusal_reason or counts.error})"
+        else:
+            self.problem = "do not finish" * stalled
+
+
+class ArrayMeasurements:
+    """This node's recent measurements of one array."""
+
+    def __init__(self) -> None:
+        self._failed_reads: dict[DeviceId, tuple[int, str]] = {}
+        self._requests = _RequestHealth()
+        self._counters: Mapping[DeviceId, IoCounters] = {}
+        self._latencies = MemberLatencies()
+        self._runs_here = False
+
+    def sample(
+        self,
+        state: ArrayState,
+        probes: Mapping[DeviceId, HeaderRead],
+        activity: ActivitySample | None,
+        now_ms: int,
+    ) -> None:
+        """Record the completed `probes`. `activity` is None unless this node runs the array."""
+        for device, read in probes.items():
+            count, _ = self._failed_reads.pop(device, (0, ""))
+            if read.problem:
+                self._failed_reads[device] = count + 1, read.problem
+        with_role = {member.device for member in state.writable if member.role >= 0}
+        self._failed_reads = {x: miss for x, miss in self._failed_reads.items() if x in with_role}
+        self._runs_here = activity is not None
+        if activity is None:
+            self._requests, self._latencies = _RequestHealth(), MemberLatencies()
+            return
+        self._requests.sample(activity, now_ms)
+        self._sample_latencies(state, probes, activity.members)
+
+    def _sample_latencies(
+        self,
+        state: ArrayState,
+        probes: Mapping[DeviceId, HeaderRead],
+        counters: Mapping[DeviceId, IoCounters],
+    ) -> None:
+        """Record each member's mean latency. Probes count as requests, so idle nodes have data."""
+        before, self._counters, latencies_ms = self._counters, counters, {}
+        for device in (m.device for m in state.in_sync if m.device in counters):
+            now, old = counters[device], before.get(device, counters[device])
+            requests, time_ms = now.requests - old.requests, now.time_ms - old.time_ms
+            if requests < 0 or time_ms < 0:  # Attaching the member again has reset its counters.
+                requests, time_ms = 0, 0
+            if (read := probes.get(device)) and not read.problem:
+                requests, time_ms = requests + 1, time_ms + read.took_ms
+            if requests:
+                latencies_ms[device] = time_ms / requests
+        if all(member.device in latencies_ms for member in state.in_sync):
+            exempt = {m.device for m in state.in_sync if m.write_mostly or state.sync}
+            self._latencies.sample(latencies_ms, exempt)
+
+    @property
+    def has_errors(self) -> bool:
+        return bool(self._failed_reads or self._requests.problem)
+
+    @property
+    def has_waits(self) -> bool:
+        return self.has_errors or bool(self._latencies.slow())
+
+    @property
+    def has_unreadable_members(self) -> bool:
+        return any(count > FAILED_READS_MAX for count, _ in self._failed_reads.values())
+
+    def waits(
+        self, state: ArrayState, node: str, reappeared: Container[DeviceId]
+    ) -> Iterator[WaitInfo]:
+        """Yield the problems. `reappeared` has the members that have reappeared as new block devices."""
+        unread = {
+            x: why for x, (count, why) in self._failed_reads.items() if count > FAILED_READS_MAX
+        }
+        for device in (m.device for m in state.writable if m.device in unread):
+            text = f"{node} cannot read {device}: {unread[device]}"
+            is_needed = not survives_without(state, *unread)
+            if is_needed and self._runs_here:
+                ends = _last_copy_advice(state, is_back=device in reappeared)
+                yield WaitInfo(state.name, text, 0, WaitCause.PATH, (device,), ends)
+            else:
+                ends = f"{node} can read the disk again"
+                if not is_needed:
+                    cure = mdcadm(state.name, "--fail", device)
+                    ends = Hint(ends, "; if the disk itself is lost, run ", cure)
+                yield WaitInfo(state.name, text, 0, WaitCause.MEMBER, (node, device), ends)
+        if problem := self._requests.problem:
+            text = f"requests of applications on {node} {problem}"
+            ends = "requests succeed again; if no other problem explains it, see the kernel log"
+            yield WaitInfo(state.name, text, 0, WaitCause.REQUESTS, (node,), ends)
+        for device, figures in self._latencies.slow().items():
+            text = f"{device} is slow on {node}: {figures}"
+            yield WaitInfo(state.name, text, 0, WaitCause.SLOW, (node, device))
+
+
+def merge_measured_waits(
+    waits: Sequence[WaitInfo], measured: Sequence[WaitInfo]
+) -> tuple[WaitInfo, ...]:
+    """Merge the core's `waits` with the measured problems, `measured`. The core's entry for a cause
+    wins, except for path failures: only the measurements show that a last copy has returned."""
+    paths = {wait.key for wait in measured if wait.cause == WaitCause.PATH}
+    kept = [wait for wait in waits if wait.key not in paths]
+    told = {wait.key for wait in kept}
+    return (*kept, *(wait for wait in measured if wait.key not in told))
+
+
+def _last_copy_advice(state: ArrayState, *, is_back: bool) -> str:
+    if not is_back:
+        return "the disk is back: it has the last copy of some data"
+    cure = mdcadm(*stop_arguments(state.name)).then(
+        *start_arguments(state.name, exclusive=state.exclusive)
+    )
+    return Hint("you close the array and run ", cure, ": the disk is back as a new device")

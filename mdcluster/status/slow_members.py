@@ -1,0 +1,66 @@
+"""Detection of a slow member on one node, compared with its own history and with its mirrors.
+
+A member at a far site is slower than its mirror all the time, and load slows all members down.
+So only the growth of a member's latency counts, relative to the growth of its mirrors'.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from mdcluster.core.model.ids import DeviceId
+
+SLOW_MIN_MS: Final = 20.0
+SLOWDOWN_FACTOR: Final = 4.0
+USUAL_MIN_MS: Final = 1.0
+"""The floor for a member's usual latency. Lower values are mostly noise from the host."""
+CONFIRM_SAMPLES: Final = 5
+HISTORY_SAMPLES: Final = 600
+
+
+@dataclass(slots=True)
+class _LatencyHistory:
+    usual_ms: float = 0
+    samples: int = 0
+    recent_ms: float = 0
+    score: int = 0  # +1 per suspicious sample, -1 per normal sample; 0 to `CONFIRM_SAMPLES`
+    is_slow: bool = False
+
+    @property
+    def growth(self) -> float:
+        return self.recent_ms / max(self.usual_ms, USUAL_MIN_MS) if self.samples else 1
+
+    def note(self, *, suspicious: bool) -> None:
+        self.score = min(self.score + 1, CONFIRM_SAMPLES) if suspicious else max(self.score - 1, 0)
+        self.is_slow = self.score == CONFIRM_SAMPLES or (self.is_slow and self.score > 0)
+        if not suspicious:
+            self.samples = min(self.samples + 1, HISTORY_SAMPLES)
+            self.usual_ms += (self.recent_ms - self.usual_ms) / self.samples
+
+
+class MemberLatencies:
+    """The latency history of one array's members."""
+
+    def __init__(self) -> None:
+        self._members: dict[DeviceId, _LatencyHistory] = {}
+
+    def sample(self, latencies_ms: Mapping[DeviceId, float], exempt: Collection[DeviceId]) -> None:
+        """Record a sample. `exempt` members serve for comparison, but are never judged slow."""
+        self._members = {x: self._members.get(x) or _LatencyHistory() for x in latencies_ms}
+        for device, history in self._members.items():
+            history.recent_ms = latencies_ms[device]
+        growths = {device: history.growth for device, history in self._members.items()}
+        least = max(min(growths.values(), default=1), 1)
+        for device, history in self._members.items():
+            stands_out = (
+                history.recent_ms >= SLOW_MIN_MS and growths[device] >= SLOWDOWN_FACTOR * least
+            )
+            history.note(suspicious=stands_out and device not in exempt)
+
+    def slow(self) -> dict[DeviceId, str]:
+        """Return the slow members, each with a description of its current and usual latency."""
+        return {
+            device: f"a request takes {one.recent_ms:.0f} ms instead of {one.usual_ms:.1f} ms"
+            for device, one in self._members.items()
+            if one.is_slow
+        }

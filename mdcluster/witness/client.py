@@ -1,0 +1,157 @@
+"""The interface of witness back ends, and the blocking client that uses them.
+
+Each node writes only its own register. An access writes that register durably and then reads all
+registers, as in Disk Paxos. So of two completed accesses, at least one sees the other's write,
+which lets the core count the witness as a voter (docs/adr/0017-witness.md). A witness that loses
+writes would break this rule, so the client then gives it a new ID, which has no vote.
+"""
+
+import hashlib
+import zlib
+from dataclasses import dataclass, replace
+from typing import Protocol
+
+from mdcluster.core.effects import AccessWitness
+from mdcluster.core.events import WitnessAccessed
+from mdcluster.core.model.ids import U32, NodeId
+from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
+from mdcluster.errors import MdclusterError
+from mdcluster.wire.codec import Codec
+
+
+class WitnessError(MdclusterError):
+    """The witness cannot be used now. A write that raises this error may still have been stored."""
+
+
+@dataclass(frozen=True, slots=True)
+class Register:
+    """One node's record, as stored on the witness.
+
+    `serial` counts the node's writes, and `snapshot_count` counts its snapshots. `snapshot_term` is 0 if
+    the node has stored no snapshot.
+    """
+
+    cluster: str
+    serial: int
+    record: WitnessRecord
+    snapshot_term: U32 = 0
+    snapshot_count: int = 0
+    snapshot_bytes: int = 0
+    snapshot_digest: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class WitnessContents:
+    id: NodeId
+    registers: dict[NodeId, Register]
+
+
+CODEC = Codec([Register, WitnessSnapshot])
+
+
+class Backend(Protocol):
+    """A witness's storage. Calls must not overlap, and raise `MdclusterError` on failure."""
+
+    kind: str
+    location: str
+
+    def read(self) -> WitnessContents:
+        """Return all registers, reflecting every write that completed before this call."""
+
+    def write(self, register: Register, snapshot: bytes | None) -> None:
+        """Durably replace a node's register, and its snapshot if given. Call `read` first."""
+
+    def read_snapshot(self, register: Register) -> bytes:
+        """Return the unverified snapshot bytes of a register that the last `read` returned."""
+
+    def renew(self) -> None:
+        """Give the witness a new ID, under which it has no vote yet."""
+
+    def close(self) -> None:
+        """Close files and connections. The next call opens them again."""
+
+
+def load_snapshot(backend: Backend, register: Register) -> WitnessSnapshot:
+    data = backend.read_snapshot(register)
+    if hashlib.sha256(data).digest() != register.snapshot_digest:
+        raise WitnessError(
+            f"{backend.location}: the commits stored by {register.record.name} are damaged or "
+            "being replaced; the next writer stores them again"
+        )
+    return CODEC.decode_as(WitnessSnapshot, zlib.decompress(data))
+
+
+class WitnessClient:
+    """Performs this node's accesses to a witness, and detects a witness that has lost writes."""
+
+    def __init__(self, backend: Backend, cluster: str) -> None:
+        self.backend = backend
+        self.id: NodeId | None = None
+        self._cluster = cluster
+        self._min_serials: dict[NodeId, int] = {}
+        self._encoded: tuple[WitnessSnapshot, bytes, bytes] | None = None
+
+    def read(self) -> WitnessContents:
+        contents, where = self.backend.read(), self.backend.location
+        for register in contents.registers.values():
+            if register.cluster != self._cluster:
+                raise WitnessError(
+                    f"{where} is the witness of cluster {register.cluster}; give each cluster "
+                    "its own"
+                )
+        if contents.id != self.id:
+            self.id, self._min_serials = contents.id, {}
+        serials = {node: register.serial for node, register in contents.registers.items()}
+        if any(serials.get(node, 0) < least for node, least in self._min_serials.items()):
+            self.backend.renew()
+            raise WitnessError(
+                f"{where} has lost writes (restored from a backup?); it votes again once the "
+                "hosts have a quorum without it"
+            )
+        for node, serial in serials.items():
+            # The newest write may be incomplete and could vanish, so rely only on the one before.
+            self._min_serials[node] = max(serial - 1, self._min_serials.get(node, 0))
+        return contents
+
+    def access(self, effect: AccessWitness) -> WitnessAccessed:
+        registers = self._registers(effect.witness)
+        if effect.record is not None:
+            self._write(registers.get(effect.record.node), effect.record, effect.snapshot)
+            registers = self._registers(effect.witness)
+        newest = max(registers.values(), key=lambda one: one.snapshot_term, default=None)
+        snapshot = None
+        if effect.fetch and newest is not None and newest.snapshot_term:
+            snapshot = load_snapshot(self.backend, newest)
+        records = tuple(register.record for register in registers.values())
+        return WitnessAccessed(effect.witness, "", records, snapshot)
+
+    def _registers(self, expected: NodeId) -> dict[NodeId, Register]:
+        contents = self.read()
+        if contents.id != expected:
+            raise WitnessError(
+                f"{self.backend.location} is witness {contents.id}, and the cluster uses "
+                f"{expected}; it is replaced once the hosts have a quorum without it"
+            )
+        return contents.registers
+
+    def _write(
+        self, old: Register | None, record: WitnessRecord, snapshot: WitnessSnapshot | None
+    ) -> None:
+        old = old or Register(self._cluster, 0, record)
+        record = replace(record, term=max(record.term, old.record.term))
+        new, changed = replace(old, serial=old.serial + 1, record=record), None
+        if snapshot is not None:
+            data, digest = self._encode(snapshot)
+            if digest != old.snapshot_digest:
+                changed, count = data, old.snapshot_count + 1
+                new = Register(
+                    self._cluster, new.serial, record, snapshot.term, count, len(data), digest
+                )
+        self.backend.write(new, changed)
+        self._min_serials[record.node] = new.serial
+
+    def _encode(self, snapshot: WitnessSnapshot) -> tuple[bytes, bytes]:
+        if self._encoded is None or self._encoded[0] != snapshot:
+            data = zlib.compress(CODEC.encode(snapshot), 1)
+            self._encoded = snapshot, data, hashlib.sha256(data).digest()
+        return self._encoded[1:]

@@ -1,0 +1,72 @@
+"""The write gate: the lease check before each superblock, ring, bitmap and resync write.
+
+Guarantee: at most one node's write gate is open. The gate is shut by default. The core opens it
+only on the writer and only until its lease ends, and no other node is elected before then. `check`
+reads the clock right before each write, so the gate shuts in time even if the event loop stalls.
+That clock is CLOCK_BOOTTIME, which keeps running while the machine sleeps. A write that has already
+passed the check can still land late (`core/leader/former_writers.py`).
+
+A node may always write its own bitmap slot and its own ring. Those writes bypass the gate: their
+`DeviceWriter` gets a check that never raises.
+"""
+
+import time
+from collections.abc import Callable
+
+from mdcluster.errors import MdclusterError
+
+
+class WriteGateClosedError(MdclusterError):
+    """A write was refused: this node is not the writer, or its lease has run out."""
+
+
+def boottime_ms() -> int:
+    """Return CLOCK_BOOTTIME in milliseconds. It runs during a suspend, and is never set back."""
+    return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
+
+
+class WriteGate:
+    """The write gate. Only the core's effects open and shut it. Any thread may call `check`."""
+
+    def __init__(self, clock_ms: Callable[[], int] = boottime_ms) -> None:
+        self._clock_ms = clock_ms
+        # Term and deadline are replaced as one tuple, so that other threads never see a mix.
+        self._grant: tuple[int, int] = (0, 0)
+        self._refused = 0
+
+    def open(self, term: int, until_ms: int) -> None:
+        """Open the gate until `until_ms`. Raise GateShutError if a newer term has opened it."""
+        if term < self._grant[0]:
+            raise WriteGateClosedError(
+                f"write gate: cannot open term {term} after term {self._grant[0]}"
+            )
+        self._grant = (term, until_ms)
+
+    def close(self) -> None:
+        self._grant = (self._grant[0], 0)
+
+    def check(self) -> None:
+        """Raise GateShutError unless the gate is open now."""
+        term, until_ms = self._grant
+        now_ms = self._clock_ms()
+        if now_ms < until_ms:
+            return
+        self._refused += 1
+        if until_ms == 0:
+            raise WriteGateClosedError("write refused: this node is not the writer")
+        raise WriteGateClosedError(
+            f"write refused: the lease of term {term} expired {now_ms - until_ms} ms ago"
+        )
+
+    @property
+    def is_open(self) -> bool:
+        return self._clock_ms() < self._grant[1]
+
+    @property
+    def term(self) -> int:
+        return self._grant[0]
+
+    @property
+    def refused_count(self) -> int:
+        """The number of writes that the gate has refused."""
+        return self._refused

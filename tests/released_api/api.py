@@ -1,0 +1,133 @@
+"""Recording of a release's public Python interface, and comparison with the current code.
+
+    python -P tests/released_api/api.py | xz > tests/fixtures/RELEASE/api.txt.xz
+
+RELEASE must be importable. Each name has one line: `module:name`, then the parameters of a function, constructor or method.
+`=` marks a parameter that has a default.
+"""
+
+import ast
+import inspect
+from enum import Enum
+from functools import reduce
+from importlib import import_module
+from inspect import Parameter
+from pathlib import Path
+
+POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+
+
+def record(package):
+    """Yield a line for every public name that a module of the package defines."""
+    root = Path(import_module(package).__file__).parent
+    for path in sorted(root.rglob("*.py")):
+        parts = path.relative_to(root.parent).with_suffix("").parts
+        if parts[-1] == "__main__":
+            continue
+        module = import_module(".".join(parts).removesuffix(".__init__"))
+        for name in _defined_in(path):
+            value = getattr(module, name)
+            yield f"{module.__name__}:{name}{_parameters(value, package)}"
+            if inspect.isclass(value) and value.__module__ == module.__name__:
+                for member in _members(value, package):
+                    parameters = _parameters(getattr(value, member, None), package)
+                    yield f"{module.__name__}:{name}.{member}{parameters}"
+
+
+def _defined_in(path):
+    names = []
+    for node in ast.parse(path.read_text()).body:
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+            names.append(node.name)
+        elif isinstance(node, ast.Assign | ast.AnnAssign) and node.value:
+            for target in getattr(node, "targets", None) or [node.target]:
+                names += [n.id for n in ast.walk(target) if isinstance(n, ast.Name)]
+    return [name for name in dict.fromkeys(names) if not name.startswith("_")]
+
+
+def _members(cls, package):
+    own = [base for base in cls.__mro__ if base.__module__.startswith(package)]
+    names = [name for base in own for name in (*vars(base), *inspect.get_annotations(base))]
+    return sorted({name for name in names if not name.startswith("_")})
+
+
+def _parameters(value, package):
+    is_code = inspect.isclass(value) or inspect.isroutine(inspect.unwrap(value))
+    if not is_code or not (getattr(value, "__module__", None) or "").startswith(package):
+        return ""
+    if inspect.isclass(value) and issubclass(value, Enum):
+        return ""
+    try:
+        found = inspect.signature(value).parameters.values()
+    except ValueError:  # The constructor of a built-in base class has no signature.
+        return ""
+    bare = [
+        p.replace(annotation=p.empty, default=p.empty if p.default is p.empty else ...)
+        for p in found
+    ]
+    return str(inspect.Signature(bare)).replace("=Ellipsis", "=")
+
+
+def breakage(line):
+    """Return why a program that relies on this recorded line would now fail, or None."""
+    path, bracket, parameters = line.partition("(")
+    module, _, name = path.partition(":")
+    *owners, last = name.split(".")
+    try:
+        owner = reduce(getattr, owners, import_module(module))
+        if not bracket and any(last in inspect.get_annotations(c) for c in _bases(owner)):
+            return None  # A field without a default is not an attribute of its class.
+        value = getattr(owner, last)
+    except (ImportError, AttributeError):
+        return "is gone"
+    if not bracket:
+        return None
+    if not callable(value):
+        return "is no longer callable"
+    old = eval(f"lambda {parameters[:-1].replace('=', '=None')}: None")
+    return incompatibility(inspect.signature(old), _with_old_keywords(value))
+
+
+def _with_old_keywords(value):
+    """Return the signature, with the released names of the keywords that `compat` translates."""
+    function = value
+    if inspect.isclass(value):
+        function = value.__new__ if issubclass(value, tuple) else value.__init__
+    old = {new: old for old, new in getattr(function, "old_keywords", {}).items()}
+    parameters = inspect.signature(value).parameters.values()
+    return inspect.Signature([p.replace(name=old.get(p.name, p.name)) for p in parameters])
+
+
+def _bases(owner):
+    return getattr(owner, "__mro__", ())
+
+
+def incompatibility(old, new):
+    """Return why a call that fits the `old` signature would break with `new`, or None."""
+    before, now = old.parameters.values(), new.parameters.values()
+    places = [p.name for p in now if p.kind in POSITIONAL]
+    for index, parameter in enumerate(before):
+        name, kind = parameter.name, parameter.kind
+        if kind in VARIADIC:
+            if not any(p.kind is kind for p in now):
+                return f"no longer takes {parameter}"
+            if kind is Parameter.VAR_POSITIONAL and len(places) > index:
+                return f"{places[index]} takes the first of {parameter}"
+        elif name not in new.parameters:
+            return f"no longer takes {name}"
+        elif kind in POSITIONAL and places[index : index + 1] != [name]:
+            return f"{name} is no longer argument {index + 1}"
+        elif kind in NAMED and new.parameters[name].kind not in NAMED:
+            return f"{name} is no longer a keyword"
+    required = {p.name for p in before if p.default is p.empty}
+    for parameter in now:
+        is_required = parameter.default is parameter.empty and parameter.kind not in VARIADIC
+        if is_required and parameter.name not in required:
+            return f"now requires {parameter.name}"
+    return None
+
+
+if __name__ == "__main__":
+    print(*record("mdcluster"), sep="\n")

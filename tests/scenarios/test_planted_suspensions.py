@@ -1,0 +1,20 @@
+"""A planted bug in the ending of suspended ranges."""
+
+from pathlib import Path
+
+import pytest
+
+from mdcluster.core.leader.sync.suspend_coordinator import SuspendCoordinator
+from tests.scenarios.runner import Runner
+from tests.scenarios.script import ScenarioError
+
+
+def test_a_writer_that_awaits_itself_after_its_stop_is_caught(monkeypatch):
+    gone = SuspendCoordinator.remove_node
+    monkeypatch.setattr(
+        SuspendCoordinator,
+        "remove_node",
+        lambda a, incarnation: incarnation != a._env.me and gone(a, incarnation),
+    )
+    with pytest.raises(ScenarioError, match="expect not holds r0 c"):
+        Runner(Path(__file__).with_name("serial-holds-writer-stops.txt")).run()

@@ -1,0 +1,271 @@
+"""A model of md behind error gates, driven by the kernel driver's real state machine.
+
+A path error closes the member's error gate, which then holds all its I/O below md: writes stay in
+flight, and reads do not return. Only a running daemon probes, retries, reports and releases I/O.
+
+Without an I/O lease, all error gates are closed. A reservation conflict passes through to md. Syncs
+bypass the error gates. Other errors that pass through, and `no_path = "fail"`, are not modelled.
+"""
+
+from collections import defaultdict
+
+from mdcluster.core.effects import Apply, UnblockMembers
+from mdcluster.core.events import MemberFailed, Preempted
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import FailureKind
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.md.kernel.error_gates.gates import TICK_S
+from mdcluster.md.kernel.error_gates.state import (
+    INHERITED_PHASES,
+    GateEvent,
+    GatePhase,
+    GatePolicy,
+    GatePosition,
+    GateState,
+    Reachability,
+)
+from mdcluster.md.kernel.parts.member_failures import EARLY_RELEASE_S
+from tests.sim.disks import BLOCKS
+from tests.sim.mdmodel import MdArray
+from tests.sim.shell import ArrayShell
+
+RETRY_MS = 1000
+POLICY = GatePolicy(RETRY_MS)
+TICK_US = int(TICK_S * 1_000_000)
+
+
+class GatedArray(MdArray):
+    def __init__(self, host, state, slot):
+        super().__init__(host, state, slot)
+        self.gates = defaultdict(lambda: GateState(POLICY))  # each `MdMember`'s error gate
+        self.parked = []  # waiting writes: (write, target member, member whose error gate holds it)
+        self._probing = set()
+        self._read_held = False
+
+    def _has_path(self, leg):
+        return leg.disk.is_readable_by(self.host.index) and leg.disk.is_writable_by(self.host.index)
+
+    def _is_reachable(self, leg):
+        return self._has_path(leg) and self.host.incarnation not in leg.disk.preempted
+
+    def _conflicts(self, leg):
+        if conflict := self.host.incarnation in leg.disk.preempted:
+            self.host.world.event_counts["reservation conflicts"] += 1
+            self.host.deliver(Preempted(leg.disk.path))
+        return conflict
+
+    def may_read(self, leg, block):
+        held = self.host.md.all_suspended or self.host.incarnation in leg.disk.preempted
+        return super().may_read(leg, block) and not held
+
+    def _gate_holds_request(self, leg):
+        """Send a request to the member's error gate, and return whether the gate holds it."""
+        gate = self.gates[leg]
+        if self.host.md.all_suspended:
+            return True
+        if not self._has_path(leg) and gate.apply(GateEvent.PATH_ERROR, self.host.clock_ms()):
+            self.host.world.log(self.host, "closes the gate of", leg.device)
+            self.host.world.event_counts["gates closed by an error"] += 1
+            self._start_probing(leg)
+        return gate.position is GatePosition.CLOSED
+
+    def _set_write_bit(self, write):
+        return []  # `write_to_member` writes the bit instead, so that it passes through the error gates
+
+    def write_to_member(self, incarnation, write, leg):
+        """Write the data once the bitmap bit is on every member that has not been released."""
+        if self.host.incarnation != incarnation or write not in self.in_flight:
+            return
+        if self.gates[leg].phase is GatePhase.RELEASED:
+            self.host.run(self.on_member_write_done, write, leg, False)
+            return
+        bit = self.round_to_chunks(1 << write.block)
+        for other in self.members:
+            needed = other is leg or other.disk.bits[self.slot] & bit != bit
+            if not needed or self.gates[other].phase is GatePhase.RELEASED:
+                continue
+            if self._gate_holds_request(other):
+                self.parked.append((write, leg, other))
+                return
+            if not self._conflicts(other):
+                other.disk.bits[self.slot] |= bit
+            elif other is not leg:
+                self._fail_without_blocking(other)
+        if incarnation in leg.disk.preempted:
+            self.host.run(self.on_member_write_done, write, leg, False)
+        else:
+            super().write_to_member(incarnation, write, leg)
+
+    def _fail_without_blocking(self, leg):
+        """Fail a member for a bitmap write error, without blocking writes (KERNEL.md, limit 1)."""
+        if not self.is_last_good(leg):
+            leg.faulty = True
+
+    def crash(self):
+        """Discard pending member writes. Any write that passed its error gate has landed."""
+        for write in self.in_flight:
+            write.pending = []
+        super().crash()
+
+    def resubmit(self):
+        super().resubmit()
+        if not self.host.md.all_suspended:
+            self._retry()
+
+    def _retry(self):
+        parked, self.parked = self.parked, []
+        for write, leg, _ in parked:
+            self.write_to_member(self.host.incarnation, write, leg)
+
+    def read(self, block):
+        self._read_held = False
+        answer = super().read(block)
+        if answer is None or self._read_held or self._gate_holds_request(answer[1]):
+            return None
+        return None if self._conflicts(answer[1]) else answer
+
+    def _read_failed(self, leg):
+        self._read_held |= self._gate_holds_request(leg)
+
+    # --- the daemon's part, as in `mdcluster.md.kernel.error_gates.gates` and `mdcluster.md.kernel.parts.member_failures` ---
+
+    def _start_probing(self, leg):
+        if self.host.up and leg not in self._probing:
+            self._probing.add(leg)
+            self.host.later(1000, self._tick, leg, defaultdict(Reachability))
+
+    def _tick(self, leg, seen):
+        gate, now_ms = self.gates[leg], self.host.clock_ms()
+        gate.paused = self.host.md.all_suspended
+        if gate.phase is GatePhase.RETRYING:
+            gate.apply(GateEvent.RETRY_SUCCEEDED, now_ms)
+        elif gate.phase is GatePhase.OUTAGE:
+            self._probe(leg, seen, now_ms)
+        gate.paused = False
+        if gate.in_outage:
+            self.host.later(TICK_US, self._tick, leg, seen)
+        else:
+            self._probing.discard(leg)
+
+    def _probe(self, leg, seen, now_ms):
+        gate = self.gates[leg]
+        for one in self.members:
+            seen[one].record(now_ms, now_ms, answered=self._is_reachable(one), retry_ms=RETRY_MS)
+        others = [x for x in self.members if x is not leg and x.in_sync and not x.faulty]
+        groups = [roles for roles in self.layout.mirror_groups if leg.role in roles]
+        mirrors = [[seen[x] for x in others if x.role in roles] for roles in groups]
+        if gate.should_propose_failure(now_ms, seen[leg], mirrors) and not self._is_preempted():
+            gate.reported = True
+            self.host.world.event_counts["outages reported"] += 1
+            self.host.step_core(
+                MemberFailed(self.uuid, leg.device, "no path", FailureKind.UNREACHABLE)
+            )
+        event = gate.after_probe(now_ms, seen[leg], is_last=not all(mirrors))
+        if event is not None and gate.apply(event, now_ms):
+            self.host.world.event_counts["gates retried"] += 1
+            self._retry()
+
+    def _is_preempted(self):
+        """Whether this host is preempted. The executor checks that before it reports a failure."""
+        return any(self._has_path(leg) and self._conflicts(leg) for leg in self.members)
+
+    def adopt_gates(self):
+        """Rebuild each error gate's state from its position, as a new daemon has to."""
+        self._probing.clear()
+        self.host.world.event_counts["daemon starts with I/O at a gate"] += bool(self.parked)
+        for leg, gate in self.gates.items():
+            at = GatePosition.OPEN if gate.position is GatePosition.RETRY else gate.position
+            self.gates[leg] = GateState(POLICY, INHERITED_PHASES[at])
+
+    def dropped_by(self, state):
+        in_use = {member.device for member in state.writable}
+        return [leg for leg in self.members if leg.device not in in_use]
+
+    def committed(self, state):
+        dropped, now_ms = self.dropped_by(state), self.host.clock_ms()
+        for leg in self.members:
+            if leg in dropped:
+                self.gates[leg].apply(GateEvent.COMMITTED_FAULTY, now_ms)
+                leg.bad_blocks = set(range(BLOCKS))  # the closed error gate lets no read through
+            elif self.gates[leg].apply(GateEvent.COMMITTED_IN_USE, now_ms):
+                leg.bad_blocks = set()
+                self._start_probing(leg)
+
+    def release(self, leg):
+        """Fail the member, and let its error gate return errors for all I/O that it holds."""
+        self.set_faulty(leg)
+        for event in (GateEvent.COMMITTED_FAULTY, GateEvent.DROPPED_EVERYWHERE):
+            self.gates[leg].apply(event, self.host.clock_ms())
+        self._retry()
+
+    def release_early(self, leg):
+        """Release the error gate, and complete the writes that failed on this member alone."""
+        self.release(leg)
+        for write in [write for write in self.blocked_writes if write.failed == [leg]]:
+            self.blocked_writes.remove(write)
+            self._finish(write)
+
+    def unblock(self, device):
+        leg = self.member(device)
+        if leg is not None and leg.faulty:
+            self.release(leg)
+        elif leg is not None:
+            self.host.world.event_counts["last copies waited for"] += 1
+            self.gates[leg].proposal_refused(self.host.clock_ms())
+        super().unblock(device)
+
+
+class GatedShell(ArrayShell):
+    array_class = GatedArray
+    write_error = Reason(Code.UNAVAILABLE, "no path")
+
+    def __init__(self, host):
+        super().__init__(host)
+        self._stuck = {}  # by array: the `Apply` that waits for I/O held by an error gate
+        for array in host.md.arrays.values():
+            array.adopt_gates()
+
+    def add(self, effect):
+        """Close or release error gates at once, without waiting for the array's effect queue."""
+        if isinstance(effect, Apply) and isinstance(effect.entry.state, ArrayState):
+            if array := self.md(effect.entry.key):
+                array.committed(effect.entry.state)
+        elif isinstance(effect, UnblockMembers) and (array := self.md(effect.array)):
+            for leg in array.members:
+                if leg.faulty and leg.device in effect.devices:
+                    array.release(leg)
+        super().add(effect)
+
+    def _apply(self, effect):
+        """With `Quirks.sync_stop_blocks_md`, wait while the error gate of a failed member still holds I/O."""
+        array = self.md(effect.entry.key)
+        if (
+            array is not None
+            and self.world.quirks.sync_stop_blocks_md
+            and self._members_blocking_apply(array, effect)
+        ):
+            self._stuck[array.uuid] = effect
+        else:
+            super()._apply(effect)
+
+    @staticmethod
+    def _members_blocking_apply(array, effect):
+        holding = {leg for _, _, leg in array.parked}
+        return [x for x in array.dropped_by(effect.entry.state) if x in holding and not x.faulty]
+
+    def _fail_early(self, effect):
+        """Release error gates early, and retry the stuck `Apply`, which may predate the failure."""
+        array = self.md(effect.array)
+        holding = {leg for _, _, leg in array.parked} if array else ()
+        for leg in [x for x in array.members if x in holding] if holding else ():
+            gate = array.gates[leg]
+            due = (
+                effect.applied_everywhere
+                or self.host.clock_ms() - gate.phase_start_ms >= EARLY_RELEASE_S * 1000
+            )
+            if leg.device in effect.failed and gate.phase is GatePhase.ISOLATED and due:
+                self.world.event_counts["gates released early"] += 1
+                array.release_early(leg)
+        if stuck := self._stuck.pop(effect.array, None):
+            self._apply(stuck)
+        super()._fail_early(effect)

@@ -1,0 +1,132 @@
+"""Tests of `GateState`, the state machine of a member's error gate."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from mdcluster.md.kernel.error_gates.state import (
+    PASS_ERRORS_WINDOW_MS,
+    GateEvent,
+    GatePhase,
+    GatePolicy,
+    GatePosition,
+    GateState,
+    Reachability,
+)
+
+RETRY_MS = 5000
+UNREACHABLE = Reachability()
+
+
+def reachable(from_ms, to_ms):
+    return Reachability(from_ms, to_ms)
+
+
+def in_outage(*, queue=True):
+    failure = GateState(GatePolicy(RETRY_MS, queue))
+    failure.apply(GateEvent.PATH_ERROR, 0)
+    return failure
+
+
+@given(st.lists(st.sampled_from(GateEvent)), st.booleans())
+def test_md_gets_errors_only_after_all_nodes_dropped_the_member_or_for_the_last_copy(
+    events, paused
+):
+    failure, committed = GateState(GatePolicy(), paused=paused), False
+    for count, event in enumerate(events, 1):
+        failure.apply(event, count)
+        committed |= event is GateEvent.COMMITTED_FAULTY
+        if committed:
+            assert failure.position in (GatePosition.CLOSED, GatePosition.ERROR), "it is used again"
+        if failure.position in (GatePosition.ERROR, GatePosition.PASS):
+            causes = (
+                {GateEvent.DROPPED_EVERYWHERE}
+                if committed
+                else {GateEvent.GIVE_UP, GateEvent.PASS_ERRORS}
+            )
+            assert causes & set(events[:count])
+        if paused:
+            assert failure.position in (GatePosition.CLOSED, GatePosition.ERROR), "no lease, no I/O"
+
+
+@pytest.mark.parametrize(
+    ("now_ms", "mirrors", "due"),
+    [
+        (4999, [[reachable(0, 4999)]], False),
+        (5000, [[reachable(0, 5000)]], True),
+        (60_000, [[UNREACHABLE]], False),
+        # Both members were unreachable, and the mirror has only just returned.
+        (62_000, [[reachable(60_000, 62_000)]], False),
+        (65_000, [[reachable(60_000, 65_000)]], True),
+        (9000, [[UNREACHABLE, reachable(0, 9000)]], True),
+        (
+            9000,
+            [[reachable(0, 9000)], [UNREACHABLE]],
+            False,
+        ),  # A three-disk raid10 needs both mirrors.
+        (10**9, [[]], False),
+    ],
+)
+def test_a_failure_is_proposed_once_the_mirrors_have_answered_long_enough(now_ms, mirrors, due):
+    assert in_outage().should_propose_failure(now_ms, UNREACHABLE, mirrors) is due
+
+
+def test_a_member_that_has_just_returned_gets_a_retry_first():
+    failure, own, mirrors = in_outage(), reachable(4990, 4990), [[reachable(0, 5000)]]
+    assert not failure.should_propose_failure(5000, own, mirrors)
+    failure.apply(failure.after_probe(5000, own, is_last=False), 5000)
+    failure.apply(GateEvent.PATH_ERROR, 5010)
+    assert failure.should_propose_failure(5010, own, mirrors), (
+        "a failed retry does not restart the time"
+    )
+
+
+def test_a_successful_retry_restarts_the_time():
+    failure = in_outage()
+    for event in (GateEvent.PROBE_ANSWERED, GateEvent.RETRY_SUCCEEDED, GateEvent.PATH_ERROR):
+        failure.apply(event, 4000)
+    assert not failure.should_propose_failure(6000, UNREACHABLE, [[reachable(0, 6000)]])
+
+
+def test_a_probe_that_hung_shows_an_outage_although_it_worked():
+    seen = Reachability()
+    seen.record(0, 1, answered=True, retry_ms=RETRY_MS)
+    seen.record(300, 60_000, answered=True, retry_ms=RETRY_MS)
+    assert not seen.has_answered_for(RETRY_MS)
+
+
+@pytest.mark.parametrize(
+    ("queue", "gone", "event"),
+    [(True, False, None), (False, False, GateEvent.GIVE_UP), (True, True, GateEvent.GIVE_UP)],
+)
+def test_an_unreachable_last_copy_is_waited_for_unless_that_is_unwanted_or_futile(
+    queue, gone, event
+):
+    failure, own = in_outage(queue=queue), Reachability(None, 4000)
+    assert not failure.should_propose_failure(6000, own, [[]])
+    assert failure.after_probe(4000, own, is_last=True, gone=gone) is None
+    assert failure.after_probe(6000, own, is_last=False, gone=gone) is None
+    assert failure.after_probe(6000, own, is_last=True, gone=gone) is event
+
+
+def test_a_last_copy_that_answers_passes_errors_for_a_while_and_only_without_a_mirror():
+    failure, own = in_outage(), reachable(0, 6000)
+    assert failure.after_probe(6000, own, is_last=True) is GateEvent.PROBE_ANSWERED
+    failure.apply(GateEvent.PROBE_ANSWERED, 100)
+    failure.apply(GateEvent.PATH_ERROR, 200)
+    assert failure.after_probe(6000, own, is_last=False) is GateEvent.PROBE_ANSWERED
+    for event in (failure.after_probe(6000, own, is_last=True), GateEvent.ERRORS_PASSED):
+        assert failure.apply(event, 6000)
+    failure.apply(GateEvent.PATH_ERROR, 6001)
+    assert failure.after_probe(6002, Reachability(None, 6002), is_last=True) is None
+    own = reachable(6002, 6002)
+    assert failure.after_probe(6002, own, is_last=True) is GateEvent.PASS_ERRORS
+    assert (
+        failure.after_probe(6002 + PASS_ERRORS_WINDOW_MS, own, is_last=True)
+        is GateEvent.PROBE_ANSWERED
+    )
+
+
+def test_an_inherited_closed_gate_opens_for_nothing_but_a_commit():
+    for event in set(GateEvent) - {GateEvent.COMMITTED_IN_USE, GateEvent.COMMITTED_FAULTY}:
+        assert not GateState(GatePolicy(), GatePhase.INHERITED).apply(event, 0)

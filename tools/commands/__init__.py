@@ -1,0 +1,1 @@
+"""The commands of `mdcadm` that mdadm lacks or that concern the cluster."""

@@ -1,0 +1,153 @@
+"""Selection of arrays and members for `--assemble`, from the command line and mdadm.conf.
+
+As in mdadm, a file given with `--config` restricts the selection. The exception is an array that
+the command line names and the file omits. The default mdadm.conf is not binding: it need not list
+the cluster's arrays, and its DEVICE lines may deliberately hide their members from mdadm.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import cached_property
+from glob import iglob
+from itertools import islice
+
+from mdcluster.control.arrays import ArrayList, ArraySummary
+from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.verbs import NoArgs, Scope, Verb
+from mdcluster.tools.cli import values
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.mdadm import mdadmconf
+from mdcluster.tools.mdadm.mdadmconf import ArrayLine
+from mdcluster.tools.output import Output, device_of
+
+
+class AssemblySelector:
+    def __init__(self, command: Command, client: Client, output: Output) -> None:
+        self._command = command
+        self._client = client
+        self._output = output
+        self._config = command.options.get("config")
+        self._config_is_binding = self._config not in (None, *mdadmconf.CONFIG_KEYWORDS)
+
+    @cached_property
+    def _listing(self) -> ArrayList:
+        return self._client.query(Verb.ARRAYS, NoArgs(), ArrayList)
+
+    @property
+    def _arrays(self) -> Sequence[ArraySummary]:
+        return self._listing.arrays
+
+    @cached_property
+    def _array_lines(self) -> list[ArrayLine]:
+        return mdadmconf.read_arrays(self._config)
+
+    def names(self) -> list[str]:
+        """Return the arrays to start. A bare `--scan` selects all stopped, non-exclusive arrays."""
+        command, given = self._command, self._command.options
+        if not command.has("scan"):
+            return [command.array]
+        if command.steps:
+            return list(command.devices)
+        if "uuid" in given:
+            return [values.uuid(given["uuid"])]
+        if "name" in given:
+            return [values.without_host(given["name"])]
+        found, none = self._arrays, "No arrays found in the cluster"
+        if self._config_is_binding:
+            found = [a for a in found if any(_line_matches(line, a) for line in self._array_lines)]
+            none = f"No arrays of the cluster found in config file {self._config}"
+        if not found:
+            raise values.UsageError(none, 1)
+        found = [array for array in found if not array.exclusive]
+        local = (scope_of(command) or self._listing.default_scope) == Scope.NODE
+        return [a.name for a in found if not a.active or (local and a.stopped_here)]
+
+    def resolve(self, name: str) -> tuple[str, tuple[str, ...]]:
+        """Return the array's name in the cluster and the allowed member paths (empty means any)."""
+        command = self._command
+        if command.array and command.steps:
+            return name, command.daemon_paths
+        if (command.array or command.steps) and not (command.has("uuid") or command.has("name")):
+            return self._resolve_by_device(name)
+        for array in self._arrays if self._config_is_binding else ():
+            if name in (array.name, array.uuid, values.without_host(array.set_name)):
+                line = next(
+                    (line for line in self._array_lines if _line_matches(line, array)), None
+                )
+                return name, self._allowed_members(array, line)
+        return name, ()
+
+    def _resolve_by_device(self, name: str) -> tuple[str, tuple[str, ...]]:
+        device, file = device_of(name), self._config or "mdadm.conf"
+        line = next((line for line in self._array_lines if line.matches_device(name)), None)
+        if line is None:
+            if self._config_is_binding:
+                self._output.info(
+                    f"warning: {device} not identified in config file {file}; ignoring the file "
+                    "and using the cluster's record of the array; add an ARRAY line"
+                )
+            return name, ()
+        found = [array for array in self._arrays if _line_matches(line, array)]
+        if len(found) != 1:
+            raise _refused(
+                f"the ARRAY line for {device} in {file} matches {len(found) or 'no'} arrays of the "
+                "cluster; compare it with mdcadm --examine --scan"
+            )
+        array = found[0]
+        if array.name != name:
+            text = f"{line.device} in {file} is {device_of(array.name)} in the cluster"
+            if any(other.name == name for other in self._arrays):
+                raise _refused(f"{text}, and {device} is another array; correct the ARRAY line")
+            self._output.error(f"{text}; use that name from here on")
+        return array.name, self._allowed_members(array, line)
+
+    def _allowed_members(self, array: ArraySummary, line: ArrayLine | None) -> tuple[str, ...]:
+        limits = [line.devices] if line and line.devices else []
+        words = mdadmconf.device_patterns(self._config) if self._config_is_binding else []
+        if words and "partitions" not in words:
+            limits.append(tuple(words))
+        if not limits:
+            return ()
+        paths = set.intersection(*(_members_matching(patterns, array) for patterns in limits))
+        if not paths:
+            raise _refused(
+                f"no member of {device_of(array.name)} is among the devices that "
+                f"{self._config or 'mdadm.conf'} allows; check DEVICE and devices="
+            )
+        return tuple(sorted(paths))
+
+
+def scope_of(command: Command) -> Scope | None:
+    if command.has("local"):
+        return Scope.NODE
+    return Scope.CLUSTER if command.has("all-nodes") else None
+
+
+def _refused(text: str) -> RefusedError:
+    return RefusedError(Verb.ASSEMBLE, text)
+
+
+def _line_matches(line: ArrayLine, array: ArraySummary) -> bool:
+    if not (line.uuid or line.name):
+        if line.devices:
+            return bool(_members_matching(line.devices, array))
+        return line.matches_device(array.name)
+    names = ("", array.name, values.without_host(array.set_name))
+    with suppress(values.UsageError):
+        uuid = values.uuid(line.uuid) if line.uuid else array.uuid
+        return uuid == array.uuid and values.without_host(line.name) in names
+    return False
+
+
+def _members_matching(patterns: Iterable[str], array: ArraySummary) -> set[str]:
+    from mdcluster.metadata.scan import MAX_DEVICES, read_member  # noqa: PLC0415  slow to import
+
+    found = set()
+    for path in islice((path for pattern in patterns for path in iglob(pattern)), MAX_DEVICES):
+        superblock = read_member(path, with_rings=False).superblock
+        if superblock is not None and str(superblock.set_uuid) == array.uuid:
+            found.add(os.path.realpath(path))
+    return found

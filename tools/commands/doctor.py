@@ -1,0 +1,166 @@
+"""`mdcadm --doctor`: collection and comparison of every daemon's self-check."""
+
+import time
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
+
+from mdcluster.control.arrays import Health
+from mdcluster.control.checkup import Checkup, Finding, Severity, Topic, errors, verdict, warnings
+from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.errors import ControlError
+from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
+from mdcluster.control.verbs import CheckupArgs, NoArgs, Verb
+from mdcluster.core.model.reasons import Code
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.output import Output, one_line
+from mdcluster.tools.render.health import describe
+
+SKEW_MAX_MS = 5000
+
+
+class NodeCheckup(NamedTuple):
+    """One node's self-check. `clock_offset_ms` is how far its clock is ahead of this host's clock."""
+
+    checkup: Checkup
+    clock_offset_ms: int = 0
+
+
+class Diagnosis(NamedTuple):
+    verdict: str
+    examined: tuple[str, ...]
+    findings: tuple[Finding, ...]
+
+    @property
+    def exit_code(self) -> int:
+        return max((2 if x.severity == Severity.ERROR else 1 for x in self.findings), default=0)
+
+
+def run(command: Command, client: Client, output: Output) -> int:
+    if output.is_terminal:
+        output.info("examining all nodes")
+    found = diagnose(client)
+    if command.has("json"):
+        output.print_json(found)
+    else:
+        output.print(diagnosis_text(found))
+    return found.exit_code
+
+
+def diagnosis_text(found: Diagnosis) -> str:
+    lines = [
+        f"{x.severity}: {x.topic}: {', '.join(x.nodes) + ': ' if x.nodes else ''}{x.text}"
+        for x in found.findings
+    ]
+    lines.append(f"Verdict: {found.verdict} (examined: {', '.join(found.examined) or 'no node'})")
+    return "".join(f"{one_line(line)}\n" for line in lines)
+
+
+def diagnose(client: Client) -> Diagnosis:
+    results = examine_all(client.path, client.query(Verb.STATUS, NoArgs(), ClusterStatus).nodes)
+    for result in results.values():
+        if isinstance(result, RefusedError) and result.code == Code.PERMISSION_DENIED:
+            raise result
+    return compare(client.query(Verb.STATUS, NoArgs(), ClusterStatus), results)
+
+
+def examine_all(socket: str, nodes: Iterable[NodeInfo]) -> dict[str, NodeCheckup | ControlError]:
+    """Request a self-check, in parallel, from every node that answers heartbeats."""
+
+    def examine(name: str) -> NodeCheckup | ControlError:
+        try:
+            with Client(socket, reconnect_timeout_s=0) as client:
+                checkup = client.query(Verb.CHECKUP, CheckupArgs(name), Checkup)
+        except ControlError as error:
+            return error
+        return NodeCheckup(checkup, checkup.time_ms - time.time_ns() // 1_000_000)
+
+    names = [node.name for node in nodes if node.alive and not node.suspect]
+    with ThreadPoolExecutor(max(len(names), 1)) as pool:
+        return dict(zip(names, pool.map(examine, names), strict=True))
+
+
+def compare(status: ClusterStatus, results: Mapping[str, NodeCheckup | ControlError]) -> Diagnosis:
+    examined = {name: one for name, one in results.items() if isinstance(one, NodeCheckup)}
+    checkups = {name: one.checkup for name, one in examined.items()}
+    found = [*_unexamined(status, results), *_health(status), *_merge_findings(checkups)]
+    found += [*_different_settings(checkups), *_fewer_paths(checkups), *_clock_skew(examined)]
+    found += _versions(status)
+    findings = tuple(sorted(found, key=lambda one: one.severity != Severity.ERROR))
+    return Diagnosis(verdict(findings), tuple(examined), findings)
+
+
+def _unexamined(status: ClusterStatus, results: Mapping[str, object]) -> Iterator[Finding]:
+    for node in status.nodes:
+        result = results.get(node.name, "it does not answer; start its daemon, or see --cluster")
+        if isinstance(result, NodeCheckup):
+            continue
+        severity = Severity.WARNING if node.role is NodeRole.SPECTATOR else Severity.ERROR
+        topic, why = Topic.HEALTH, str(result)
+        if isinstance(result, RefusedError) and 0 < node.feature_level < 5:
+            topic, why = Topic.VERSIONS, "its daemon is too old; upgrade and restart it"
+        yield Finding(severity, topic, f"not examined: {why}", (node.name,))
+
+
+def _health(status: ClusterStatus) -> list[Finding]:
+    silent = {node.name for node in status.nodes if not node.alive or node.suspect}
+    texts = (describe(wait) for wait in status.problems if wait.subject not in silent)
+    slow = (describe(wait) for wait in status.waiting if wait.cause == "slow")
+    rate = errors if status.health is Health.BLOCKED else warnings
+    return [*rate(Topic.HEALTH, *texts), *warnings(Topic.PATHS, *slow)]
+
+
+def _merge_findings(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
+    where: defaultdict[Finding, list[str]] = defaultdict(list)
+    for name, checkup in checkups.items():
+        for finding in checkup.findings:
+            where[finding].append(name)
+    return (finding._replace(nodes=tuple(names)) for finding, names in where.items())
+
+
+def _different_settings(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
+    by_key: defaultdict[str, dict[str, str]] = defaultdict(dict)
+    for name, checkup in checkups.items():
+        for key, value in checkup.settings:
+            by_key[key][name] = value or "unset"
+    for key, values in by_key.items():
+        if len(set(values.values())) > 1:
+            text = f"{key} differs: {_group_by_value(values)}; use the same on all nodes"
+            yield from warnings(Topic.SETTINGS, text)
+
+
+def _fewer_paths(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
+    """Compare path counts between nodes, since a path that was never set up is not shown down."""
+    most: defaultdict[str, int] = defaultdict(int)
+    for member in (member for checkup in checkups.values() for member in checkup.members):
+        most[member.uuid] = max(most[member.uuid], member.paths)
+    for name, checkup in checkups.items():
+        for array in sorted({m.array for m in checkup.members if 0 < m.paths < most[m.uuid]}):
+            text = f"{array}: other nodes have more paths to its members; compare multipath -ll"
+            yield Finding(Severity.WARNING, Topic.PATHS, text, (name,))
+
+
+def _clock_skew(examined: Mapping[str, NodeCheckup]) -> Iterator[Finding]:
+    ranked = sorted((one.clock_offset_ms, name) for name, one in examined.items())
+    if ranked and (skew_ms := ranked[-1][0] - ranked[0][0]) > SKEW_MAX_MS:
+        yield from warnings(
+            Topic.CLOCKS,
+            f"the clock of {ranked[-1][1]} is {skew_ms // 1000} s ahead of {ranked[0][1]}'s, which "
+            "confuses logs and schedules; run NTP on all nodes",
+        )
+
+
+def _versions(status: ClusterStatus) -> Iterator[Finding]:
+    versions = {node.name: node.version for node in status.nodes if node.alive and node.version}
+    if len(set(versions.values())) > 1:
+        text = f"mdcluster differs: {_group_by_value(versions)}; finish the upgrade"
+        yield from warnings(Topic.VERSIONS, text)
+
+
+def _group_by_value(values: Mapping[str, str]) -> str:
+    """Group nodes by value, as in "1 on a, b and 2 on c"."""
+    names = defaultdict(list)
+    for name, value in values.items():
+        names[value].append(name)
+    return " and ".join(f"{value} on {', '.join(nodes)}" for value, nodes in names.items())

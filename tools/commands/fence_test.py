@@ -1,0 +1,78 @@
+"""`mdcadm --test-fencing`: a check that the fence agent reports every running node as on."""
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from mdcluster.config.fencing import AgentSettings
+from mdcluster.config.settings import SETTINGS_FILE, load_settings
+from mdcluster.control.client import Client
+from mdcluster.control.errors import ControlError
+from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
+from mdcluster.control.verbs import NoArgs, Verb
+from mdcluster.core.model.reasons import Code
+from mdcluster.errors import MdclusterError
+from mdcluster.fence.agent import AgentFence
+from mdcluster.fence.agent_metadata import AgentMetadata
+from mdcluster.fence.power import query_power_state
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.commands.doctor import NodeCheckup, examine_all
+from mdcluster.tools.output import Output
+
+_UNTESTABLE_CODES = (Code.PERMISSION_DENIED, Code.NEEDS_UPGRADE, Code.BAD_REQUEST, Code.FAILED)
+
+
+class PowerTestResult(NamedTuple):
+    node: str
+    power: str
+    problem: str = ""
+
+
+def run(command: Command, client: Client, output: Output) -> int:
+    path = command.options.get("config", str(SETTINGS_FILE))
+    agent = load_settings(path, required=command.has("config")).fence.agent
+    if agent is None:
+        raise MdclusterError(f"{path} has no [fence.agent]; mdcadm --doctor tests the rest")
+    fence = AgentFence(agent, 0, read_agent_metadata=True)
+    if refusal := (asyncio.run(fence.metadata()) or AgentMetadata()).why_unusable(agent):
+        raise MdclusterError(refusal)
+    nodes = client.query(Verb.STATUS, NoArgs(), ClusterStatus).nodes
+    voters = [node for node in nodes if node.role is not NodeRole.SPECTATOR]
+    daemons = {} if command.has("config") else examine_all(client.path, voters)
+    for name, found in daemons.items():
+        if not isinstance(found, NodeCheckup):
+            output.error(f"the daemon on {name} was not tested: {found}")
+    # If a daemon is too old or the user has read-only access, only the settings file is tested.
+    failed = any(
+        isinstance(found, ControlError) and found.refusal.code not in _UNTESTABLE_CODES
+        for found in daemons.values()
+    )
+    results = []
+    for node in voters:
+        result = _test(agent, fence, node)
+        problem = result.problem or next(daemon_problems(node.name, daemons), "")
+        results.append(result._replace(problem=problem))
+        if not command.has("json"):
+            verdict = f"FAILED: {problem}" if problem else "ok"
+            output.print(f"{result.node}: power {result.power}: {verdict}\n")
+    if command.has("json"):
+        output.print_json({"results": results})
+    return int(failed or any(result.problem for result in results))
+
+
+def daemon_problems(node: str, daemons: Mapping[str, object]) -> Iterator[str]:
+    """Yield why other daemons cannot fence `node`. Their settings may differ from the file."""
+    for name, found in daemons.items():
+        if name != node and isinstance(found, NodeCheckup):
+            power = next((one for one in found.checkup.power if one.node == node), None)
+            if power is None:
+                yield f"{name} cannot fence it; check the file there, and run mdcadm --reload"
+            elif power.problem:
+                yield f"on {name}: {power.problem}"
+
+
+def _test(agent: AgentSettings, fence: AgentFence, node: NodeInfo) -> PowerTestResult:
+    if node.name not in agent.nodes:
+        cure = f"add [fence.agent.nodes.{node.name}]"
+        return PowerTestResult(node.name, "unknown", f"it cannot be fenced; {cure}")
+    return PowerTestResult(*asyncio.run(query_power_state(fence, node.name, alive=node.alive)))

@@ -1,0 +1,234 @@
+"""The read-only commands of `mdcadm` that query the daemon, with mdadm's exit codes."""
+
+from __future__ import annotations
+
+from mdcluster.control.arrays import ArrayDetail, ArrayList, MdstatData, SyncInfo, WaitResult
+from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.json_records import from_json
+from mdcluster.control.protocol import Reply
+from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.tools.cli.command import Command, Step
+from mdcluster.tools.output import Output, device_of
+
+TEST_ERROR = 4
+"""Exit code of `--test` and `--doctor` when the query itself fails."""
+WAIT_ERROR = 2
+"""Exit code of `--wait` and `--wait-clean` when the array cannot be queried."""
+
+
+def detail(command: Command, client: Client, output: Output) -> int:
+    """Run `--detail` on each array. As in mdadm, the exit codes are ORed."""
+    from mdcluster.tools.render import detail as printer  # noqa: PLC0415  imported late for a fast start
+
+    code, found = 0, []
+    words = {
+        step.device: step.typed_name
+        for step in command.steps
+        if step.typed_name.startswith("/dev/")
+    }
+    for name in _names(command.steps, client, include_stopped=command.has("json")):
+        try:
+            array = client.query(Verb.DETAIL, ArrayArgs(name, command.has("test")), ArrayDetail)
+        except RefusedError as error:
+            output.error(str(error))
+            code |= TEST_ERROR if command.has("test") else 1
+            continue
+        found.append(array)
+        if command.has("test"):
+            code |= printer.test_exit_code(array)
+        if command.has("json"):
+            continue
+        if command.has("export"):
+            output.print(printer.export_text(array))
+        elif command.brief:
+            output.print(
+                printer.brief_text(array, command.verbosity > 0, command.has("no-devices"))
+            )
+        else:
+            output.print(printer.detail_text(array, words.get(name, "")))
+    if command.has("json"):
+        output.print_json({"arrays": found})
+    return code
+
+
+def _names(steps: tuple[Step, ...], client: Client, *, include_stopped: bool = False) -> list[str]:
+    """Return the named arrays, or all active arrays for `--scan`. `include_stopped` adds inactive ones."""
+    if steps[0].device:
+        return [step.device for step in steps]
+    found = client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+    return [array.name for array in found if array.active or include_stopped]
+
+
+def _resolve_names(given: tuple[str, ...], client: Client) -> frozenset[str]:
+    """Resolve array names or UUIDs to names. Raise RefusedError for an unknown array."""
+    known = client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+    names = {array.uuid: array.name for array in known} | {a.name: a.name for a in known}
+    for name in given:
+        if name not in names:
+            raise RefusedError(Verb.WHY, Reason(Code.NOT_FOUND, f"no array {name} in this cluster"))
+    return frozenset(names[name] for name in given)
+
+
+def mdstat(command: Command, client: Client, output: Output) -> int:
+    from mdcluster.control import mdstat_text as printer  # noqa: PLC0415
+
+    data = client.query(Verb.MDSTAT, NoArgs(), MdstatData)
+    if command.has("json"):
+        output.print_json(data)
+    else:
+        output.print(printer.mdstat(data.arrays))
+    return 0
+
+
+def cluster(command: Command, client: Client, output: Output) -> int:
+    from mdcluster.control.status import ClusterStatus  # noqa: PLC0415
+    from mdcluster.tools.render.cluster import cluster_text  # noqa: PLC0415
+    from mdcluster.tools.render.health import problems  # noqa: PLC0415
+
+    status = client.query(Verb.STATUS, NoArgs(), ClusterStatus)
+    if command.has("json"):
+        output.print_json(status)
+    else:
+        output.print(cluster_text(status, output))
+    if not command.has("test"):
+        return 0
+    found = [*problems(status, client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays)]
+    for _, text in found:
+        output.info(text)
+    return max((code for code, _ in found), default=0)
+
+
+_CLUSTER_WIDE_CAUSES = ("writer", "refused", "lease", "md_hangs", "state_directory")
+"""Wait causes that affect every array, so `--why ARRAY` always shows them."""
+
+
+def why(command: Command, client: Client, output: Output) -> int:
+    from mdcluster.control.status import WhyData  # noqa: PLC0415
+    from mdcluster.tools.render.cluster import why_text  # noqa: PLC0415
+
+    data = client.query(Verb.WHY, NoArgs(), WhyData)
+    if command.named_devices:
+        wanted = _resolve_names(command.named_devices, client)
+        found = (w for w in data.waiting if w.subject in wanted or w.cause in _CLUSTER_WIDE_CAUSES)
+        problems = tuple(wait for wait in data.problems if wait.subject in wanted)
+        data = data._replace(waiting=tuple(found), problems=problems)
+    if command.has("json"):
+        output.print_json(data)
+    else:
+        output.print(why_text(data))
+    return 0
+
+
+def wait(command: Command, client: Client, output: Output) -> int:
+    """Run `--wait`. Return 0 after waiting, 1 if an array had no sync, or 2 on an error."""
+    code, results = 0, []
+    for name in _names(command.steps, client):
+        try:
+            waited = wait_for_sync(name, client, output)
+        except RefusedError as error:
+            output.error(str(error))
+            code |= WAIT_ERROR
+            continue
+        results.append({"array": name, "waited": waited})
+        code |= 0 if waited else 1
+    if command.has("json"):
+        output.print_json({"results": results})
+    return code
+
+
+def wait_for_sync(name: str, client: Client, output: Output) -> bool:
+    from mdcluster.tools.render.progress import ProgressDisplay, make_progress  # noqa: PLC0415
+
+    progress: ProgressDisplay | None = None
+
+    def show(reply: Reply) -> None:
+        nonlocal progress
+        if progress is None:
+            progress = make_progress(device_of(name), output)
+        sync = from_json(SyncInfo, reply.data, "wait", strict=False) if reply.data else None
+        progress.show(sync, reply.text)
+
+    try:
+        return client.query(Verb.WAIT, ArrayArgs(name), WaitResult, show).waited
+    finally:
+        if progress is not None:
+            progress.close()
+
+
+def wait_clean(command: Command, client: Client, output: Output) -> int:
+    """Run `--wait-clean`, which returns at once. Return 2 for an unknown array.
+
+    There is nothing to wait for, because bitmaps, not superblocks, track writes in flight.
+    """
+    arrays = client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+    known = {word for array in arrays for word in (array.name, array.uuid)}
+    names = [step.device for step in command.steps if step.device] or [a.name for a in arrays]
+    for name in names:
+        if name not in known:
+            output.error(Reason(Code.NOT_FOUND, f"no array {name} in this cluster"))
+    if command.has("json"):
+        output.print_json({"results": [{"array": n, "clean": True} for n in names if n in known]})
+    return 0 if known.issuperset(names) else WAIT_ERROR
+
+
+def check_timing(command: Command, output: Output) -> int:
+    """Print the safety proof for this node's timing and fencing. Return 1 if a rule is violated."""
+    from mdcluster.config.settings import SETTINGS_FILE, load_settings  # noqa: PLC0415
+    from mdcluster.core.timing import proof, violations  # noqa: PLC0415
+    from mdcluster.fence.build import describe_fencing  # noqa: PLC0415
+    from mdcluster.fence.checks import metadata_of  # noqa: PLC0415
+    from mdcluster.fence.stall import describe_stall, longest_stall_ms  # noqa: PLC0415
+
+    path = command.options.get("config", str(SETTINGS_FILE))
+    settings = load_settings(path, required=command.has("config"))
+    timing, fencing = settings.timing, list(describe_fencing(settings))
+    stall_ms = longest_stall_ms(settings, metadata_of(settings.fence.agent))
+    told, broken = proof(timing), violations(timing)
+    if command.has("json"):
+        output.print_json(
+            {
+                "timing": timing,
+                "proof": told,
+                "fencing": fencing,
+                "violations": broken,
+                "longest_stall_ms": stall_ms,
+            }
+        )
+    else:
+        output.print("".join(f"{line}\n" for line in [*told, *fencing, describe_stall(stall_ms)]))
+    for text in broken:
+        output.error(text)
+    return 1 if broken else 0
+
+
+def history(command: Command, client: Client, output: Output) -> int:
+    from mdcluster.tools.render import history as printer  # noqa: PLC0415
+
+    found = printer.fetch(client)
+    if command.named_devices:
+        found = printer.filter_by_arrays(found, command.named_devices)
+    if command.has("json"):
+        output.print_json(found)
+    else:
+        output.print(printer.history_text(found))
+    return 0
+
+
+REPORTS = {
+    "detail": detail,
+    "mdstat": mdstat,
+    "cluster": cluster,
+    "why": why,
+    "history": history,
+    "wait": wait,
+    "wait-clean": wait_clean,
+}
+
+
+def failure_exit_code(command: Command) -> int:
+    """Return the exit code for a command that failed as a whole, for example without a daemon."""
+    actions = {step.action for step in command.steps}
+    if "doctor" in actions or (command.has("test") and actions & {"detail", "cluster"}):
+        return TEST_ERROR
+    return WAIT_ERROR if actions and actions <= {"wait", "wait-clean"} else 1

@@ -1,0 +1,102 @@
+"""`mdcadm --report FILE`: a tar archive with the state and logs of all nodes."""
+
+import io
+import os
+import re
+import tarfile
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from mdcluster.control.checkup import Diagnostics
+from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.errors import ControlError
+from mdcluster.control.status import ClusterStatus
+from mdcluster.control.verbs import DiagnosticsArgs, NoArgs, Verb
+from mdcluster.errors import MdclusterError
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.commands import doctor
+from mdcluster.tools.output import Output
+
+FILES = (
+    *("host.txt", "clusterips", "settings.txt", "cluster.json", "arrays.jsonl", "history.jsonl"),
+    *("daemon.log", "kernel.log", "disks.txt"),
+)
+
+
+def run(command: Command, client: Client, output: Output) -> int:
+    """Write the archive. Return 1 if a node's files could not be collected."""
+    if len(command.steps) != 1:
+        raise UsageError("--report takes one file")
+    path, missing = command.devices[0], dict[str, str]()
+    if os.path.lexists(path):
+        raise MdclusterError(f"{path} exists; choose another name")
+    _write(path, dict(_collect(client, output, missing)))
+    for node, why in missing.items():
+        output.error(f"the report lacks {node}: {why}")
+    output.info(f"wrote {path}; it has host names and addresses, but no keys or passwords")
+    if command.has("json"):
+        output.print_json({"file": path, "missing": [*missing]})
+    return int(bool(missing))
+
+
+def _collect(client: Client, output: Output, missing: dict[str, str]) -> Iterator[tuple[str, str]]:
+    try:
+        nodes = client.query(Verb.STATUS, NoArgs(), ClusterStatus).nodes
+    except ControlError as error:
+        if isinstance(error, RefusedError):
+            raise
+        host = os.uname().nodename
+        missing[host] = (
+            f"{error}; it has only this host's files, so run --report on another node too"
+        )
+        yield from _local_files(_folder(host))
+        return
+    for node in nodes:
+        output.info(f"collecting from {node.name}")
+        folder = _folder(node.name)
+        try:
+            for name in FILES:
+                found = client.query(
+                    Verb.DIAGNOSTICS, DiagnosticsArgs(node.name, name), Diagnostics
+                )
+                yield f"{folder}/{name}", "".join(f"{line}\n" for line in found.lines)
+        except RefusedError as error:
+            missing[node.name] = str(error)
+    yield "doctor.txt", doctor.diagnosis_text(doctor.diagnose(client))
+
+
+def _folder(node: str) -> str:
+    return re.sub(r"^\.|[^\w.-]", "_", node)
+
+
+def _local_files(folder: str) -> Iterator[tuple[str, str]]:
+    from mdcluster.config.clusterips import CLUSTER_FILE  # noqa: PLC0415
+    from mdcluster.config.settings import SETTINGS_FILE  # noqa: PLC0415
+    from mdcluster.daemon.checks.bundle import offline_files  # noqa: PLC0415
+
+    for name, lines in offline_files(Path(SETTINGS_FILE), Path(CLUSTER_FILE)):
+        yield f"{folder}/{name}", "".join(f"{line}\n" for line in lines)
+
+
+def _write(path: str, files: dict[str, str]) -> None:
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w:gz") as tar:
+        for name, text in files.items():
+            data, entry = text.encode(errors="replace"), tarfile.TarInfo(f"mdcluster-report/{name}")
+            entry.size, entry.mtime = len(data), int(time.time())
+            tar.addfile(entry, io.BytesIO(data))
+    fd = None
+    try:
+        fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with open(fd, "wb") as file:
+            file.write(archive.getvalue())
+    except OSError as error:
+        if fd is not None:
+            with suppress(OSError):
+                os.unlink(path)
+        raise MdclusterError(
+            f"cannot write {path}: {error.strerror}; choose another place"
+        ) from None

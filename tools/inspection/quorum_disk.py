@@ -1,0 +1,68 @@
+"""`mdcinspect quorum-disk` for a quorum disk: each node's term, lease and stored commits."""
+
+from mdcluster.errors import MdclusterError
+from mdcluster.metadata.device import DeviceReader
+from mdcluster.metadata.errors import DamagedError, DeviceLocation, MetadataError
+from mdcluster.tools.inspection.report import Report, Section
+from mdcluster.witness.client import load_snapshot
+from mdcluster.witness.disk import MAGIC, SLOTS, QuorumDisk
+
+_COLUMNS = ("SLOT", "NODE", "UUID", "TERM", "LEASE MS", "WRITES")
+
+
+def is_quorum_disk(path: str) -> bool:
+    try:
+        with DeviceReader(path) as device:
+            return device.read(0, len(MAGIC)) == MAGIC
+    except MetadataError:
+        return False  # The error is reported later, when the device is read as a member.
+
+
+def add_quorum_disk(report: Report, path: str) -> None:
+    try:
+        _add(report, QuorumDisk(path))
+    except MetadataError as error:
+        report.problems.append(error)
+    except MdclusterError as error:
+        report.problems.append(
+            DamagedError(DeviceLocation(path), str(error).removeprefix(f"{path}: "))
+        )
+
+
+def _add(report: Report, disk: QuorumDisk) -> None:
+    contents = disk.read()
+    newest = max(contents.registers.values(), key=lambda one: one.snapshot_term, default=None)
+    entries = load_snapshot(disk, newest).entries if newest and newest.snapshot_term else ()
+    cluster = newest.cluster if newest else None
+    nodes = [
+        {
+            "slot": disk.slots[node],
+            "name": one.record.name,
+            "uuid": node,
+            "term": one.record.term,
+            "lease_ms": one.record.lease_ms,
+            "writes": one.serial,
+        }
+        for node, one in contents.registers.items()
+    ]
+    commits = [
+        {"key": e.key, "name": e.state.name, "term": e.version.term, "seq": e.version.seq}
+        for e in entries
+    ]
+    report.witnesses.append(
+        {
+            "path": disk.location,
+            "uuid": contents.id,
+            "cluster_uuid": cluster,
+            "slots_free": SLOTS - disk.slots_taken,
+            "nodes": nodes,
+            "commits": commits,
+        }
+    )
+    lines = (
+        f"  cluster {cluster or 'none yet'}, {disk.slots_taken} of {SLOTS} slots used",
+        *("  newest commit of {name}: (term, seq) = ({term}, {seq})".format(**c) for c in commits),
+    )
+    rows = tuple(tuple(map(str, node.values())) for node in nodes)
+    title = f"{disk.location}: quorum disk {contents.id}"
+    report.sections.append(Section(title, lines, _COLUMNS if rows else (), rows))

@@ -1,0 +1,281 @@
+"""Verdicts on which members hold an array's current data, shared by all `mdcinspect` views.
+
+The rules match the daemon's. For a cluster array, the newest commit on any member says which
+members are in sync, regardless of the superblocks. A member that lacks that commit is refused as
+an old copy (`members/area.py`, `core/leader/commit/round_planner.py`). For a plain array, the event counts
+decide, as in mdadm and `--adopt` (`metadata/scan.py`). While a resync is unfinished, only the
+first member of each mirror set is read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from mdcluster.core.model.array import Member, MemberState
+from mdcluster.core.rules.geometry import copy_orders
+from mdcluster.metadata.errors import (
+    DeviceLocation,
+    ForeignError,
+    ForkedError,
+    MetadataError,
+    StaleError,
+)
+from mdcluster.metadata.scan import EVENT_MARGIN, ArrayMembers, ScannedDevice, ScanResult
+from mdcluster.metadata.superblock import (
+    FEATURE_RECOVERY,
+    MAX_DEVS,
+    ROLE_JOURNAL,
+    ROLE_MAX,
+    SUPER_OFFSET_BYTES,
+    Superblock,
+)
+from mdcluster.tools.inspection import commits
+from mdcluster.tools.inspection.forks import forks_in_array
+
+TRUNCATED_TEXT: Final = "truncated: part of its data is missing"
+_IN_SYNC_VERDICTS: Final = frozenset({"wins", "resyncing", "damaged"})
+_MIRROR_LEVELS: Final = frozenset({1, 10})
+
+
+class Verdict(NamedTuple):
+    """The assessment of one member. `wins` means that the array would read data from it."""
+
+    wins: bool
+    word: str
+    why: str
+
+    @property
+    def in_sync(self) -> bool:
+        """Whether the member is in sync, apart from an unfinished resync, so its bitmaps count."""
+        return self.word in _IN_SYNC_VERDICTS
+
+
+class AbsentMember(NamedTuple):
+    """A member missing from the command line. `device` is None if only its role is known."""
+
+    device: str | None
+    role: int
+    state: str
+
+
+@dataclass(frozen=True, slots=True)
+class ArrayVerdicts:
+    """An array's verdicts, by member path. `rule` explains how they were reached. `newest` is the
+    deciding commit, or None if event counts decided. `absent` members may hold newer metadata."""
+
+    rule: str
+    newest: commits.RingCommit | None
+    verdicts: dict[str, Verdict]
+    absent: tuple[AbsentMember, ...]
+    problems: tuple[MetadataError, ...]
+
+
+def judge_members(array: ArrayMembers) -> ArrayVerdicts:
+    """Judge the members of one array. They must have been read with their rings."""
+    newest = _deciding_commit(array)
+    if newest is None:
+        return _judge_by_events(array)
+    at = newest.record.version
+    rule = (
+        f"judged by the newest commit {at}, on {newest.where}; a quorum of voters may have stored "
+        "a newer one, which the cluster would use"
+    )
+    firsts = _read_roles_by_commit(newest)
+    verdicts = {
+        one.path: _judge_by_commit(one, newest, firsts, array.required_version)
+        for one in array.all_members
+    }
+    forks = forks_in_array(array.all_members)
+    verdicts |= {path: Verdict(False, "forked", fork.what) for path, fork in forks.items()}
+    absent = [
+        AbsentMember(m.device, m.role, m.state) for m in commits.missing_members(array, newest)
+    ]
+    problems = (*forks.values(), *_outdated(array.all_members, verdicts))
+    return ArrayVerdicts(rule, newest, verdicts, tuple(absent), problems)
+
+
+def problems_of(found: ScanResult) -> list[MetadataError]:
+    """Return the scan's problems, plus an error for each forked or outdated member."""
+    outdated = [problem for array in found.arrays for problem in judge_members(array).problems]
+    return [*found.problems, *outdated]
+
+
+# --- cluster arrays, judged by commits ------------------------------------------------
+
+
+def _deciding_commit(array: ArrayMembers) -> commits.RingCommit | None:
+    """Return the newest commit, or None if it is unreadable or a superblock is even newer."""
+    newest, top = commits.newest_commit(array), array.freshest.superblock
+    if newest is None or newest.array is None or top is None or not top.has_guard_bit:
+        return None
+    return newest if newest.record.version == array.newest_version else None
+
+
+def _read_roles_by_commit(newest: commits.RingCommit) -> frozenset[int] | None:
+    """Return the roles that are read during a resync, or None if no resync is needed."""
+    state = newest.array
+    assert state is not None
+    if state.resync_sectors is None and not any(slot.dirty for slot in state.slots):
+        return None
+    roles = frozenset(member.role for member in state.in_sync)
+    return _first_role_per_set(state.level, state.layout, state.raid_disks, roles)
+
+
+def _first_role_per_set(
+    level: int, layout: int, raid_disks: int, roles: frozenset[int]
+) -> frozenset[int]:
+    """Return the first available role of each mirror set."""
+    if level not in _MIRROR_LEVELS or not 0 < raid_disks <= MAX_DEVS:
+        return roles
+    orders = copy_orders(level, layout, raid_disks)
+    found = ([role for role in order if role in roles] for order in orders)
+    return frozenset(one[0] for one in found if one)
+
+
+def _judge_by_commit(
+    device: ScannedDevice,
+    newest: commits.RingCommit,
+    read_roles: frozenset[int] | None,
+    least_at: tuple[int, int],
+) -> Verdict:
+    known, at = commits.committed_member(device, newest), newest.record.version
+    if known is None:
+        return Verdict(False, "removed", f"commit {at} does not list this device: it was removed")
+    if known.state is MemberState.FAULTY:
+        return Verdict(False, "faulty", f"commit {at} lists it as failed; its data is not used")
+    if device.newest_version < least_at:
+        return Verdict(
+            False,
+            "behind",
+            f"its newest commit is {device.newest_version}: it will be updated if {at} had not reached "
+            "every member; otherwise it is an old copy, refused without --force",
+        )
+    if known.state is MemberState.SPARE:
+        return Verdict(False, "spare", f"commit {at} gives it no role; it has no data")
+    if known.state is MemberState.RECOVERING:
+        text = (
+            f"commit {at} lists it as recovered up to sector {known.recovery_sectors}; not used "
+            "for reads"
+        )
+        return Verdict(False, "recovering", text)
+    return _judge_in_sync(device, known, newest, read_roles)
+
+
+def _judge_in_sync(
+    device: ScannedDevice,
+    known: Member,
+    newest: commits.RingCommit,
+    read_roles: frozenset[int] | None,
+) -> Verdict:
+    one, at, state = device.superblock, newest.record.version, newest.array
+    assert state is not None
+    text = f"in sync by commit {at}"
+    if one is None:
+        unread = "so it has the data; its superblock cannot be read; do not modify it"
+        why = (
+            f"{text}, {unread if device.truncated_superblock is None else f'but {TRUNCATED_TEXT}'}"
+        )
+        return Verdict(False, "damaged", why)
+    if read_roles is not None and known.role not in read_roles:
+        done = state.resync_sectors
+        upto = "except for dirty bitmap chunks" if done is None else f"up to sector {done}"
+        why = f"{text}, but a resync is unfinished: equal {upto}; the rest will be copied to it"
+        return Verdict(False, "resyncing", why)
+    if (one.term, one.seq) < device.newest_version:
+        text += "; its superblock is older than its rings and will be rewritten"
+    return Verdict(True, "wins", text)
+
+
+def _outdated(
+    members: Iterable[ScannedDevice], verdicts: dict[str, Verdict]
+) -> Iterator[MetadataError]:
+    """Report outdated members. Do not advise a re-add while an in-sync member is damaged."""
+    damaged = any(verdict.word == "damaged" for verdict in verdicts.values())
+    advice = (
+        "keep it until the damaged member is repaired" if damaged else "re-add it to recover it"
+    )
+    for device in members:
+        verdict = verdicts[device.path]
+        location = DeviceLocation(device.path, SUPER_OFFSET_BYTES)
+        if verdict.word == "faulty":
+            yield StaleError(location, verdict.why, advice)
+        elif verdict.word == "behind":
+            yield StaleError(location, verdict.why)
+        elif verdict.word == "removed":
+            yield ForeignError(location, verdict.why, "it may be wiped, or added again")
+
+
+# --- plain arrays and unreadable commits, judged by event counts ----------------------
+
+
+def _judge_by_events(array: ArrayMembers) -> ArrayVerdicts:
+    top = array.freshest.superblock
+    assert top is not None
+    rule = (
+        f"judged by the highest event count, {top.events} on {array.freshest.path}, whose "
+        "superblock defines the roles; a member one behind is also current"
+    )
+    verdicts = {one.path: _judge_by_superblock(array, one, top) for one in array.members}
+    for one in array.damaged:
+        verdicts[one.path] = _judge_without_superblock(one, top)
+    return ArrayVerdicts(rule, None, verdicts, tuple(_absent_roles(array, top)), array.outdated)
+
+
+def _absent_roles(array: ArrayMembers, top: Superblock) -> Iterator[AbsentMember]:
+    """Yield the active roles whose members were not given. They may be newer than `top`."""
+    here = {
+        one.display_superblock.dev_number
+        for one in array.all_members
+        if one.display_superblock is not None
+    }
+    for number, role in enumerate(top.dev_roles):
+        if role <= ROLE_MAX and number not in here:
+            yield AbsentMember(None, role, "active")
+
+
+def _judge_without_superblock(device: ScannedDevice, top: Superblock) -> Verdict:
+    if device.truncated_superblock is None:
+        return Verdict(False, "unknown", "its superblock cannot be read")
+    newer = device.truncated_superblock.events > top.events + EVENT_MARGIN
+    return Verdict(
+        False, "damaged", TRUNCATED_TEXT + ("; the remaining data is the newest" if newer else "")
+    )
+
+
+def _judge_by_superblock(array: ArrayMembers, device: ScannedDevice, top: Superblock) -> Verdict:
+    one = device.superblock
+    assert one is not None
+    forks = [problem for problem in array.outdated if isinstance(problem, ForkedError)]
+    mine = [problem for problem in array.outdated if problem.where.path == device.path]
+    if forks and (device is array.freshest or (mine and mine[0] in forks)):
+        other = forks[0].where.path if device is array.freshest else array.freshest.path
+        text = f"this member and {other} mark each other as failed"
+        return Verdict(False, "forked", f"{text}; {forks[0].advice}")
+    if mine:
+        word = "behind" if one.events + EVENT_MARGIN < top.events else "out"
+        return Verdict(False, word, mine[0].what)
+    if one.role == ROLE_JOURNAL:
+        return Verdict(False, "spare", "a write journal: it may hold writes that no member has yet")
+    if one.role > ROLE_MAX:
+        return Verdict(False, "spare", "it has no role, so no data")
+    if one.feature_map & FEATURE_RECOVERY:
+        text = f"it is recovered up to sector {one.recovery_offset_sectors} of {one.size_sectors}"
+        return Verdict(False, "recovering", f"{text}; not used for reads")
+    if not top.in_sync and one.role not in _read_roles_by_superblock(array, top):
+        text = (
+            f"a resync is unfinished: equal up to sector {top.resync_offset_sectors}, the rest is"
+        )
+        if top.unclean:
+            text = "equal if the array is in use; if its host crashed, blocks that may differ are"
+        return Verdict(False, "resyncing", f"{text} copied to it")
+    return Verdict(True, "wins", f"events {one.events} are the highest, or one behind")
+
+
+def _read_roles_by_superblock(array: ArrayMembers, top: Superblock) -> frozenset[int]:
+    """Return the roles, among the given members, that md would read during a resync."""
+    found = [device.superblock for device in array.usable]
+    ready = [one for one in found if one is not None and not one.feature_map & FEATURE_RECOVERY]
+    roles = frozenset(one.role for one in ready if one.role <= ROLE_MAX)
+    return _first_role_per_set(top.level, top.layout, top.raid_disks, roles)

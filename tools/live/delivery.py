@@ -1,0 +1,123 @@
+"""Alert delivery by program, mail, syslog or stdout, as in mdadm 4.2 (Monitor.c, alert).
+
+A delivery that fails or hangs must not stop the monitor.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import syslog
+import time
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from mdcluster.formatting import format_utc
+from mdcluster.tools.live.alerts import MAILED_EVENTS, Alert
+from mdcluster.tools.output import NAME, Output, one_line
+
+SENDMAIL: Final = ("/usr/sbin/sendmail", "-t")
+PROGRAM_TIMEOUT_S: Final = 60.0
+"""The alert program or sendmail is killed after this many seconds."""
+_PRIORITY: Final = {
+    "critical": syslog.LOG_CRIT,
+    "warning": syslog.LOG_WARNING,
+    "info": syslog.LOG_INFO,
+}
+
+
+class AlertChannels(NamedTuple):
+    """The configured delivery channels. An empty string disables a channel."""
+
+    program: str = ""
+    mail: str = ""
+    mail_from: str = ""
+    syslog: bool = False
+    sendmail: tuple[str, ...] = SENDMAIL
+
+    @property
+    def any(self) -> bool:
+        return bool(self.program or self.mail or self.syslog)
+
+
+class AlertSender:
+    """Delivers alerts. The `mdstat` callback supplies the array status that ends each mail."""
+
+    def __init__(
+        self, channels: AlertChannels, host: str, mdstat: Callable[[], str], output: Output
+    ) -> None:
+        self._channels = channels
+        self._host = host
+        self._mdstat = mdstat
+        self._output = output
+        if channels.syslog:
+            syslog.openlog(NAME, syslog.LOG_PID, syslog.LOG_DAEMON)
+
+    def send(self, alert: Alert) -> None:
+        if self._channels.program:
+            words = [alert.event, alert.device, *filter(None, [alert.third_argument])]
+            self._run([self._channels.program, *words], None)
+        if self._channels.mail and alert.event in MAILED_EVENTS:
+            self._run(list(self._channels.sendmail), self.mail_text(alert).encode(errors="replace"))
+        if self._channels.syslog:
+            syslog.syslog(_PRIORITY[alert.severity], message(alert))
+
+    def show(self, alert: Alert, *, json: bool) -> None:
+        """Print the alert on stdout, in mdadm's format or as JSON."""
+        if json:
+            self._output.print_json_line({"time": format_utc(time.time()), **as_dict(alert)})
+            return
+        version = time.strftime("%b %e %H:%M:%S")
+        what = one_line(alert.third_argument) or "unknown device"
+        self._output.print(f"{version}: {alert.event} on {one_line(alert.device)} {what}\n")
+        self._output.out.flush()
+
+    def mail_text(self, alert: Alert) -> str:
+        sender = self._channels.mail_from or f"{NAME} monitoring <root>"
+        device = one_line(alert.device)
+        return (
+            f"From: {one_line(sender)}\nTo: {one_line(self._channels.mail)}\n"
+            f"Subject: {alert.event} event on {device}:{self._host}\n\n"
+            f"{NAME} on {self._host} has noticed:\n\n{message(alert)}\n\n"
+            f"The arrays of the cluster at this time:\n\n{self._mdstat()}"
+        )
+
+    def _run(self, words: list[str], data: bytes | None) -> None:
+        try:
+            done = subprocess.run(
+                words,
+                input=data,
+                stdin=subprocess.DEVNULL if data is None else None,
+                stdout=subprocess.DEVNULL if data is not None else None,
+                timeout=PROGRAM_TIMEOUT_S,
+                check=False,
+                start_new_session=True,
+            )
+        except subprocess.TimeoutExpired:
+            self._output.error(
+                f"{words[0]} was killed: it took longer than {PROGRAM_TIMEOUT_S:g} s"
+            )
+        except (OSError, ValueError) as error:  # A NUL byte from mdadm.conf raises ValueError.
+            why = error.strerror if isinstance(error, OSError) else error
+            self._output.error(f"cannot run {words[0]}: {why}")
+        else:
+            if done.returncode and data is not None:
+                self._output.error(f"{words[0]} failed with exit code {done.returncode}")
+
+
+def message(alert: Alert) -> str:
+    """Format the alert as one line for syslog and mail, in mdadm's wording."""
+    text = f"{alert.event} event detected on md device {alert.device}"
+    if alert.member:
+        text += f", component device {alert.member}"
+    return one_line(f"{text}: {alert.extra}" if alert.extra else text)
+
+
+def as_dict(alert: Alert) -> dict[str, str]:
+    """Return the alert's fields for `--monitor --json`."""
+    found = {"event": alert.event, "severity": alert.severity, "device": alert.device}
+    return found | {k: v for k, v in (("member", alert.member), ("extra", alert.extra)) if v}
+
+
+def host_name() -> str:
+    return one_line(os.uname().nodename)

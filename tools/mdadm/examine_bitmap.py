@@ -1,0 +1,251 @@
+"""`mdcadm --examine-bitmap`: the write-intent bitmaps on a member.
+
+A cluster member has one bitmap slot per node (FORMAT.md). The slots are printed like md-cluster's
+bitmaps, with node names added. A plain member or a bitmap file has md's native bitmap instead.
+Labels and their order follow mdadm 4.2, bitmap.c (ExamineBitmap).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+from uuid import UUID
+
+from mdcluster.core.model.array import ArrayState
+from mdcluster.formatting import human_size, printable
+from mdcluster.members.records import last_commit
+from mdcluster.metadata import bitmap, plain_md, scan
+from mdcluster.metadata.bitmap import BITMAP_HEADER_BYTES
+from mdcluster.metadata.bitmap_slot import strip_header
+from mdcluster.metadata.device import READ_BYTES_MAX, DeviceReader
+from mdcluster.metadata.errors import MetadataError
+from mdcluster.metadata.superblock import (
+    BLOCK,
+    FEATURE_BITMAP,
+    SECTOR,
+    SUPER_OFFSET_BYTES,
+    Superblock,
+    md_uuid,
+)
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.output import Output
+
+_STATES: Final = {0: "OK", 2: "Out of date"}
+_CHUNK_UNITS: Final = ("B", "KB", "MB", "GB", "TB")
+NODES_MAX: Final = 64
+
+
+@dataclass(frozen=True, slots=True)
+class BitmapSummary:
+    """Summary of one bitmap. `events` is None for mdcluster's slots, which have no event count."""
+
+    slot: int
+    node: str
+    events: int | None
+    events_cleared: int | None
+    state: int
+    bits: int
+    dirty: int
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceBitmaps:
+    """All bitmaps on one device. `head` is md's bitmap header, or None on a cluster member."""
+
+    device: str
+    head: plain_md.BitmapHeader | None
+    uuid: UUID
+    cluster_name: str | None
+    chunk_bytes: int
+    sync_size_sectors: int
+    slots: tuple[BitmapSummary, ...]
+
+
+def run(command: Command, output: Output) -> int:
+    """Print each device's bitmaps. Return 1 if a device has no bitmap."""
+    found, code = [], 0
+    for path in command.devices:
+        try:
+            one = _read(path)
+        except MetadataError as exc:
+            output.error(str(exc))
+            code = 1
+            continue
+        if isinstance(one, str):
+            output.error(one)
+            code = 1
+        else:
+            found.append(one)
+    if command.has("json"):
+        output.print_json({"bitmaps": [_as_json(one) for one in found]})
+        return code
+    for one in found:
+        output.print("".join(f"{line}\n" for line in _lines(one, command.brief)))
+    return code
+
+
+# --- reading bitmaps ------------------------------------------------------------------
+
+
+def _read(path: str) -> DeviceBitmaps | str:
+    """Return the device's bitmaps, or a message if it has none. May raise MetadataError."""
+    scanned_device = scan.read_member(path)
+    one = scanned_device.superblock
+    if one is not None and one.has_guard_bit and scanned_device.header is not None:
+        commit = last_commit(scanned_device)  # The slots exist on disk even with `--bitmap=none`.
+        if commit and isinstance(commit.state, ArrayState) and not commit.state.writes_bitmap:
+            return f"{path} doesn't have bitmap"
+        return _read_cluster_slots(scanned_device)
+    with DeviceReader(path) as device:
+        if one is None:
+            return _read_native_bitmap(device, 0, None)
+        if not one.feature_map & FEATURE_BITMAP:
+            return f"{path} doesn't have bitmap"
+        return _read_native_bitmap(device, SUPER_OFFSET_BYTES + one.bitmap_offset * SECTOR, one)
+
+
+def _read_cluster_slots(scanned_device: scan.ScannedDevice) -> DeviceBitmaps:
+    header, one = scanned_device.header, scanned_device.superblock
+    assert header is not None and one is not None
+    area = header.area
+    chunks = bitmap.chunk_count(header.covered_sectors, header.bitmap_chunk_sectors)
+    names = {node.bitmap_slot: node.name for node in header.nodes}
+    found = []
+    with DeviceReader(scanned_device.path) as device:
+        for slot in range(area.slot_count):
+            bits = strip_header(device.read(area.slot_offset_bytes(slot), area.slot_bytes))
+            if slot in names or any(bits):
+                dirty = bitmap.count(bits, chunks)
+                found.append(BitmapSummary(slot, names.get(slot, ""), None, None, 0, chunks, dirty))
+    return DeviceBitmaps(
+        scanned_device.path,
+        None,
+        one.set_uuid,
+        header.cluster_name,
+        header.bitmap_chunk_sectors * SECTOR,
+        header.covered_sectors,
+        tuple(found),
+    )
+
+
+def _read_native_bitmap(
+    device: DeviceReader, at: int, one: Superblock | None
+) -> DeviceBitmaps | str:
+    """Read md's native bitmap at byte offset `at`. `one` is None for a bitmap file."""
+    length = BITMAP_HEADER_BYTES
+    if at < 0 or at + length > device.size_bytes:
+        return f"{device.path} doesn't have bitmap"
+    head = plain_md.decode_bitmap_header(device.read(at, length))
+    if not head.looks_valid:
+        if one is None:
+            return f"{device.path}: neither a member with a bitmap nor a bitmap file"
+        return f"{device.path}: invalid bitmap at byte {at}, it is damaged or missing"
+    name = None
+    if head.nodes:
+        name = head.cluster_name.split(b"\0")[0].decode("utf-8", "replace")
+    slots = tuple(_native_summaries(device, at, head))
+    uuid = UUID(bytes=head.uuid)
+    return DeviceBitmaps(
+        device.path, head, uuid, name, head.chunk_bytes, head.sync_size_sectors, slots
+    )
+
+
+def _native_summaries(
+    device: DeviceReader, at: int, first: plain_md.BitmapHeader
+) -> Iterator[BitmapSummary]:
+    """Yield md's only bitmap, or one bitmap per md-cluster node. md-cluster stores its bitmaps
+    consecutively, each padded to whole blocks (super1.c, locate_bitmap1)."""
+    length = BITMAP_HEADER_BYTES
+    stride = -(-(length + -(-first.chunks // 8)) // BLOCK) * BLOCK
+    for slot in range(min(max(first.nodes, 1), NODES_MAX)):
+        start = at + slot * stride
+        if start < 0 or start + length > device.size_bytes:
+            return
+        head = plain_md.decode_bitmap_header(device.read(start, length))
+        room = min(device.size_bytes - start - length, READ_BYTES_MAX - 8192)
+        body = device.read(start + length, min(-(-head.chunks // 8), room))
+        bits = min(head.chunks, 8 * len(body))
+        dirty = bitmap.count(body, bits)
+        yield BitmapSummary(slot, "", head.events, head.events_cleared, head.state, bits, dirty)
+
+
+# --- text and JSON output -------------------------------------------------------------
+
+
+def _line(label: str, value: object) -> str:
+    return f"{label:>16} : {value}"
+
+
+def _lines(bitmaps: DeviceBitmaps, brief: bool) -> Iterator[str]:
+    head = bitmaps.head
+    yield _line("Filename", printable(bitmaps.device))
+    if head is not None:
+        yield _line("Magic", f"{head.magic:08x}")
+        yield _line("Version", head.version)
+    yield _line("UUID", md_uuid(bitmaps.uuid))
+    if bitmaps.cluster_name is None:
+        yield from _state_lines(bitmaps.slots[0])
+    yield _line("Chunksize", _chunk_size_text(bitmaps.chunk_bytes))
+    if head is not None:
+        yield _line("Daemon", f"{head.daemon_sleep_s}s flush period")
+    behind = head.write_behind if head is not None else 0
+    yield _line("Write Mode", f"Allow write behind, max {behind}" if behind else "Normal")
+    size = bitmaps.sync_size_sectors
+    yield _line("Sync Size", f"{size // 2}{human_size(size * SECTOR)}")
+    if bitmaps.cluster_name is None:
+        if not brief:
+            yield _dirty_line(bitmaps.slots[0])
+        return
+    yield _line("Cluster nodes", head.nodes if head is not None else len(bitmaps.slots))
+    yield _line("Cluster name", f"{printable(bitmaps.cluster_name):<64}")
+    for one in bitmaps.slots:
+        yield _line("Node Slot", one.slot)
+        if one.node:
+            yield _line("Node Name", printable(one.node))
+        yield from _state_lines(one)
+        if not brief:
+            yield _dirty_line(one)
+
+
+def _state_lines(one: BitmapSummary) -> Iterator[str]:
+    if one.events is not None:
+        yield _line("Events", one.events)
+        yield _line("Events Cleared", one.events_cleared)
+    yield _line("State", _STATES.get(one.state, "Unknown"))
+
+
+def _dirty_line(one: BitmapSummary) -> str:
+    share = 100.0 * one.dirty / (one.bits or 1)
+    return _line("Bitmap", f"{one.bits} bits (chunks), {one.dirty} dirty ({share:2.1f}%)")
+
+
+def _chunk_size_text(size_bytes: int) -> str:
+    unit = 0
+    while size_bytes >> 10 and unit < len(_CHUNK_UNITS) - 1:
+        size_bytes >>= 10
+        unit += 1
+    return f"{size_bytes} {_CHUNK_UNITS[unit]}"
+
+
+def _as_json(bitmaps: DeviceBitmaps) -> dict[str, object]:
+    return {
+        "device": printable(bitmaps.device),
+        "kind": "cluster" if bitmaps.head is None else "md",
+        "array_uuid": md_uuid(bitmaps.uuid),
+        "cluster_name": None if bitmaps.cluster_name is None else printable(bitmaps.cluster_name),
+        "chunk_bytes": bitmaps.chunk_bytes,
+        "sync_size_sectors": bitmaps.sync_size_sectors,
+        "slots": [
+            {
+                "slot": one.slot,
+                "node": printable(one.node) or None,
+                "events": one.events,
+                "events_cleared": one.events_cleared,
+                "state": _STATES.get(one.state, "Unknown"),
+                "bits": one.bits,
+                "dirty": one.dirty,
+            }
+            for one in bitmaps.slots
+        ],
+    }

@@ -1,0 +1,178 @@
+"""Parser for the ARRAY, DEVICE and monitoring lines of mdadm.conf(5).
+
+As in mdadm 4.2 (config.c), a keyword may be abbreviated to three letters.
+"""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+from collections.abc import Iterator, Mapping
+from functools import cache
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from mdcluster.devnames import array_name_of
+from mdcluster.errors import MdclusterError
+from mdcluster.files import read_bounded
+
+FILES: Final = ("/etc/mdadm/mdadm.conf", "/etc/mdadm.conf")
+FILE_BYTES_MAX: Final = 1 << 20
+CONFIG_KEYWORDS: Final = ("none", "partitions", "containers")
+"""Keywords that `--config` accepts in place of a file name."""
+_KEYWORDS: Final = ("mailaddr", "mailfrom", "program", "monitordelay", "array", "devices")
+_WORD: Final = re.compile(r"""(?:"[^"]*"|'[^']*'|[^\s"'])+""")
+_QUOTED: Final = re.compile(r""""([^"]*)"|'([^']*)'""")
+
+
+class ConfError(MdclusterError):
+    """mdadm.conf is unreadable, too large or not a text file."""
+
+
+class ArrayLine(NamedTuple):
+    """One ARRAY line. `device`, `uuid` and `name` are verbatim, or "" if the line omits them."""
+
+    device: str
+    uuid: str
+    name: str
+    spares: int | None = None
+    devices: tuple[str, ...] = ()
+
+    def matches_device(self, device: str) -> bool:
+        """Compare names like mdadm's devname_matches(): /dev/md0, /dev/md/0, md0 and 0 match."""
+        return bool(self.device) and _short_name(self.device) == _short_name(device)
+
+
+def _short_name(device: str) -> str:
+    return re.sub(r"^md(?=[0-9])", "", array_name_of(device).removeprefix("/dev/"))
+
+
+class MonitorConf(NamedTuple):
+    """Monitor settings, "" or 0 if unset. `spares` maps an array name or UUID to a spare count."""
+
+    mail: str = ""
+    mail_from: str = ""
+    program: str = ""
+    delay_s: int = 0
+    spares: Mapping[str, int] = {}
+
+
+def read_arrays(path: str | None) -> list[ArrayLine]:
+    """Return the ARRAY lines in file order, except for lines marked <ignore>."""
+    return parse_arrays(_read_config(path))
+
+
+def parse_arrays(text: str) -> list[ArrayLine]:
+    found = (_array_line(words) for keyword, words in _lines(text) if keyword == "array")
+    return [line for line in found if line.device.lower() != "<ignore>"]
+
+
+def load(path: str | None) -> MonitorConf:
+    """Read the monitor settings from `path`, or from the default mdadm.conf if `path` is None."""
+    return parse(_read_config(path))
+
+
+def device_patterns(path: str | None) -> list[str]:
+    """Return the glob patterns and keywords (such as "partitions") of all DEVICE lines."""
+    found = (words for keyword, words in _lines(_read_config(path)) if keyword == "devices")
+    return [word if "/" in word else word.lower() for words in found for word in words]
+
+
+def _read_config(path: str | None) -> str:
+    if path in CONFIG_KEYWORDS:
+        return ""
+    if path:
+        return _read(path)
+    file = next((file for file in FILES if os.access(file, os.R_OK)), FILES[0])
+    return "\n".join(_read(one) for one in (file, f"{file}.d") if os.access(one, os.R_OK))
+
+
+def parse(text: str) -> MonitorConf:
+    """Parse the monitor settings. Unknown lines are skipped, and a keyword's first value wins."""
+    found: dict[str, str] = {}
+    spares: dict[str, int] = {}
+    for keyword, words in _lines(text):
+        if keyword == "array":
+            spares |= _spares(_array_line(words))
+        elif words:
+            found.setdefault(keyword, " ".join(words) if keyword == "mailfrom" else words[0])
+    return MonitorConf(
+        found.get("mailaddr", ""),
+        found.get("mailfrom", ""),
+        found.get("program", ""),
+        _number(found.get("monitordelay", ""), 6) or 0,
+        spares,
+    )
+
+
+def _read(path: str) -> str:
+    """Read a file, or a directory's *.conf files in name order (config.c, conf_file_or_dir)."""
+    try:
+        if os.path.isdir(path):
+            names = sorted(name for name in os.listdir(path) if re.fullmatch(r"[^.].*\.conf", name))
+            files = (os.path.join(path, name) for name in names)
+            return "\n".join(_read(file) for file in files if os.path.isfile(file))
+        raw = (_read_pipe if Path(path).is_fifo() else read_bounded)(path, FILE_BYTES_MAX)
+    except (OSError, ValueError) as error:
+        why = error.strerror if isinstance(error, OSError) else str(error)
+        raise ConfError(f"{path} cannot be read: {why}") from None
+    if len(raw) > FILE_BYTES_MAX:
+        raise ConfError(f"{path} is larger than {FILE_BYTES_MAX >> 20} MiB")
+    utf16 = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    text = raw.decode("utf-16" if utf16 else "utf-8-sig", "replace")
+    if text.count("\0") > len(text) // 4:  # Tolerate stray NULs, which spoil only their own line.
+        raise ConfError(f"{path} contains NUL bytes (UTF-16, or not a text file); save it as UTF-8")
+    return text.lstrip()  # An indented first line must not continue the previous file's last line.
+
+
+_read_pipe = cache(read_bounded)
+"""A cached reader, because a pipe such as `--config=<(...)` can be read only once."""
+
+
+def _lines(text: str) -> Iterator[tuple[str, list[str]]]:
+    """Yield (keyword, arguments) per known line. An indented line continues the previous line."""
+    lines: list[list[str]] = []
+    for line in text.splitlines():
+        words: list[str] = []
+        for word in _WORD.findall(line):
+            if word.startswith("#"):
+                break
+            words.append(_QUOTED.sub(lambda quoted: quoted[1] or quoted[2] or "", word))
+        if words and line[:1].isspace() and lines:
+            lines[-1] += words
+        elif words:
+            lines.append(words)
+    for first, *rest in lines:
+        for keyword in _KEYWORDS:
+            if len(first) >= 3 and keyword.startswith(first.lower()):
+                yield keyword, rest
+                break
+
+
+def _array_line(words: list[str]) -> ArrayLine:
+    device, given = "", {}
+    for word in words:
+        key, equals, value = word.partition("=")
+        if equals:
+            given[key.lower()] = value
+        elif not device:
+            device = word
+    spares = _number(given.get("spares", ""), 4)
+    devices = tuple(filter(None, given.get("devices", "").split(",")))
+    return ArrayLine(device, given.get("uuid", ""), given.get("name", ""), spares, devices)
+
+
+def _spares(line: ArrayLine) -> dict[str, int]:
+    """Map the line's array name and UUID to its "spares=" count."""
+    if line.spares is None:
+        return {}
+    names = [array_name_of(line.device).rpartition("/")[2].lower()] if line.device else []
+    hexes = "".join(c for c in line.uuid.lower() if c in "0123456789abcdef")
+    if len(hexes) == 32:
+        names.append("-".join((hexes[:8], hexes[8:12], hexes[12:16], hexes[16:20], hexes[20:])))
+    return dict.fromkeys(names, line.spares)
+
+
+def _number(text: str, digits_max: int) -> int | None:
+    return int(text) if text.isascii() and text.isdigit() and len(text) <= digits_max else None

@@ -1,0 +1,418 @@
+"""Pass-through to the real mdadm, for commands on arrays and devices outside the cluster.
+
+An array is local if md runs it on this host without mdcluster's metadata and the daemon knows no
+array of that name. A command that writes is never passed on if a device may belong to a cluster,
+meaning that the device has the guard bit, a cluster area or a nonce, or is unreadable.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from mdcluster.tools.cli import values
+from mdcluster.tools.cli.checks import ARRAY_ACTIONS
+from mdcluster.tools.cli.command import Command, Step
+from mdcluster.tools.cli.options import Mode, OptionSupport
+from mdcluster.tools.cli.table import OPTIONS
+from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.output import Output
+
+if TYPE_CHECKING:
+    from mdcluster.tools.mdadm.mdadmconf import ArrayLine
+
+MDADM_ENV: Final = "MDCADM_MDADM"
+"""Environment variable that overrides the mdadm executable, for tests or if it is not in PATH."""
+_LOOP_GUARD_ENV: Final = "MDCADM_HANDED_OVER"
+SYS = "/sys"
+REFUSED_EXIT: Final = 1
+
+_ALWAYS_MDADM_ACTIONS: Final = ("auto-detect", "detail-platform", "udev-rules", "dump")
+"""Actions that are always passed to mdadm, because they cannot modify a cluster array."""
+_READ_ONLY_ACTIONS: Final = {"detail", "wait", "wait-clean"}
+_ARRAY_ACTIONS: Final = (
+    *("detail", "wait", "wait-clean", "stop", "run", "readonly", "readwrite", "action"),
+    *("kill-subarray", "update-subarray"),
+)
+_DEVICE_ACTIONS: Final = ("zero-superblock", "restore")
+
+
+def pass_to_mdadm(command: Command, words: list[str], output: Output) -> int:
+    """Replace this process with mdadm if the whole command is meant for mdadm.
+
+    A misc-mode command can mix local and cluster devices. In that case, run mdadm on the local
+    devices, remove them from `command`, and return mdadm's exit code. Return 0 if mdadm is not run.
+    """
+    if command.mode is Mode.CREATE:
+        _refuse_name_in_use(command.array)
+    if command.mode is Mode.CREATE or any(
+        map(_is_mdcadm_option, (command.action, *command.options))
+    ):
+        return 0
+    if command.mode is Mode.MISC and command.action not in _ALWAYS_MDADM_ACTIONS:
+        theirs = _steps_for_mdadm(command)
+        if not theirs:
+            return 0
+        if len(theirs) < len(command.steps):
+            return _run_local_steps(command, theirs, output)
+    elif not is_for_mdadm(command):
+        return 0
+    output.out.flush()
+    program, env = real_mdadm()
+    try:
+        os.execvpe(program, [program, *words], env)
+    except OSError as error:
+        raise _cannot_run(program, error) from None
+
+
+def _run_local_steps(command: Command, theirs: list[Step], output: Output) -> int:
+    import subprocess  # noqa: PLC0415
+
+    code = 0
+    program, env = real_mdadm()
+    for part in command.with_steps(theirs).split_by_action():
+        output.out.flush()
+        try:
+            code |= subprocess.run([program, *part.to_argv()], env=env, check=False).returncode
+        except OSError as error:
+            raise _cannot_run(program, error) from None
+    command.steps = tuple(step for step in command.steps if step not in theirs)
+    return code
+
+
+def real_mdadm() -> tuple[str, dict[str, str]]:
+    """Return mdadm's executable and an environment that detects a loop back to mdcadm."""
+    program = os.environ.get(MDADM_ENV) or "mdadm"
+    if os.environ.get(_LOOP_GUARD_ENV):
+        raise UsageError(f"{program} leads back to mdcadm; set {MDADM_ENV} to the real mdadm", 1)
+    return program, {**os.environ, _LOOP_GUARD_ENV: "1"}
+
+
+def _cannot_run(program: str, error: OSError) -> UsageError:
+    return UsageError(
+        f"this command is for mdadm, but {program} cannot be run: {error.strerror}", 1
+    )
+
+
+def _steps_for_mdadm(command: Command) -> list[Step]:
+    """Return the misc-mode steps for mdadm: steps on local arrays and on non-cluster devices."""
+    arrays = {
+        s.device: _local_array_name(s.device) for s in command.steps if s.action in _ARRAY_ACTIONS
+    }
+    known = _known_arrays(command) if any(arrays.values()) else None
+    theirs = []
+    for step in command.steps:
+        if step.action in _DEVICE_ACTIONS:
+            if step.device and not why_may_be_clustered(step.device):
+                theirs.append(step)
+        elif step.action in ("examine-bitmap", "examine-badblocks", "query"):
+            if _has_other_metadata(step.device):
+                theirs.append(step)
+        elif arrays.get(step.device) and not _names_cluster_array(step.device, known):
+            if step.action not in _READ_ONLY_ACTIONS:
+                _refuse_cluster_devices(_member_paths(arrays[step.device]))
+            theirs.append(step)
+    return theirs
+
+
+def _has_other_metadata(path: str) -> bool:
+    """Return whether the device has an md superblock version that only mdadm can read."""
+    from mdcluster.metadata.errors import UnsupportedError  # noqa: PLC0415
+    from mdcluster.metadata.scan import read_member  # noqa: PLC0415
+
+    if _is_cluster_array(_kernel_name(path)):
+        return False  # Reading a cluster array could block while its writes are suspended.
+    device = read_member(path, with_rings=False)
+    return not device.superblock and any(isinstance(p, UnsupportedError) for p in device.problems)
+
+
+def is_for_mdadm(command: Command) -> bool:
+    """Return whether mdadm should run the whole command.
+
+    Raise UsageError if the command mixes local arrays with cluster arrays or devices.
+    """
+    if command.action in _ALWAYS_MDADM_ACTIONS:
+        return True
+    if command.mode is Mode.INCREMENTAL:
+        return _is_local_incremental(command)
+    if command.mode in (Mode.ASSEMBLE, Mode.BUILD):
+        return _starts_local_array(command)
+    if command.mode in (Mode.MANAGE, Mode.GROW):
+        return _targets_local_arrays(command, (command.array,), _paths(command))
+    return command.mode is Mode.MONITOR and _targets_local_arrays(
+        command, command.named_devices, ()
+    )
+
+
+def _is_mdcadm_option(name: str) -> bool:
+    return name in OPTIONS and OPTIONS[name].support is OptionSupport.MDCADM_ONLY
+
+
+def _targets_local_arrays(
+    command: Command, arrays: tuple[str, ...], devices: tuple[str, ...]
+) -> bool:
+    found = {array: _local_array_name(array) for array in arrays}
+    if not any(found.values()):
+        return False
+    known = _known_arrays(command)
+    theirs = [
+        array
+        for array, kernel in found.items()
+        if kernel and not _names_cluster_array(array, known)
+    ]
+    if not theirs:
+        return False
+    if rest := [array for array in arrays if array not in theirs]:
+        raise UsageError(
+            f"{theirs[0]} is local to this host and {rest[0]} belongs to the cluster; use "
+            "separate commands"
+        )
+    if command.mode is not Mode.MONITOR:
+        members = [path for array in theirs for path in _member_paths(found[array])]
+        _refuse_cluster_devices((*members, *devices))
+    return True
+
+
+def _starts_local_array(command: Command) -> bool:
+    """Return whether an `--assemble` or `--build` command starts a local array."""
+    if not command.array:
+        return False  # `--assemble --scan` means the cluster's arrays.
+    devices = _paths(command)
+    known = _known_arrays(command)
+    if _names_cluster_array(command.array, known):
+        return False
+    if devices:
+        if command.mode is Mode.ASSEMBLE and all(why_may_be_clustered(path) for path in devices):
+            return False  # The daemon will identify the array that these devices belong to.
+        _refuse_cluster_devices(devices)
+        return True
+    if known is None or command.mode is Mode.BUILD:
+        return False
+    uuid, name = command.options.get("uuid"), command.options.get("name")
+    if uuid is None and name is None:
+        return _is_local_in_config(command, known)
+    return not any(word and _names_cluster_array(word, known) for word in (uuid, name))
+
+
+def _is_local_in_config(command: Command, known: frozenset[str]) -> bool:
+    """Return whether mdadm.conf has an ARRAY line for the array that matches no cluster array."""
+    from mdcluster.tools.mdadm.mdadmconf import ConfError, read_arrays  # noqa: PLC0415
+
+    try:
+        lines = read_arrays(command.options.get("config"))
+    except ConfError as error:
+        raise UsageError(str(error), REFUSED_EXIT) from None
+    line = next((line for line in lines if line.matches_device(command.array)), None)
+    return line is not None and not _line_matches_cluster(line, known)
+
+
+def _line_matches_cluster(line: ArrayLine, known: frozenset[str]) -> bool:
+    from glob import iglob  # noqa: PLC0415
+
+    if line.uuid or line.name:
+        return _names_cluster_array(line.uuid or values.without_host(line.name), known)
+    return any(why_may_be_clustered(path) for pattern in line.devices for path in iglob(pattern))
+
+
+def _is_local_incremental(command: Command) -> bool:
+    """Return whether mdadm may run `--incremental`, which it must not do on cluster devices.
+
+    The daemon finds its own members. For them mdcadm fails, so udev's rules leave the device alone.
+    """
+    if command.has("scan"):
+        return (
+            not _cluster_kernel_arrays()
+        )  # mdadm would start arrays that the daemon is setting up.
+    for word in command.devices:
+        gone = command.has("fail") or command.has("remove")
+        if gone and _is_attached(os.path.basename(word)):
+            return False
+        if why_may_be_clustered(word) or _is_cluster_array(_kernel_name(word)):
+            return False
+    return True
+
+
+def _is_attached(device: str) -> bool:
+    """Return whether a cluster array uses `device` (a kernel name), even if it was unplugged."""
+    return any(device in _member_kernel_names(array) for array in _cluster_kernel_arrays())
+
+
+# --- arrays on this host ---------------------------------------------------------------------
+
+
+def _local_array_name(word: str) -> str:
+    """Return the kernel name of the local, non-cluster array that `word` names, or ""."""
+    paths = (word,) if word.startswith("/") else (f"/dev/md/{word}", f"/dev/{word}")
+    for path in paths:
+        kernel = _kernel_name(path)
+        if kernel and os.path.isdir(f"{SYS}/block/{kernel}/md"):
+            return "" if _is_cluster_array(kernel) else kernel
+    return ""
+
+
+def _kernel_name(path: str) -> str:
+    """Return a block device's kernel name, such as "md127", or "" for any other path."""
+    import stat  # noqa: PLC0415
+
+    try:
+        status = os.stat(path)
+        if not stat.S_ISBLK(status.st_mode):
+            return ""
+        number = f"{os.major(status.st_rdev)}:{os.minor(status.st_rdev)}"
+        return os.path.basename(os.readlink(f"{SYS}/dev/block/{number}"))
+    except OSError:
+        return ""
+
+
+def _refuse_name_in_use(word: str) -> None:
+    """Refuse to create an array under a local array's name, which the user would then write to.
+    An array in state "clear" does not count: merely opening an md device node creates one."""
+    kernel = _local_array_name(word)
+    if kernel and _attribute(kernel, "array_state") != "clear":
+        raise UsageError(f"{word} is in use by the local array {kernel}", REFUSED_EXIT)
+
+
+def _is_cluster_array(kernel: str) -> bool:
+    """Return whether mdclusterd manages the md array with this kernel name."""
+    return _attribute(kernel, "metadata_version") == "external:mdcluster"
+
+
+def _attribute(kernel: str, name: str) -> str:
+    """Read an md array's sysfs attribute. Return "" if it is unreadable."""
+    try:
+        with open(f"{SYS}/block/{kernel}/md/{name}") as file:
+            return file.read(64).strip()
+    except OSError:
+        return ""
+
+
+def _cluster_kernel_arrays() -> list[str]:
+    return [name for name in _list_directory(f"{SYS}/block") if _is_cluster_array(name)]
+
+
+def _member_paths(kernel: str) -> list[str]:
+    return [f"/dev/{name}" for name in _member_kernel_names(kernel)]
+
+
+def _member_kernel_names(kernel: str) -> list[str]:
+    names = _list_directory(f"{SYS}/block/{kernel}/md")
+    devices = (name.removeprefix("dev-") for name in names if name.startswith("dev-"))
+    return [member for device in devices for member in _below_error_gates(device)]
+
+
+def _below_error_gates(device: str) -> set[str]:
+    """Return the members underneath an error gate, or `device` itself if it is no error gate."""
+    try:
+        with open(f"{SYS}/block/{device}/dm/name") as file:
+            is_gate = file.read(64).startswith("mdcluster-gate-")
+    except OSError:
+        is_gate = False
+    if not is_gate:
+        return {device}
+    return {
+        one
+        for below in _list_directory(f"{SYS}/block/{device}/slaves")
+        for one in _below_error_gates(below)
+    }
+
+
+def _list_directory(folder: str) -> list[str]:
+    try:
+        return sorted(os.listdir(folder))
+    except OSError:
+        return []
+
+
+# --- the cluster's arrays and devices --------------------------------------------------------
+
+
+def expand_short_names(command: Command) -> None:
+    """Rewrite a name like "md5" to "/dev/md/md5" if the cluster has array "md5" but not "5"."""
+
+    def is_array(step: Step) -> bool:
+        return command.mode is Mode.MONITOR or step.action in ARRAY_ACTIONS
+
+    words = (command.array, *(step.device for step in command.steps if is_array(step)))
+    if command.mode is Mode.CREATE or not any(map(values.is_short_md_name, words)):
+        return
+    known = _known_arrays(command) or frozenset()
+
+    def whole(word: str) -> str:
+        so_called = (
+            values.is_short_md_name(word) and word in known and values.array_name(word) not in known
+        )
+        return f"/dev/md/{word}" if so_called else word
+
+    command.array = whole(command.array)
+    command.steps = tuple(
+        Step(step.action, whole(step.device)) if is_array(step) else step for step in command.steps
+    )
+
+
+def _known_arrays(command: Command) -> frozenset[str] | None:
+    """Return the names and UUIDs of the cluster's arrays, or None if the daemon is unreachable."""
+    from mdcluster.control.arrays import ArrayList  # noqa: PLC0415
+    from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
+    from mdcluster.control.verbs import NoArgs, Verb  # noqa: PLC0415
+    from mdcluster.errors import MdclusterError  # noqa: PLC0415
+
+    try:
+        with Client(socket_path(command.options.get("socket"))) as client:
+            arrays = client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+    except MdclusterError:
+        return None
+    return frozenset(
+        word
+        for array in arrays
+        for word in (array.name, array.uuid, values.without_host(array.set_name) or array.name)
+    )
+
+
+def _names_cluster_array(word: str, known: frozenset[str] | None) -> bool:
+    """Return whether `word` names a cluster array. Raise UsageError if a local one matches too."""
+    try:
+        name = values.array_name(word)
+    except UsageError:
+        return False
+    if known is None or name not in known:
+        return False
+    if os.path.basename(word) == _local_array_name(word):
+        raise UsageError(
+            f"{word} is a local array, and the cluster also has an array {name}; use "
+            f"/dev/md/{name} for the cluster array, or mdadm for the local one",
+            REFUSED_EXIT,
+        )
+    return True
+
+
+def _paths(command: Command) -> tuple[str, ...]:
+    return tuple(place for place in command.daemon_paths if place.startswith("/"))
+
+
+def _refuse_cluster_devices(paths: Iterable[str]) -> None:
+    for path in paths:
+        if why := why_may_be_clustered(path):
+            raise UsageError(
+                f"{why}; refusing to pass a command that writes to mdadm", REFUSED_EXIT
+            )
+
+
+def why_may_be_clustered(path: str) -> str:
+    """Return why the device may belong to a cluster, or "" if it does not or is missing."""
+    from mdcluster.members.discovery.device_scan import scan_device  # noqa: PLC0415
+
+    if not os.path.exists(path):
+        return ""
+    seen = scan_device(path, probe=False)
+    if seen.problem:
+        return f"{seen.problem}; it may belong to the cluster"
+    if seen.superblock is not None and seen.superblock.has_guard_bit:
+        return f"{path} is a member of array {seen.superblock.set_name} of a cluster"
+    if seen.superblock is None and seen.header is not None:
+        return f"{path} has mdcluster metadata"
+    if seen.witness_id:
+        return f"{path} is the quorum disk of a cluster"
+    if seen.nonce is not None:
+        return f"{path} has been claimed by a cluster"
+    return ""

@@ -1,0 +1,250 @@
+"""`mdcadm --query` and `mdcadm --examine-badblocks`.
+
+`--query` asks the daemon about names that are not local devices, which may be cluster arrays. It
+also asks about cluster members, because the local kernel cannot know whether other nodes use them.
+
+The output follows mdadm 4.2, Query.c and super1.c (examine_badblocks_super1).
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from mdcluster.blockdev import attribute, is_error_gate
+from mdcluster.errors import MdclusterError
+from mdcluster.formatting import human_size_brief, printable
+from mdcluster.metadata import examine, scan
+from mdcluster.metadata.device import DeviceReader
+from mdcluster.metadata.errors import MetadataError, UnsupportedError
+from mdcluster.metadata.plain_md import bad_extents
+from mdcluster.metadata.superblock import FEATURE_BAD_BLOCKS, SECTOR, Superblock
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.cli.values import array_name
+from mdcluster.tools.mdadm.examine import examine_member
+from mdcluster.tools.output import Output
+
+if TYPE_CHECKING:
+    from mdcluster.control.arrays import ArrayDetail
+
+_SYSFS: Final = Path("/sys/dev/block")
+
+
+def query(command: Command, output: Output) -> int:
+    """Print whether each device is an md array or a member. Return 1 if one cannot be opened."""
+    code, documents = 0, []
+    for path in command.devices:
+        try:
+            number = _device_number(path)
+        except (OSError, ValueError) as error:
+            if (found := _query_cluster_array(path, command)) is not None:
+                documents.append(_query_data(path, found[0], None, None))
+                output.print("" if command.has("json") else found[1])
+                continue
+            why = error.strerror if isinstance(error, OSError) else str(error)
+            output.error(f"cannot open {path}: {why}")
+            code = 1
+            continue
+        array = _read_md_array(number)
+        one = _superblock(path, output)
+        activity, user = _member_activity(path, one, number, command)
+        documents.append(_query_data(path, array, one, user))
+        if not command.has("json"):
+            output.print(_query_text(path, array, one, activity, user))
+    if command.has("json"):
+        output.print_json({"devices": documents})
+    return code
+
+
+def _query_cluster_array(
+    word: str, command: Command
+) -> tuple[dict[str, object] | None, str] | None:
+    """Return the JSON data and text for a cluster array, or None if the daemon knows none."""
+    from mdcluster.control.arrays import ArrayStateName, MemberStateName  # noqa: PLC0415
+
+    try:
+        array = _detail(array_name(word), command)
+    except MdclusterError:
+        return None
+    level = examine.level_name(array.level)
+    if array.state is ArrayStateName.INACTIVE:
+        option = "--activate" if array.exclusive else "--assemble"
+        return (
+            None,
+            f"{printable(word)}: inactive {level} array.  Use mdcadm {option} to start it.\n",
+        )
+    data: dict[str, object] = {
+        "level": level,
+        "raid_devices": array.raid_disks,
+        "spares": sum(member.state is MemberStateName.SPARE for member in array.members),
+        "size_bytes": array.array_sectors * SECTOR,
+    }
+    return data, _array_text(word, data, "mdcadm")
+
+
+def _detail(name: str, command: Command) -> ArrayDetail:
+    """Fetch an array's details. Raise MdclusterError if the daemon or the array is missing."""
+    from mdcluster.control.arrays import ArrayDetail  # noqa: PLC0415
+    from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
+    from mdcluster.control.verbs import ArrayArgs, Verb  # noqa: PLC0415
+
+    with Client(socket_path(command.options.get("socket"))) as client:
+        return client.query(Verb.DETAIL, ArrayArgs(name), ArrayDetail)
+
+
+def _superblock(path: str, output: Output) -> Superblock | None:
+    """Return the superblock, even with a wrong checksum. Report unsupported metadata versions."""
+    device = scan.read_member(path, with_rings=False)
+    found = examine_member(device)
+    if found is not None:
+        return found.superblock
+    for problem in device.problems:
+        if isinstance(problem, UnsupportedError):
+            output.error(str(problem))
+    return None
+
+
+def _device_number(path: str) -> str | None:
+    """Return "major:minor", or None for a regular file. Raise OSError if it cannot be opened."""
+    os.close(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
+    status = os.stat(path)
+    if not stat.S_ISBLK(status.st_mode):
+        return None
+    return f"{os.major(status.st_rdev)}:{os.minor(status.st_rdev)}"
+
+
+def _read_md_array(number: str | None) -> dict[str, object] | None:
+    """Read an active md array's level, device counts and size. Return None for other devices."""
+    if number is None:
+        return None
+    md = _SYSFS / number / "md"
+    try:
+        disks = int((md / "raid_disks").read_text().split()[0])
+        states = [path.read_text() for path in md.glob("dev-*/state")]
+        return {
+            "level": (md / "level").read_text().strip(),
+            "raid_devices": disks,
+            "spares": sum("spare" in state.split(",") for state in states),
+            "size_bytes": int((_SYSFS / number / "size").read_text()) * SECTOR,
+        }
+    except (OSError, ValueError, IndexError):
+        return None
+
+
+def _holding_array(number: str | None) -> str | None:
+    """Return the path of the md array that holds this device, directly or through an error gate."""
+    holders = sorted((_SYSFS / number).glob("holders/*")) if number else []
+    for holder in holders:
+        if holder.name.startswith("md"):
+            return f"/dev/{holder.name}"
+        if is_error_gate(holder) and (array := _holding_array(attribute(holder, "dev"))):
+            return array
+    return None
+
+
+def _member_activity(
+    path: str, one: Superblock | None, number: str | None, command: Command
+) -> tuple[str, str | None]:
+    """Return mdadm's word for the member's activity, and the path of the array that uses it.
+
+    Without an answer from the daemon, a cluster member that is unused here is "undetected",
+    because other nodes may be using it.
+    """
+    if one is not None and one.has_guard_bit:
+        with suppress(MdclusterError):
+            array = _detail(str(one.set_uuid), command)
+            if not array.running:
+                return "inactive", None
+            used = any(_same_device(member.path, path) for member in array.members)
+            return "active" if used else "mismatch", f"/dev/md/{array.name}"
+    user = _holding_array(number)
+    unused = "undetected" if one is not None and one.has_guard_bit else "inactive"
+    return "active" if user else unused, user
+
+
+def _same_device(one: str, other: str) -> bool:
+    """Return whether both paths name the same device. A missing path matches nothing."""
+    try:
+        return os.path.samefile(one, other)
+    except OSError:
+        return False
+
+
+def _query_text(
+    path: str,
+    array: dict[str, object] | None,
+    one: Superblock | None,
+    activity: str,
+    user: str | None,
+) -> str:
+    name = printable(path)
+    text = f"{name}: is not an md array\n" if array is None else _array_text(path, array, "mdadm")
+    if one is None:
+        return text
+    return text + (
+        f"{name}: device {one.dev_number} in {one.raid_disks} device {activity} "
+        f"{examine.level_name(one.level) or '(null)'} {user or 'array'}.  "
+        "Use mdadm --examine for more detail.\n"
+    )
+
+
+def _array_text(path: str, array: dict[str, object], program: str) -> str:
+    spares = array["spares"]
+    size = human_size_brief(int(str(array["size_bytes"])), binary=True)
+    return (
+        f"{printable(path)}: {size} {array['level']} {array['raid_devices']} devices, "
+        f"{spares} spare{'' if spares == 1 else 's'}. Use {program} --detail for more detail.\n"
+    )
+
+
+def _query_data(
+    path: str, array: dict[str, object] | None, one: Superblock | None, user: str | None
+) -> dict[str, object]:
+    member = None if one is None else examine.as_dict(one)
+    names = ("array_uuid", "name", "level", "raid_devices", "device_number", "device_role")
+    return {
+        "device": printable(path),
+        "array": array,
+        "member": None if member is None else {name: member[name] for name in (*names, "guarded")},
+        "used_by": user,
+    }
+
+
+# --- bad blocks -----------------------------------------------------------------------
+
+
+def badblocks(command: Command, output: Output) -> int:
+    """Print each member's bad block log. Return 1 if a device is unreadable or not a member."""
+    code, documents = 0, []
+    for path in command.devices:
+        try:
+            with DeviceReader(path) as device:
+                one = _superblock(path, output)
+                extents = None if one is None else bad_extents(device, one)
+        except MetadataError as exc:
+            code = 1
+            output.error(str(exc))
+            continue
+        if one is None:
+            code = 1
+            output.error(f"No md superblock detected on {path}")
+            continue
+        listed = None if extents is None else [list(extent) for extent in extents]
+        documents.append({"device": printable(path), "extents_sectors": listed})
+        if not command.has("json"):
+            output.print(_bad_blocks_text(printable(path), one, extents))
+    if command.has("json"):
+        output.print_json({"members": documents})
+    return code
+
+
+def _bad_blocks_text(path: str, one: Superblock, extents: list[tuple[int, int]] | None) -> str:
+    if extents is None:
+        return f"No bad-blocks list configured on {path}\n"
+    if not one.feature_map & FEATURE_BAD_BLOCKS:
+        return f"Bad-blocks list is empty in {path}\n"
+    rows = "".join(f"{sector:20} for {sectors} sectors\n" for sector, sectors in extents)
+    return f"Bad-blocks on {path}:\n{rows}"

@@ -1,0 +1,153 @@
+"""Text output of `mdcadm --cluster` and `mdcadm --why`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
+from mdcluster.tools.output import Output, duration, one_line
+
+_TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
+STATE_COLOURS: Final = {"alive": "green", "suspect": "yellow", "silent": "red", "fenced": "red"}
+
+
+def cluster_text(status: ClusterStatus, output: Output) -> str:
+    """Format the `--cluster` report. `output` only decides whether colours are used."""
+    lines = [*_header_lines(status), "", *_nodes(status, output)]
+    if refused := list(_refusals(status)):
+        lines += ["", "Refused", *refused]
+    if status.refused:
+        lines += ["", "Refusals since the daemon started"]
+        lines += ["  " + one_line(f"{x.total} {x.reason}, last {x.latest}") for x in status.refused]
+    if status.warnings:
+        lines += ["", "Warnings", *(f"  {one_line(text)}" for text in status.warnings)]
+    told = {wait.key for wait in status.waiting}
+    if problems := [one for one in status.problems if one.key not in told]:
+        lines += ["", "Problems", *(f"  {line}" for line in why_lines(problems))]
+    if status.waiting:
+        lines += ["", "Waiting", *(f"  {line}" for line in why_lines(status.waiting))]
+    return "\n".join(lines) + "\n"
+
+
+def why_lines(waiting: Sequence[WaitInfo]) -> Iterator[str]:
+    """Yield each wait's reason, then a line with its age, its blockers and its end condition."""
+    for wait in waiting:
+        yield one_line(f"{wait.subject}: {wait.reason}")
+        age = f"for {duration(wait.since_ms)}" if wait.since_ms else ""
+        by = f"waiting on {', '.join(wait.by)}" if wait.by else ""
+        ends = f"ends when {wait.ends}" if wait.ends else ""
+        facts = "; ".join(filter(None, [age, by, ends]))
+        if facts:
+            yield f"    {one_line(facts)}"
+
+
+def why_text(data: WhyData) -> str:
+    lines = [*why_lines((*data.waiting, *data.problems))] or ["nothing is blocked"]
+    if data.writer not in ("", data.node, *data.answered):
+        lines.append(
+            one_line(
+                f"this is node {data.node}'s view; for pending changes and syncs, run --why on "
+                f"the writer, {data.writer}"
+            )
+        )
+    return "".join(f"{line}\n" for line in lines)
+
+
+def _lease(status: ClusterStatus) -> str:
+    if status.lease_ms_left is not None:
+        return f"{status.lease_ms_left} ms left"
+    left_ms = status.io_lease_ms_left
+    if left_ms is None:
+        return "not needed" if status.role is NodeRole.SPECTATOR else "unknown"
+    return f"{left_ms} ms left (I/O lease)" if left_ms else "none; writes are suspended"
+
+
+def _header_lines(status: ClusterStatus) -> Iterator[str]:
+    quorum = status.quorum
+    verdict = "" if quorum.alive >= quorum.needed else " - NO QUORUM"
+    yield f"   Cluster : {one_line(status.name)} ({status.uuid})"
+    yield f" This node : {one_line(status.node)} ({status.role})"
+    if status.health:
+        yield f"    Health : {status.health}"
+    yield f"    Writer : {one_line(status.writer) or 'none'}"
+    yield f"      Term : {status.term}"
+    yield f"     Lease : {_lease(status)}"
+    yield (
+        f"    Quorum : {quorum.alive} of {quorum.voters} voters alive, "
+        f"{quorum.needed} needed{verdict}"
+    )
+    if status.continues_without:
+        yield f"             continuing without {one_line(status.continues_without)}"
+    if witness := status.witness:
+        votes = f"{witness.votes} vote{'s' * (witness.votes != 1)}"
+        state = f"{witness.kind} {witness.uuid}, {votes}" if witness.uuid else "not in use"
+        warning = f" - WARNING: {witness.warning}" if witness.warning else ""
+        yield f"   Witness : {one_line(state + warning)}"
+    behind = one_line(", ".join(status.to_upgrade))
+    step = f" (to raise it, upgrade and start mdclusterd on {behind})" if behind else ""
+    yield f"  Features : level {status.feature_level}{step}"
+
+
+def _nodes(status: ClusterStatus, output: Output) -> Iterator[str]:
+    rows: list[tuple[str, ...]] = [_TITLES]
+    rows += [_row(node, status.node_uuid) for node in status.nodes]
+    if any(node.site for node in status.nodes):
+        sites = ["SITE", *(one_line(node.site) or "-" for node in status.nodes)]
+        rows = [(*row[:-1], site, row[-1]) for row, site in zip(rows, sites, strict=True)]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        cells = [cell.ljust(width) for cell, width in zip(row, widths, strict=True)]
+        cells[-1] = row[-1]
+        if row is rows[0]:
+            cells = [output.colourize(cell, "bold") for cell in cells]
+        else:
+            cells[2] = output.colourize(cells[2], STATE_COLOURS[row[2]])
+        yield "  ".join(cells)
+
+
+def _refusals(status: ClusterStatus) -> Iterator[str]:
+    """Yield the reasons why links were refused, without repeating a reason for the same node."""
+    for node in status.nodes:
+        for why in dict.fromkeys(link.refusal for link in node.links if link.refusal):
+            yield "  " + one_line(f"{node.name}: {why}")
+
+
+def _row(node: NodeInfo, local_uuid: str) -> tuple[str, ...]:
+    mark = "*" if node.uuid == local_uuid else ""
+    return (
+        one_line(node.name) + mark,
+        node.role,
+        node_state(node),
+        _date(node.since_s),
+        one_line(node.version) or "-",
+        ", ".join(map(_link, node.links)) or "-",
+    )
+
+
+def node_state(node: NodeInfo) -> str:
+    """Return the node's state as a key of `STATE_COLOURS`."""
+    if not node.alive:
+        return "fenced" if node.fenced else "silent"
+    return "suspect" if node.suspect else "alive"
+
+
+def _date(seconds: int) -> str:
+    if not seconds:
+        return "-"
+    try:
+        return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
+    except (OverflowError, ValueError, OSError):
+        return str(seconds)
+
+
+def link_endpoints(link: LinkInfo) -> str:
+    """Format a link as "local-remote". The local address is unknown while the link is down."""
+    return one_line("-".join(filter(None, (link.local, link.remote))))
+
+
+def _link(link: LinkInfo) -> str:
+    rtt = "" if link.rtt_us is None else f" {link.rtt_us / 1000:.1f} ms"
+    return f"{link_endpoints(link)} {'up' if link.up else 'DOWN'}{' encrypted' if link.key else ''}{rtt}"

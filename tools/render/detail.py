@@ -1,0 +1,369 @@
+"""Output of `mdcadm --detail`, including `--brief` and `--export`, in mdadm 4.2's format.
+
+The format follows Detail.c (Detail), super1.c (detail_super1, brief_detail_super1), util.c (enough,
+human_size) and lib.c (print_quoted). mdcadm adds rows such as "Running On" and "Waiting". mdadm
+prints "Cluster Name" only for md-cluster arrays.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from mdcluster.control.arrays import (
+    ArrayDetail,
+    ArrayStateName,
+    Health,
+    MemberInfo,
+    MemberStateName,
+    SyncKindName,
+    SyncState,
+)
+from mdcluster.formatting import human_size, printable, shell_value
+from mdcluster.tools.output import device_of, duration, link_of
+from mdcluster.tools.render.health import EXIT_CODES, describe
+
+_SYNC_LABELS: Final = {
+    SyncKindName.RESYNC: ("resyncing", "Resync"),
+    SyncKindName.BITMAP: ("resyncing", "Resync"),
+    SyncKindName.REPAIR: ("resyncing", "Resync"),
+    SyncKindName.RECOVER: ("recovering", "Rebuild"),
+    SyncKindName.CHECK: ("checking", "Check"),
+}
+_STATES: Final = {
+    MemberStateName.IN_SYNC: " active sync",
+    MemberStateName.RECOVERING: " spare rebuilding",
+    MemberStateName.SPARE: " spare",
+    MemberStateName.FAULTY: " faulty",
+}
+_UNUSABLE_HERE: Final = ("lease", "leaving", "left", "path")
+"""Wait causes that make the array unusable on this node, such as a lost lease or lost paths."""
+
+
+# --- array state -------------------------------------------------------------------------
+
+
+def roles_in_sync(array: ArrayDetail) -> list[bool]:
+    """Return, for each role, whether an in-sync member fills it."""
+    roles = {member.role for member in array.members if member.state is MemberStateName.IN_SYNC}
+    return [role in roles for role in range(array.raid_disks)]
+
+
+def has_all_data(array: ArrayDetail) -> bool:
+    """Return whether the in-sync members hold all of the data, like mdadm's enough() in util.c."""
+    there = roles_in_sync(array)
+    near, far = array.layout & 255, array.layout >> 8 & 255
+    if array.level != 10 or not there or not near * far:
+        return any(there)
+    disks = len(there)
+    firsts = range(0, near * disks, near)
+    return all(any(there[(first + n) % disks] for n in range(near * far)) for first in firsts)
+
+
+def test_exit_code(array: ArrayDetail) -> int:
+    """Return the `--test` exit code: 0 healthy, 1 degraded, 2 unusable, 4 stopped on this node."""
+    if array.stopped_here:
+        return 4
+    if array.state is ArrayStateName.INACTIVE or not has_all_data(array):
+        return 2
+    if array.health is not None:
+        return EXIT_CODES[array.health]
+    if any(wait.cause in _UNUSABLE_HERE for wait in array.waiting):  # Older daemons omit `health`.
+        return 2
+    return 0 if all(roles_in_sync(array)) and not array.forked else 1
+
+
+def md_uuid(text: str) -> str:
+    """Format a UUID as mdadm does. Text that is not a UUID is only escaped."""
+    digits = text.replace("-", "").replace(":", "")
+    if len(digits) != 32:
+        return printable(text)
+    return ":".join(digits[at : at + 8] for at in range(0, 32, 8))
+
+
+def state_text(array: ArrayDetail) -> str:
+    """Return the value of the "State" row, such as "clean, degraded, recovering"."""
+    if array.state is ArrayStateName.INACTIVE:
+        return "inactive, forked" if array.forked else "inactive"
+    words: list[str] = [array.state]
+    if array.readonly:
+        words.append("readonly")
+    if not all(roles_in_sync(array)):
+        words.append("degraded" if has_all_data(array) else "FAILED")
+    if array.forked:
+        words.append("forked")
+    if array.health is Health.BLOCKED:
+        words.append("blocked")
+    sync = array.sync
+    if sync is not None:
+        words.append(_SYNC_LABELS[sync.kind][0])
+    text = ", ".join(words)
+    if sync is not None and sync.state is not SyncState.RUNNING:
+        text += f" ({sync.state.upper()})"
+    return text
+
+
+# --- the full report ---------------------------------------------------------------------
+
+
+def detail_text(array: ArrayDetail, typed_path: str = "") -> str:
+    """Format the full report. If given, `typed_path` replaces the device path in the heading."""
+    blocks = (
+        _header_rows(array, typed_path),
+        _counts(array),
+        _layout_rows(array),
+        _identity_rows(array),
+        _table(array),
+    )
+    return "".join(f"{line}\n" for block in blocks for line in block)
+
+
+def _row(label: str, value: object) -> str:
+    return f"{label:>18} : {value}"
+
+
+def _layout_text(layout: int) -> str:
+    """Format a RAID10 layout, such as "near=2" (util.c, print_r10_layout)."""
+    near, far = layout & 255, layout >> 8 & 255
+    parts = [f"near={near}"] if near != 1 else []
+    if far != 1:
+        parts.append(f"{'offset' if layout & 0x10000 else 'far'}={far}")
+    return ", ".join(parts) or "NO REDUNDANCY"
+
+
+def _size_text(sectors: int) -> str:
+    return f"{sectors // 2}{human_size(sectors << 9)}"
+
+
+def _date(seconds: int) -> str:
+    """Format a time like C's ctime(), or as a plain number if it is out of range."""
+    try:
+        return time.ctime(seconds)[:24]
+    except (OverflowError, ValueError, OSError):
+        return str(seconds)
+
+
+def _header_rows(array: ArrayDetail, word: str) -> Iterator[str]:
+    yield f"{printable(word) or device_of(printable(array.name))}:"
+    yield _row("Version", "1.2")
+    if array.created_s:
+        yield _row("Creation Time", _date(array.created_s))
+    yield _row("Raid Level", f"raid{array.level}")
+    if array.array_sectors:
+        yield _row("Array Size", _size_text(array.array_sectors))
+    yield _row("Used Dev Size", _size_text(array.size_sectors))
+    yield _row("Raid Devices", array.raid_disks)
+    yield _row("Total Devices", len(array.members))
+    yield _row("Persistence", "Superblock is persistent")
+    yield ""
+    if array.bitmap is not None:
+        yield _row("Intent Bitmap", "Internal(Clustered)")
+        yield ""
+    if array.updated_s:
+        yield _row("Update Time", _date(array.updated_s))
+    yield _row("State", f"{state_text(array)} ")  # mdadm also prints the trailing space.
+
+
+def _counts(array: ArrayDetail) -> Iterator[str]:
+    """Yield the device counts. As in md.c (get_array_info), a rebuilding member is a spare."""
+    states = [member.state for member in array.members if not member.snapshot]
+    active, failed = states.count(MemberStateName.IN_SYNC), states.count(MemberStateName.FAULTY)
+    working = len(states) - failed
+    yield _row("Active Devices", active)
+    if working:
+        yield _row("Working Devices", working)
+    yield _row("Failed Devices", failed)
+    yield _row("Spare Devices", working - active)
+    yield ""
+
+
+def _layout_rows(array: ArrayDetail) -> Iterator[str]:
+    if array.level == 10:
+        yield _row("Layout", _layout_text(array.layout))
+        yield _row("Chunk Size", f"{array.chunk_sectors // 2}K")
+        yield ""
+    yield _row("Consistency Policy", "resync" if array.bitmap is None else "bitmap")
+    yield ""
+    sync = array.sync
+    if sync is not None and sync.state is SyncState.RUNNING:
+        percent = min(sync.position_sectors * 100 // max(sync.end_sectors, 1), 100)
+        yield f"    {_SYNC_LABELS[sync.kind][1]:>7} Status : {percent}% complete"
+        yield ""
+
+
+def _identity_rows(array: ArrayDetail) -> Iterator[str]:
+    yield _row("Name", printable(array.set_name or array.name))
+    if array.cluster:
+        yield _row("Cluster Name", printable(array.cluster))
+    yield _row("UUID", md_uuid(array.uuid))
+    yield _row("Events", array.events)
+    if array.exclusive:
+        use = ("not activated", "activated", "migrating")[min(len(array.running), 2)]
+        yield _row("Exclusive", f"yes, {use}")
+    yield from _nodes(array)
+    if array.stopped_here:
+        yield _row("This Node", "stopped")
+    if array.nbd_uri:
+        yield _row("NBD Address", printable(array.nbd_uri))
+    for member in array.members:
+        if member.ordering:  # Print no path here: scripts find the member table's rows by path.
+            text = f"{member.write_cache}, {'FUA' if member.fua else 'no FUA'}"
+            text += f", ordering: {member.ordering}"
+            yield _row(f"Member {member.number} Cache", printable(text))
+    yield from _sites(array)
+    yield from _snapshot(array)
+    if array.block_bytes != 512:
+        yield _row("Block Size", f"{array.block_bytes} bytes")
+    if array.unreadable:
+        spans = (f"{first}-{first + count - 1}" for first, count in array.unreadable)
+        yield _row("Unreadable", f"sectors {', '.join(spans)}")
+    if repair := array.crash_repair:
+        percent = repair.position_sectors * 100 // max(repair.end_sectors, 1)
+        yield _row("Crash Repair", f"{repair.state}, {percent}% done")
+    if check := array.last_check:
+        verb = "repaired" if check.kind is SyncKindName.REPAIR else "differ"
+        found = f"{check.mismatched_sectors} sectors {verb}" if check.mismatched_sectors else ""
+        yield _row("Last Check", f"{_date(check.started_s)}, {found or 'no mismatches'}")
+    if array.mismatched_sectors:
+        yield _row("Mismatches", f"{array.mismatched_sectors} sectors at the last check or repair")
+    yield from _problems(array)
+    yield ""
+
+
+def _nodes(array: ArrayDetail) -> Iterator[str]:
+    silent = [name for name in array.running if array.health and name not in array.serving]
+    if serving := [name for name in array.running if name not in silent]:
+        yield _row("Running On", printable(", ".join(serving)))
+    if silent:
+        yield _row("Not Answering", printable(", ".join(silent)))
+
+
+def _problems(array: ArrayDetail) -> Iterator[str]:
+    if array.problems:
+        yield _row("Health", array.health)
+    for problem in array.problems:
+        yield _row("Problem", printable(describe(problem)))
+    told = {problem.key for problem in array.problems}
+    for wait in (one for one in array.waiting if one.key not in told):
+        text = f"{wait.subject}: {wait.reason} (for {duration(wait.since_ms)})"
+        yield _row("Waiting", printable(text))
+
+
+def _sites(array: ArrayDetail) -> Iterator[str]:
+    for site in array.sites:
+        numbers = [str(member.number) for member in array.members if member.uuid in site.members]
+        copy = "full copy" if site.complete else "NO full copy"
+        members = f"member{'s' * (len(numbers) > 1)} {', '.join(numbers)}"
+        yield _row("Site", printable(f"{site.name}: {copy}, {members}"))
+
+
+def _snapshot(array: ArrayDetail) -> Iterator[str]:
+    if (snapshot := array.snapshot) is None:
+        return
+    if snapshot.uuid == array.uuid:
+        yield _row("Split From", printable(snapshot.array))
+    else:
+        where = f", assembled on {', '.join(snapshot.readers)}" if snapshot.readers else ""
+        yield _row("Snapshot", printable(f"{snapshot.name}, {_date(snapshot.created_s)}{where}"))
+    yield _row("Split Pause", f"{snapshot.pause_ms} ms" if snapshot.ready else "not confirmed yet")
+    yield _row("Rejoin Copies", "changed chunks" if snapshot.by_bitmap else "everything")
+
+
+def _table(array: ArrayDetail) -> Iterator[str]:
+    """Yield the member table: each role and its replacement, then spares and faulty members."""
+    yield "    Number   Major   Minor   RaidDevice State"
+    first = {m.role: m for m in array.members if m.role >= 0 and not m.replacement}
+    second = {m.role: m for m in array.members if m.role >= 0 and m.replacement}
+    shown = []
+    for role in range(array.raid_disks):
+        rows = [by_role[role] for by_role in (first, second) if role in by_role]
+        shown += rows
+        if not rows:
+            yield f"       -   {0:5d}    {0:5d}    {role:5d}      removed"
+        for member in rows:
+            yield _member_row(array, member, f"{role:5d}")
+    others = [m for m in array.members if not any(m is one for one in shown)]
+    if others:
+        yield ""
+    for member in sorted(others, key=lambda one: one.number):
+        yield _member_row(array, member, "    -")
+
+
+def _member_row(array: ArrayDetail, member: MemberInfo, role: str) -> str:
+    state = " split" if member.snapshot else _STATES[member.state]
+    if member.state is MemberStateName.IN_SYNC:
+        state += _mirror_set_suffix(array, member.role)
+    if member.uuid in array.write_mostly:
+        state += " writemostly"
+    if member.path in array.forked:
+        state += " forked"
+    was = f" (was {printable(member.former_path)})" if member.former_path else ""
+    path = printable(member.path) or f"missing{was}"
+    place = f"{member.number:5d}   {member.major:5d}    {member.minor:5d}    {role}"
+    return f"   {place}     {state}   {path}"
+
+
+def _mirror_set_suffix(array: ArrayDetail, role: int) -> str:
+    """Return mdadm's suffix, such as " set-A", for the RAID10 mirror set of `role`, or ""."""
+    copies = array.layout & 255
+    plain_near = array.level == 10 and array.layout >> 8 == 1 and 0 < copies <= 26
+    if not plain_near or array.raid_disks % copies:
+        return ""
+    return f" set-{chr(ord('A') + role % copies)}"
+
+
+# --- machine-readable output -------------------------------------------------------------
+
+
+def quoted(text: str) -> str:
+    """Quote `text` if it contains blanks or quotes. Mixed quotes are not handled."""
+    if not any(char in text for char in " \t'\""):
+        return text
+    quote = "'" if '"' in text else '"'
+    return f"{quote}{text}{quote}"
+
+
+def brief_text(array: ArrayDetail, verbose: bool = False, no_devices: bool = False) -> str:
+    """Format the ARRAY line that `--brief` and `--scan` print."""
+    inactive = array.state is ArrayStateName.INACTIVE
+    words = ["INACTIVE-ARRAY" if inactive else "ARRAY", device_of(printable(array.name))]
+    if verbose:
+        words += [f"level=raid{array.level}", f"num-devices={array.raid_disks}"]
+    words.append("metadata=1.2")
+    idle = (MemberStateName.SPARE, MemberStateName.RECOVERING)
+    spares = sum(member.state in idle for member in array.members)
+    if spares:
+        words.append(f"spares={spares}")
+    name = quoted(printable(array.set_name or array.name))
+    words += [f"name={name}", f"UUID={md_uuid(array.uuid)}"]
+    line = " ".join(words)
+    paths = sorted(printable(member.path) for member in array.members if member.path)
+    if verbose and paths and not no_devices:
+        line += f"\n   devices={','.join(paths)}"
+    return line + "\n"
+
+
+def export_text(array: ArrayDetail) -> str:
+    """Format the KEY=value lines of `--export`, for udev rules and scripts."""
+    name = printable(array.name)
+    lines = [
+        f"MD_LEVEL=raid{array.level}",
+        f"MD_DEVICES={array.raid_disks}",
+        "MD_METADATA=1.2",
+        f"MD_UUID={md_uuid(array.uuid)}",
+        f"MD_DEVNAME={shell_value(link_of(name).removeprefix('/dev/md/'))}",
+        f"MD_NAME={shell_value(array.set_name or array.name)}",
+    ]
+    keys: set[str] = set()
+    for member in array.members:
+        base = os.path.basename(member.path) or f"missing_{member.number}"
+        key = "dev_" + "".join(char if char.isascii() and char.isalnum() else "_" for char in base)
+        if key in keys:  # Base names can collide, as in /dev/vg1/data and /dev/vg2/data.
+            key += f"_{member.number}"
+        keys.add(key)
+        lines.append(f"MD_DEVICE_{key}_ROLE={member.role if member.role >= 0 else 'spare'}")
+        if member.path:
+            lines.append(f"MD_DEVICE_{key}_DEV={shell_value(member.path)}")
+    return "\n".join(lines) + "\n"

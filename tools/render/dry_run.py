@@ -1,0 +1,93 @@
+"""Text output of `--dry-run`: a summary sentence, and each node's steps with `--verbose`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
+from mdcluster.control.json_records import from_json
+from mdcluster.control.verbs import Verb
+from mdcluster.formatting import printable
+from mdcluster.tools.output import device_of
+
+_WIDTH: Final = 9
+
+
+_ACTIONS: Final = {
+    Verb.CREATE: "create {array}",
+    Verb.ADOPT: "adopt {devices}",
+    Verb.RELEASE: "turn {array} into a plain md array",
+    Verb.ASSEMBLE: "start {array}",
+    Verb.ACTIVATE: "activate {array} on this node",
+    Verb.DEACTIVATE: "deactivate {array} on this node",
+    Verb.EXCLUSIVE: "make {array} exclusive",
+    Verb.SHARED: "make {array} shared",
+    Verb.READONLY: "make {array} read-only",
+    Verb.READWRITE: "make {array} writable",
+    Verb.ERASE: "erase the superblock on {device}",
+    Verb.TRANSFER: "make {node} the writer",
+    Verb.FENCE_ACK: "declare {node} fenced",
+    Verb.FENCE_DRILL: "fence {node}",
+    Verb.CONTINUE_WITHOUT: "continue without {node}",
+    Verb.RELOAD: "reload the configuration",
+    Verb.SHUTDOWN: "stop the daemons of all nodes",
+}
+_MEMBER_ACTION_WORDS: Final = {Verb.ATTACH: "add", Verb.READD: "re-add"}
+
+
+def action(verb: Verb, **what: str) -> str:
+    """Describe a request as a verb phrase, such as "stop /dev/md/data"."""
+    if "array" in what:
+        what["array"] = device_of(what["array"])
+    return _ACTIONS[verb].format(**what) if verb in _ACTIONS else " ".join([verb, *what.values()])
+
+
+def member_action(verb: Verb, device: str, by: str = "") -> str:
+    return f"{_MEMBER_ACTION_WORDS.get(verb, verb)} {device}{' with ' * bool(by)}{by}"
+
+
+def summary(data: object, actions: Sequence[str]) -> str:
+    """Summarise a plan, as in "Would fail b, add d and recover 251 MiB", and list its risks."""
+    plan = from_json(DryRunData, data, "answer to a dry run", strict=False)
+    if _does_nothing(plan):
+        return "Would change nothing.\n"
+    *first, last = filter(None, (*actions, plan.sync))
+    lines = [f"Would {', '.join(first)}{' and ' * bool(first)}{last}."]
+    lines += [f"Warning: {risk}." for risk in plan.risks]
+    lines += [f"Pending now: {why}." for why in plan.waits]
+    return "".join(f"{printable(line)}\n" for line in lines)
+
+
+def _does_nothing(plan: DryRunData) -> bool:
+    return not any(c.first or c.entry or c.nodes or c.afterwards for c in plan.changes)
+
+
+def verbose_text(data: object, success_text: str) -> str:
+    """Format the detailed plan. `success_text` is the message that the real command prints on success."""
+    plan = from_json(DryRunData, data, "answer to a dry run", strict=False)
+    lines = [f"dry run, nothing is changed: {success_text.rstrip('.')}"]
+    lines += [_line("waits", why) for why in plan.waits]
+    for change in plan.changes:
+        lines += _change(change)
+    if _does_nothing(plan):
+        lines.append("  nothing to do")
+    return "".join(f"{printable(line)}\n" for line in lines)
+
+
+def _change(change: ChangePlan) -> list[str]:
+    lines = [f"  {change.change}"]
+    lines += _nodes("first", change.first)
+    lines += [_line("entry", what) for what in change.entry]
+    lines += [_line("commit", change.commit)] if change.commit else []
+    lines += _nodes("then", change.nodes)
+    lines += [_line("release", change.release)] if change.release else []
+    return [*lines, *(_line("after", what) for what in change.afterwards)]
+
+
+def _nodes(word: str, plans: tuple[NodePlan, ...]) -> list[str]:
+    return [_line(word, f"{plan.node}: {step}") for plan in plans for step in plan.steps]
+
+
+def _line(word: str, what: str) -> str:
+    return f"  {word:>{_WIDTH}} : {what}"

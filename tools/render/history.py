@@ -1,0 +1,82 @@
+"""`mdcadm --history`: the events that the local daemon has recorded."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+from typing import Final, NamedTuple
+
+from mdcluster.control.client import Client
+from mdcluster.control.event_kinds import title
+from mdcluster.control.history import HistoryData, HistoryEntry
+from mdcluster.control.verbs import HistoryArgs, Verb
+from mdcluster.tools.output import one_line
+
+PAGES_MAX: Final = 64
+"""Limit on the pages fetched. A daemon's whole history fits in fewer pages."""
+NUMBER_MAX: Final = 1 << 53
+
+
+class History(NamedTuple):
+    """The retained events. `dropped` counts older entries that the daemon has discarded."""
+
+    dropped: int
+    entries: tuple[HistoryEntry, ...]
+
+
+def fetch(client: Client) -> History:
+    """Fetch the whole history page by page. Raise ControlError if a request fails."""
+    entries: list[HistoryEntry] = []
+    first = 0
+    for _ in range(PAGES_MAX):
+        after = entries[-1].number if entries else 0
+        page = client.query(Verb.HISTORY, HistoryArgs(after), HistoryData)
+        first = first or page.first
+        entries += (entry for entry in page.entries if entry.number > after)
+        if not page.entries or entries[-1].number >= page.last:
+            break
+    return History(max(first - 1, 0), tuple(entries))
+
+
+def latest(client: Client, count: int) -> tuple[HistoryEntry, ...]:
+    """Fetch at most `count` of the newest entries."""
+    last = client.query(Verb.HISTORY, HistoryArgs(NUMBER_MAX), HistoryData).last
+    return client.query(Verb.HISTORY, HistoryArgs(max(last - count, 0)), HistoryData).entries
+
+
+def filter_by_arrays(history: History, arrays: tuple[str, ...]) -> History:
+    """Keep only the entries about `arrays` (names or UUIDs). The arrays need not exist any more."""
+    wanted = {name.lower() for name in arrays} | set(arrays)
+    found = (e for e in history.entries if e.array in wanted or e.array_uuid in wanted)
+    return history._replace(entries=tuple(found))
+
+
+def history_text(history: History) -> str:
+    lines = []
+    if history.dropped:
+        lines.append(f"({history.dropped} older entries are no longer kept)")
+    lines += _lines(history.entries)
+    return "".join(f"{line}\n" for line in lines) or "no events recorded\n"
+
+
+def _lines(entries: tuple[HistoryEntry, ...]) -> Iterator[str]:
+    for entry in entries:
+        yield one_line(
+            f"{local_time(entry.time)} {entry.on} term {entry.term} "
+            f"{describe_event(entry.event, entry.array, entry.node, entry.text, entry.by)}"
+        )
+
+
+def describe_event(event: str, array: str, node: str, text: str, by: str) -> str:
+    """Describe an event for the user, as in "changed data: ... (requested by root@a)"."""
+    about = ", ".join(filter(None, (array, node)))
+    asked = f" (requested by {by})" if by else ""
+    return f"{title(event)}{' ' if about else ''}{about}{': ' if text else ''}{text}{asked}"
+
+
+def local_time(text: str, time_format: str = "%Y-%m-%d %H:%M:%S") -> str:
+    """Format an ISO 8601 timestamp in local time. Return "?" if it is invalid."""
+    try:
+        return datetime.fromisoformat(text).astimezone().strftime(time_format)
+    except (ValueError, OverflowError, OSError):
+        return "?"

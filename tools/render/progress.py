@@ -1,0 +1,105 @@
+"""Sync progress for `--wait`: a bar on a terminal, or plain lines in a pipe."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Protocol
+
+from mdcluster.control.arrays import SyncInfo
+from mdcluster.control.mdstat_text import sync_line
+from mdcluster.tools.output import Output
+
+if TYPE_CHECKING:
+    from rich.progress import Progress as RichProgress
+    from rich.progress import TaskID
+
+
+REFRESH_HZ = 2
+"""Redraws per second. The rate is low because rich resends the bar even if it has not changed."""
+
+
+class ProgressDisplay(Protocol):
+    """A display of sync progress. `close` restores the terminal."""
+
+    def show(self, sync: SyncInfo | None, text: str) -> None: ...
+
+    def close(self) -> None: ...
+
+
+class LineProgress:
+    """Prints a line for every 10% of progress and whenever the state or wait reason changes."""
+
+    STEP_PERCENT = 10
+
+    def __init__(self, device: str, output: Output) -> None:
+        self._device = device
+        self._output = output
+        self._last: tuple[str, int] | None = None
+
+    def show(self, sync: SyncInfo | None, text: str) -> None:
+        step = int(_percent(sync) // self.STEP_PERCENT)
+        reason = _reason(sync, text)
+        place = (f"{sync.kind} {sync.state} {reason}" if sync is not None else reason, step)
+        if place == self._last:
+            return
+        self._last = place
+        words = (sync_line(sync).strip() if sync is not None else "", reason)
+        self._output.info(f"{self._device}: {': '.join(filter(None, words)) or 'waiting'}")
+
+    def close(self) -> None:
+        """Do nothing, since plain lines leave no terminal state to restore."""
+
+
+class BarProgress:
+    """A progress bar, drawn on stderr to keep stdout free for the command's output."""
+
+    def __init__(self, device: str) -> None:
+        from rich.console import Console  # noqa: PLC0415  slow to import
+        from rich.progress import BarColumn, Progress, TextColumn  # noqa: PLC0415
+
+        self._device = device
+        self._bar: RichProgress = Progress(
+            TextColumn("{task.description}"),
+            BarColumn(),
+            TextColumn("{task.percentage:>5.1f}%  {task.fields[rest]}"),
+            console=Console(stderr=True),
+            transient=True,
+            refresh_per_second=REFRESH_HZ,
+        )
+        self._task: TaskID = self._bar.add_task(device, total=100.0, rest="")
+        self._bar.start()
+
+    def show(self, sync: SyncInfo | None, text: str) -> None:
+        if sync is None:
+            self._bar.update(self._task, rest=text)
+            return
+        eta = "" if sync.eta_s is None else f"  {sync.eta_s // 60}:{sync.eta_s % 60:02d} left"
+        rest = f"{sync.speed_kib} KiB/s{eta}" if sync.state == "running" else text or sync.state
+        self._bar.update(
+            self._task,
+            completed=_percent(sync),
+            description=f"{self._device} {sync.kind}",
+            rest=rest,
+        )
+
+    def close(self) -> None:
+        self._bar.stop()
+
+
+def make_progress(device: str, output: Output) -> ProgressDisplay:
+    """Return a bar if stdout and stderr are capable terminals and `--quiet` is off, else lines."""
+    drawn = output.is_terminal and output.err.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+    if drawn and not output.quiet:
+        return BarProgress(device)
+    return LineProgress(device, output)
+
+
+def _reason(sync: SyncInfo | None, text: str) -> str:
+    """Return why the sync is waiting. A running sync's waits are too brief to show."""
+    return "" if sync is not None and sync.state == "running" else text
+
+
+def _percent(sync: SyncInfo | None) -> float:
+    if sync is None:
+        return 0.0
+    return min(100.0, 100.0 * sync.position_sectors / max(sync.end_sectors, 1))

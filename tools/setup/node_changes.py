@@ -1,0 +1,236 @@
+"""The plans for `--add-node` and `--remove-node`, which run on an existing node.
+
+The edits are ordered so that a running node's settings never name a node that its clusterips lacks.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+
+from mdcluster.config.clusterips import NodeLine, did_you_mean, render_line
+from mdcluster.control.provision import ConfigFile, Op, SetupError
+from mdcluster.control.status import ClusterStatus
+from mdcluster.tools.setup import choices, files, steps
+from mdcluster.tools.setup.hosts import HostSession, Sessions, UnreachableError, resolve, run_on_all
+from mdcluster.tools.setup.request import HostSpec
+from mdcluster.tools.setup.steps import SetupPlan, SetupStep
+
+Nodes = dict[str, NodeLine]
+
+
+def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
+    local, nodes = _open_local(sessions)
+    new = sessions.open(spec.target)
+    others = _without(nodes, spec.name or new.survey.hostname)
+    (line,) = steps.new_node_lines([spec], [new], list(others.values()))
+    keyed = any(node.keys for node in others.values())
+    known = replace(line, keys=(new.survey.key,) * keyed)
+    members = _open_nodes(sessions, local, others, line.name)
+    for host in members:
+        if _nodes(host).get(line.name, known) != known:
+            raise SetupError(
+                f"{host.name} already lists another {line.name} in /etc/clusterips; remove that "
+                "node first, or choose another name="
+            )
+    options = steps.fence_options([spec], [new])
+    texts = {x: files.with_settings(x.files[ConfigFile.SETTINGS], options) for x in members}
+    text = texts[local]
+    settings = files.parse_planned_settings(text)
+    voters = [node.name for node in (*others.values(), line) if not node.spectator]
+    choices.check_cluster(settings, [*others.values(), line])
+    _check_new_host(new, others, text, force=force)
+
+    def write_new() -> None:
+        # Write the settings first, because they name the state directory that receives the key.
+        steps.write_settings(new, text)
+        own = replace(line, keys=(new.call(Op.KEYGEN),) if keyed else ())
+        whole = files.with_node(local.files[ConfigFile.CLUSTERIPS], own)
+        if files.nodes_of(whole) is None:
+            raise SetupError(f"{new.name} has another node's key; empty its /var/lib/mdcluster")
+        new.write(ConfigFile.CLUSTERIPS, whole)
+        new.call(Op.CHECK)
+
+    def write_members(host: HostSession) -> None:
+        own = _nodes(new)[line.name]
+        host.write(ConfigFile.CLUSTERIPS, files.with_node(host.files[ConfigFile.CLUSTERIPS], own))
+        steps.write_settings(host, texts[host])
+
+    _check_disks(new, local, [*settings.fence.reservations, settings.quorum.disk or ""])
+    made = SetupPlan(local, [*steps.host_tests(settings, [(new, line)], members)])
+    made.steps += [
+        *steps.prepare_watchdog(settings, [new]),
+        SetupStep(f"make a key, and write and check the files on {new.name}", write_new),
+        SetupStep(
+            f"add {new.name} to the other nodes' files", lambda: run_on_all(members, write_members)
+        ),
+        SetupStep("reload the other nodes", lambda: steps.reload_all(members)),
+        steps.step_on_all(f"enable and start the services on {new.name}", [new], Op.START),
+        steps.wait_joined([*members, new], settings),
+    ]
+    made.sections["New node"] = [render_line(line)]
+    made.sections["Its settings"] = files.display_lines(text)
+    virtual = {new.name: new.survey.virtual}
+    made.sections["Warnings"] = list(choices.risks(settings, len(voters), virtual))
+    return made
+
+
+def _check_new_host(new: HostSession, others: Nodes, text: str, *, force: bool) -> None:
+    present = files.nodes_of(new.files[ConfigFile.CLUSTERIPS])
+    knows_us = any(others.get(name) == node for name, node in (present or {}).items())
+    if knows_us and new.survey.node == new.name:  # The host was partly added, or removed earlier.
+        return
+    if new.survey.has_state:
+        raise SetupError(
+            f"{new.name} has run in another cluster or as another node; stop its daemon and move "
+            "its /var/lib/mdcluster away"
+        )
+    if (present != {} or files.lost_keys(new.files[ConfigFile.SETTINGS], text)) and not force:
+        raise SetupError(f"{new.name} has another configuration; --force replaces it")
+
+
+def _check_disks(new: HostSession, local: HostSession, patterns: Sequence[str]) -> None:
+    if wanted := [pattern for pattern in patterns if pattern]:
+        theirs = {disk.serial for disk in new.disks(*wanted)}
+        if missing := [x.path for x in local.disks(*wanted) if x.serial not in theirs]:
+            raise SetupError(f"{new.name} does not see {', '.join(missing)}; map the disks to it")
+
+
+def plan_remove(sessions: Sessions, name: str) -> SetupPlan:
+    local, nodes = _open_local(sessions)
+    others = _without(nodes, name)
+    voters = [node for node in others.values() if not node.spectator]
+    if not voters:
+        raise SetupError(f"{name} is the last voter; to end the cluster, see mdcadm --release")
+    members = _open_nodes(sessions, local, others, name)
+    line = next((_nodes(x)[name] for x in (local, *members) if name in _nodes(x)), None)
+    status = members[0].status()
+    listed = next((node for node in (status.nodes if status else ()) if node.name == name), None)
+    leaver = local if local.name == name else _open_leaving_node(sessions, name, line, others)
+    if leaver is None and line is None and listed is None:
+        known = ", ".join(others)
+        raise SetupError(f"there is no node {name}{did_you_mean(name, others)}; there are {known}")
+    if leaver is None and listed is not None and listed.alive:
+        raise SetupError(f"{name} is running, but ssh cannot reach it; make 'ssh {name}' work")
+    if leaver is None or not leaver.survey.running:
+        _refuse_if_running_arrays(members[0], name)
+
+    spare = status is not None and status.quorum.alive > status.quorum.needed
+    made = SetupPlan(members[0], list(_removal_steps(name, members, leaver, has_spare_vote=spare)))
+    made.sections["Remaining nodes"] = list(others)
+    settings = files.parse_planned_settings(local.files[ConfigFile.SETTINGS])
+    warnings = list(choices.risks(settings, len(voters), {}))
+    warnings += [f"{name} cannot be reached; disable mdclusterd before it returns"] * (not leaver)
+    made.sections["Warnings"] = warnings
+    return made
+
+
+def _removal_steps(
+    name: str, members: list[HostSession], leaver: HostSession | None, *, has_spare_vote: bool
+) -> Iterator[SetupStep]:
+    """Yield the steps that remove node `name`. `has_spare_vote` means that the others have a quorum without
+    it. The node is then stopped first, so that it cannot become the writer."""
+
+    def stop_arrays(host: HostSession) -> None:
+        status = members[0].status()
+        if status and status.writer == name:
+            successor = next(x for x in members if not _nodes(x)[x.name].spectator)
+            successor.mdcadm("--transfer", successor.name)
+        for array in members[0].call(Op.ARRAYS_OF, node=name):
+            host.mdcadm("--stop", "--local", f"/dev/md/{array}")
+
+    def edit(host: HostSession) -> None:
+        steps.write_settings(
+            host, files.without_fence_options(host.files[ConfigFile.SETTINGS], name)
+        )
+        host.write(
+            ConfigFile.CLUSTERIPS, files.without_node(host.files[ConfigFile.CLUSTERIPS], name)
+        )
+
+    def edit_all() -> None:
+        _refuse_if_running_arrays(members[0], name)
+        run_on_all(members, edit)
+
+    def gone(status: ClusterStatus) -> bool:
+        return all(node.name != name for node in status.nodes)
+
+    stop = []
+    if leaver is not None:
+        stop.append(
+            steps.step_on_all(f"stop and disable the services on {name}", [leaver], Op.STOP)
+        )
+        if leaver.survey.running:
+            yield SetupStep(
+                f"move the writer role, and stop the arrays on {name}", partial(stop_arrays, leaver)
+            )
+    yield from stop * has_spare_vote
+    yield SetupStep(f"delete {name} from the other nodes' files", edit_all)
+    yield SetupStep("reload the other nodes", lambda: steps.reload_all(members))
+    yield SetupStep(
+        f"wait until {name} has left", lambda: steps.wait_until(members, gone, f"for {name}")
+    )
+    yield from stop * (not has_spare_vote)
+
+
+def _refuse_if_running_arrays(member: HostSession, name: str) -> None:
+    """Refuse to remove a node that still runs an array, since it could no longer be fenced."""
+    if arrays := member.call(Op.ARRAYS_OF, node=name):
+        raise SetupError(
+            f"{name} may still write to {', '.join(arrays)}; start its daemon, or wait until it is "
+            "fenced (see mdcadm --why), then run this command again"
+        )
+
+
+def _open_local(sessions: Sessions) -> tuple[HostSession, Nodes]:
+    local = sessions.open("")
+    if not local.survey.node or not local.survey.has_state:
+        raise SetupError("this host is not in a cluster; run this on a node, or use --setup")
+    local.name = local.survey.node
+    return local, _nodes(local)
+
+
+def _open_nodes(
+    sessions: Sessions, local: HostSession, nodes: Nodes, changing: str
+) -> list[HostSession]:
+    """Open a session with every node. A node that missed the change could not reach or fence the
+    node `changing`, so all must be running."""
+    hosts = []
+    for name, node in nodes.items():
+        host = local if name == local.name else sessions.open(_target(name, node))
+        host.name = name
+        if host.survey.node != name:
+            raise SetupError(f"'ssh {host.target}' does not lead to the node {name}; correct that")
+        if not host.survey.running:
+            raise SetupError(f"mdclusterd is not running on {name}; start it first")
+        if _without(_nodes(host), changing) != nodes:
+            raise SetupError(f"/etc/clusterips differs on {name} and {local.name}; make it equal")
+        hosts.append(host)
+    if local.name not in nodes and local.name != changing:
+        raise SetupError("this host is not in the cluster; run this on a node")
+    return hosts
+
+
+def _open_leaving_node(
+    sessions: Sessions, name: str, node: NodeLine | None, others: Nodes
+) -> HostSession | None:
+    """Open a session with the node to remove. Return None if it is down or was reconfigured."""
+    if node is None and not resolve(name):
+        return None
+    try:
+        host = sessions.open(_target(name, node) if node else name)
+    except UnreachableError:
+        return None
+    host.name = name
+    knows_us = any(others.get(other) == line for other, line in _nodes(host).items())
+    return host if knows_us and host.survey.node == name else None
+
+
+def _target(name: str, node: NodeLine) -> str:
+    return name if resolve(name) else node.addresses[0].host
+
+
+def _nodes(host: HostSession) -> Nodes:
+    return files.nodes_of(host.files[ConfigFile.CLUSTERIPS]) or {}
+
+
+def _without(nodes: Nodes, name: str) -> Nodes:
+    return {other: node for other, node in nodes.items() if other != name}
