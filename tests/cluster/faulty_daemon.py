@@ -135,7 +135,7 @@ class TracedGate(WriteGate):
             RECORDER.freeze_if_armed("superblock")
             if RECORDER.refuses_superblock(os.path.basename(asker.f_locals["self"].path)):
                 error = OSError(errno.EIO, "Input/output error (injected)")
-                raise device._device_error(asker.f_locals["where"], "write", error)
+                raise device._device_error(asker.f_locals["location"], "write", error)
 
     def check_copy(self) -> None:
         """Check the lease before a sync write. `TracedFaults` injects faults into sync writes."""

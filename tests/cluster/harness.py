@@ -316,7 +316,7 @@ class Cluster:
                 self._wait_for_log(end_s)
 
     def writer(self, limit_s: float = TIMEOUT_S, *, other_than: str = "") -> Daemon:
-        """Wait until all running daemons agree on a writer other than `other_than`, and return it."""
+        """Wait until all running daemons agree on a writer that is not `other_than`. Return it."""
         end_s = time.monotonic() + limit_s
         while True:
             found = self._agreed_writer()

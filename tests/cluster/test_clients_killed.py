@@ -77,9 +77,8 @@ def test_all_or_nothing_at_any_moment(tmp_path: Path) -> None:
                 assert agreed_state(cluster) == before, back
                 run_and_kill(rng.choice(cluster.live_daemons), rng.uniform(0, took_s), *there)
                 assert agreed_state(cluster) in (before, after), there
-                run_timed(
-                    rng.choice(cluster.live_daemons), *there
-                )  # The retry has a new proposal ID.
+                # The retry has a new proposal ID.
+                run_timed(rng.choice(cluster.live_daemons), *there)
                 assert agreed_state(cluster) == after, there
             run_timed(cluster.live_daemons[0], *back)
             assert agreed_state(cluster) == before, back

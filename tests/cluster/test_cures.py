@@ -35,7 +35,7 @@ TESTED_ELSEWHERE = {
     "path": "vm/test_sites.py::test_an_outage_fails_no_member",
     "ungated": "vm/test_upgrade.py::test_running_arrays_get_error_gates_without_a_resync",
     "catching_up": "vm/test_proofs.py::test_daemon_killed_and_restarted",
-    "leaving": "vm/test_policy_leave.py::test_node_that_cannot_write_a_member_goes",
+    "leaving": "vm/test_policy_leave.py::test_node_that_cannot_write_a_member_leaves",
     "A member is visible by two paths": "vm/test_cures.py::test_a_full_disk",
     "Interrupted adoption": "vm/test_cures_adoption.py::test_udev_has_assembled",
 }

@@ -25,9 +25,8 @@ def test_only_devices_outside_an_array_are_erased(
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(4)]
         cluster.create("r", images)
         cluster.until_in_sync("r")
-        cluster.change_member(
-            Verb.FAIL, "r", str(images[0])
-        )  # A spare takes over the member's role.
+        # A spare takes over the member's role.
+        cluster.change_member(Verb.FAIL, "r", str(images[0]))
         for daemon in cluster.live_daemons:
             code, out, err = said(daemon, ERASE, "--force", *map(str, images))
             assert (code, out) == (IN_USE, "")

@@ -112,13 +112,11 @@ def test_a_member_is_replaced_by_another(tmp_path: Path) -> None:
 @pytest.mark.parametrize("removed", [False, True], ids=["faulty", "removed"])
 def test_a_member_that_comes_back_gets_what_it_missed(tmp_path: Path, removed: bool) -> None:
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
-        images, size = start_with_array(
-            cluster, assume_clean=True
-        )  # A resync would leave bitmap bits set.
+        # A resync would leave bitmap bits set.
+        images, size = start_with_array(cluster, assume_clean=True)
         since = trace_positions(map(cluster.traced, NAMES))
-        blocks = scattered_blocks(
-            24, size * 512 // BLOCK_BYTES // 8, len(NAMES)
-        )  # the array's first eighth
+        # The blocks lie in the array's first eighth.
+        blocks = scattered_blocks(24, size * 512 // BLOCK_BYTES // 8, len(NAMES))
         with Workload(cluster.sockets("r"), blocks) as load:
             load.await_progress(NAMES)
             cluster.change_member(Verb.FAIL, "r", str(images[1]))
@@ -175,9 +173,8 @@ def test_a_clone_beside_a_member_changes_nothing(tmp_path: Path) -> None:
             clone = cluster.image("0-clone", IMAGE_MIB)
             clone.write_bytes(images[1].read_bytes())
             new = cluster.image("new", IMAGE_MIB)
-            cluster.change_member(
-                Verb.ADD, "r", str(new)
-            )  # --add makes every node scan all devices.
+            # --add makes every node scan all devices.
+            cluster.change_member(Verb.ADD, "r", str(new))
             run_scrub(cluster, SyncActionName.CHECK)
             assert states(cluster) == ["in_sync", "in_sync", "spare"]
             cluster.change_member(Verb.REMOVE, "r", str(new))

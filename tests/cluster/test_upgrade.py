@@ -48,7 +48,7 @@ class MixedCluster(TracedCluster):
         self[name].start()
         for array, load in zip(ARRAYS, loads, strict=True):
             self.until_running(array, self.daemons)
-            load.progress(self.daemons)
+            load.await_progress(self.daemons)
 
     def make_writer(self, python, name):
         self.mdcadm(python, name, "--transfer", name)

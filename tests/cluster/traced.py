@@ -133,7 +133,7 @@ class TracedCluster(Cluster):
 
     @contextmanager
     def changing_member(self, verb: Verb, array: str, device: str, via: Daemon) -> Iterator[None]:
-        """Run `change_member` in the background during the `with` block, and wait for it at the end."""
+        """Run `change_member` in the background during the `with` block, then wait for it."""
         with ThreadPoolExecutor(1) as pool:
             done = pool.submit(self.change_member, verb, array, device, via)
             yield

@@ -22,14 +22,13 @@ SCAN_SECTORS: Final = 16 * 2048
 
 @dataclass(slots=True)
 class DemoTally(WorkloadStats):
-    """A `WorkloadStats` that also records the slowest write, to show how long writes were suspended."""
+    """Statistics with the slowest write, which shows how long writes were suspended."""
 
     longest_write_ms: int = 0
 
     def record_latency(self, began_s: float, what: str) -> None:
-        WorkloadStats.record_latency(
-            self, began_s, what
-        )  # `super()` fails in a dataclass with slots.
+        # `super()` fails in a dataclass with slots.
+        WorkloadStats.record_latency(self, began_s, what)
         if what.startswith("write"):
             ms = int((time.monotonic() - began_s) * 1000)
             self.longest_write_ms = max(self.longest_write_ms, ms)
@@ -38,8 +37,8 @@ class DemoTally(WorkloadStats):
 class Clients:
     """The writing and reading clients on every node, and their statistics.
 
-    The blocks in `upper_blocks` lie in the upper half of the array, and those in `lower_blocks` in the lower
-    half. Only `upper_blocks` is written while the resync that will be interrupted is in the lower half.
+    `upper_blocks` lie in the upper half of the array, and `lower_blocks` in the lower half.
+    Only `upper_blocks` are written while the resync that will be interrupted is in the lower half.
     The bitmaps then mark only chunks that must be copied anyway, so everything that is copied
     again in the lower half is repeated work and can be counted.
     """

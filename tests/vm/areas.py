@@ -51,7 +51,7 @@ AREAS = {
         "test_adoption.py::test_adopt_and_release[6.1]",
     ),
     "reports": Area(
-        "other_eyes mdstat spectator health",
+        "external_views mdstat spectator health",
         "test_external_views.py::test_all_reports_agree[6.1-0]",
     ),
     "host": Area(

@@ -196,7 +196,7 @@ def proof(lab: Lab, proofs: Proof, request: pytest.FixtureRequest, round_: int) 
 
 @pytest.fixture
 def hosts(lab: Lab) -> Iterator[InstalledCluster]:
-    """Newly installed hosts with a running cluster. Build `LAB` with `script_path.installed_lab_args`."""
+    """Newly installed hosts with a running cluster. Build `LAB` with `installed_lab_args`."""
     if lab["node1"].run("test -e /etc/mdcluster.toml", check=False).ok:
         lab.reset()
     made = InstalledCluster(lab)

@@ -113,7 +113,7 @@ class Results:
         reports.append(report)
         # An interrupted test lacks its report for the call phase.
         ended = len(reports) == 3 or any(one.failed for one in reports)
-        if report.wait_until == "teardown" and ended and not any(one.skipped for one in reports):
+        if report.when == "teardown" and ended and not any(one.skipped for one in reports):
             self._append(name_of(item), reports)
         return report
 
@@ -125,7 +125,7 @@ class Results:
             "passed": all(report.passed for report in reports),
             "commit": subprocess.run(git, capture_output=True, text=True, check=False).stdout[:-1],
             "code": self._wanted[name],
-            "took_s": {report.wait_until: round(report.duration) for report in reports},
+            "took_s": {report.when: round(report.duration) for report in reports},
         }
         with self._path.open("a") as file:
             file.write(f"\n{json.dumps(line)}")  # The newline terminates any truncated line.

@@ -7,7 +7,7 @@ from tests.vm.suite import run_pytest_in_guest
 
 LAB = {"nodes": 1, "memory_mib": 768}
 QUICK = (
-    "no_write_in_flight or exactly_the_range or ignores_positions or chunk_that_was_interrupted "
+    "no_write_in_flight or exactly_the_range or only_dirty_chunks or chunk_that_was_interrupted "
     "or its_lead"
 )
 

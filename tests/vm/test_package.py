@@ -75,7 +75,7 @@ def test_lintian_and_the_links_of_the_manual(package, tmp_path, kernel):
     assert links and [link for link in links if not link.exists()] == []
 
 
-def test_incarnation_cycle(package, lab):
+def test_life_cycle(package, lab):
     host = Host(lab["node1"])
     host.guest.write_bytes("/tmp/mdcluster.deb", package.read_bytes())
     install(host)

@@ -253,7 +253,8 @@ def test_writer_frozen_and_thawed(proof: Proof) -> None:
         proof.lab[frozen].freeze()
         left = proof.others(frozen)
         cluster.writer(left)
-        proof.sleep_random()  # The frozen writer's window stays suspended, as it may still copy there.
+        # The frozen writer's window stays suspended, as it may still copy there.
+        proof.sleep_random()
         proof.lab[frozen].thaw()
         cluster.until_running("data", *proof.names)
         cluster.until_in_sync()

@@ -16,9 +16,8 @@ pytestmark = pytest.mark.kernel("6.12")
 
 @pytest.fixture(scope="module")
 def proofs(booted_lab):
-    return SitesProof(
-        booted_lab, TwoSiteCluster(booted_lab), random.Random()
-    )  # `proof` seeds it per test.
+    # `proof` seeds it per test.
+    return SitesProof(booted_lab, TwoSiteCluster(booted_lab), random.Random())
 
 
 @pytest.mark.parametrize(

@@ -188,9 +188,7 @@ def _try_write(walk, array, node):
 
 def _reported_fork_node(walk, array, halves):
     """Return the node whose half --why and --detail both report as the unused fork, or None."""
-    named = [
-        set(wait.blocked_by) for wait in walk.admin.waits() or () if wait.cause == WaitCause.FORK
-    ]
+    named = [set(wait.by) for wait in walk.admin.waits() or () if wait.cause == WaitCause.FORK]
     forked = set(_detail(walk, array).forked)
     for node, half in halves.items():
         if named == [{image.device for image in half}] and forked == set(map(str, half)):

@@ -123,9 +123,8 @@ def _next_heal_move(view, node):
         return view.move(1, Verb.READD, node, device=view.one_of(view.faulty))
     if not view.fully_redundant and not (view.spares or view.members(MemberStateName.RECOVERING)):
         return view.move(1, Verb.ATTACH, node, device=view.rng.choice(view.free), force=True)
-    if (
-        view.fully_redundant and view.spares
-    ):  # A spare would take a failed member's role before a re-add.
+    # A spare would take a failed member's role before a re-add.
+    if view.fully_redundant and view.spares:
         return view.move(1, Verb.REMOVE, node, device=view.one_of(view.spares))
     if not detail.bitmap and not detail.sync:
         return view.move(1, Verb.GROW, node, bitmap="internal")

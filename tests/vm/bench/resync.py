@@ -55,11 +55,11 @@ def _run_mdcluster_resync(stack: Mdcluster) -> dict[str, float]:
 
 def copy_span_s(log: str) -> tuple[float, float]:
     """Return when md first started and last finished a resync, on the guest's wall clock."""
-    ((version, wall),) = re.findall(DMESG_TIME + r"wall clock (\S+)", log)
+    ((uptime, wall),) = re.findall(DMESG_TIME + r"wall clock (\S+)", log)
     began = re.findall(DMESG_TIME + "md: resync of RAID array", log)
     done = re.findall(DMESG_TIME + r"md: \S+: resync done", log)
     assert began and done, f"no complete resync in the kernel's log: {log[-999:]}"
-    boot_s = float(wall) - float(version)
+    boot_s = float(wall) - float(uptime)
     return boot_s + float(began[0]), boot_s + float(done[-1])
 
 

@@ -7,7 +7,7 @@ version of a block must never read an older version. Each node keeps the newest 
 of every block, and saves this table to its own disk several times a second. The table therefore
 survives a power cut of this node or of the node that wrote the block.
 
-The program writes its `ClientReport` to the status file just as often, and prints it as its last line.
+The program saves its `ClientReport` in the status file just as often, and prints it at the end.
 """
 
 import json
@@ -40,8 +40,8 @@ class ClientConfig:
     """The program's parameters, passed as JSON on the command line.
 
     `numbers` lists all blocks, and entry i belongs to node i % nodes. `known` is the file for the
-    acknowledged versions. `incarnation` must rise with every run, because it is the high part of each
-    version. `fua` selects asynchronous writes with forced unit access, as databases use.
+    acknowledged versions. `incarnation` must rise with every run, because it is the high part of
+    each version. `fua` selects asynchronous writes with forced unit access, as databases use.
     """
 
     device: str

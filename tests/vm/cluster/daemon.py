@@ -2,7 +2,7 @@
 
     python -m tests.vm.cluster.daemon
 
-Only the control test creates the file `NO_SUSPEND_FLAG`. The members must then differ after a resync.
+Only the control test creates `NO_SUSPEND_FLAG`. The members must then differ after a resync.
 """
 
 import sys

@@ -207,7 +207,7 @@ class VmCluster:
     def writer(
         self, among: Iterable[str] = (), limit_s: float = TIMEOUT_S, other_than: str = ""
     ) -> str:
-        """Wait until the live nodes (or `among`) agree on a leased writer other than `other_than`."""
+        """Wait until the live nodes (or `among`) agree on a leased writer, not `other_than`."""
         wanted = list(among)
         found: list[str] = []
 

@@ -81,7 +81,7 @@ class Load:
             "numbers": [block.number for block in self.blocks],
             "known": self.acknowledged_path,
             "status": STATUS,
-            "life": self.incarnation,
+            "incarnation": self.incarnation,
             "pause_ms": self.pause_ms,
             "read_only": read_only,
             "write_only": self.write_only,

@@ -37,12 +37,13 @@ class ReservationProof(Proof):
     def eval_on_lun(self, name, disk, call, **options):
         """Print the Python expression `call` on the node, with `lun` bound to the disk's `Lun`."""
         script = (
-            f"from mdcluster.fence.pr import Lun; lun = Lun('/dev/mapper/{disk}'); print({call})"
+            "from mdcluster.fence.pr_commands import Lun; "
+            f"lun = Lun('/dev/mapper/{disk}'); print({call})"
         )
         return self.lab[name].run(["python3", "-c", script], timeout_s=TIMEOUT_S, **options)
 
     def until_reserved(self):
-        call = "(status := lun.paths()[0].status()).shared, len(status.keys)"
+        call = "(status := lun.paths()[0].status()).all_registrants, len(status.keys)"
 
         def reserved():
             return all(self.eval_on_lun("node1", disk, call).out == "True 2\n" for disk in MEMBERS)

@@ -22,8 +22,8 @@ HEALTHY = {"d1": "in_sync", "d2": "in_sync"}
 
 
 class Outcome(NamedTuple):
-    """`stall_s` is the survivor's longest write. `written_fraction` is the amount written to the returning
-    box as a fraction of the member's size, including the applications' writes."""
+    """`stall_s` is the survivor's longest write. `written_fraction` is the amount written to the
+    returning box as a fraction of the member's size, including the applications' writes."""
 
     stall_s: float
     written_fraction: float

@@ -22,12 +22,12 @@ INCARNATION = Incarnation(str(uuid.UUID(int=1)), "boot")
 WRITER = f"""
 import os, sys
 from pathlib import Path
-from mdcluster.core.model import Life
+from mdcluster.core.model.ids import Incarnation
 from mdcluster.fence.process import ProcessLock
 from mdcluster.md import aio
-from mdcluster.md.buffers import aligned
-lock = ProcessLock.hold(Path(sys.argv[1]), {INCARNATION!r})
-fd, data = os.open(sys.argv[2], os.O_RDWR | os.O_DIRECT), aligned(b"x" * 4096)
+from mdcluster.md.buffers import as_aligned
+lock = ProcessLock.acquire(Path(sys.argv[1]), {INCARNATION!r})
+fd, data = os.open(sys.argv[2], os.O_RDWR | os.O_DIRECT), as_aligned(b"x" * 4096)
 transfers = [aio.Transfer(fd, True, at, data) for at in (0, {DATA_OFFSET_SECTORS * 512})]
 for _ in aio.Context().run(transfers):
     print(flush=True)

@@ -92,9 +92,8 @@ async def run_with_failure_applied(
 async def fail_writes_during_sync(lab: KernelLab, number: int) -> list[asyncio.Task[None]]:
     """Start 8 writes, and fail them on member `number` once the sync is waiting for them."""
     lab.disks.hang(number)
-    writes = await start_hanging_writes(
-        lab, CHUNK_BYTES
-    )  # In a 4-disk raid10, chunk 1 is on disks 2 and 3.
+    # In a 4-disk raid10, chunk 1 is on disks 2 and 3.
+    writes = await start_hanging_writes(lab, CHUNK_BYTES)
     step = asyncio.create_task(lab.driver.limit_sync(ARRAY, SIZE_SECTORS // 2))
     await wait_until(lambda: is_in_kernel_function("_sync_request", "/proc/[0-9]*/stack"))
     lab.disks.fail_hung_writes()
@@ -698,9 +697,8 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
             await fail_and_remove(lab, old)
             await driver.add(ARRAY, fresh, lab.path(fresh.device))
         lab.disks.hang(3)
-        writes = await start_hanging_writes(
-            lab, CHUNK_BYTES
-        )  # In the raid10, chunk 1 is on disks 2 and 3.
+        # In the raid10, chunk 1 is on disks 2 and 3.
+        writes = await start_hanging_writes(lab, CHUNK_BYTES)
         change = asyncio.ensure_future(changes[what]())
         await wait_until(lambda: change.done() or is_in_kernel_function("mddev_suspend"))
         lab.disks.fail_hung_writes()

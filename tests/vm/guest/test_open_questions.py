@@ -148,9 +148,8 @@ def test_a_full_list_of_bad_blocks_lets_writes_through(make: Make, level: int) -
         f"raid{level}, list full: {len(writes.acknowledged) - len(soon)} of 8 late ones through"
     )
     assert writes.acknowledged
-    bench.disks.set_faults(
-        1
-    )  # Heal the disk, or md would slowly retry each write sector by sector.
+    # Heal the disk, or md would slowly retry each write sector by sector.
+    bench.disks.set_faults(1)
     bench.array.failures.fail(bench.second_member.device, 1)
     bench.array.failures.unblock(bench.second_member.device)
     bench.array.admission.activate()
@@ -193,9 +192,8 @@ def test_reads_are_pinned_again_once_failed_writes_are_unblocked(make: Make) -> 
     bench.disks.set_faults(0, DATA_WRITES_FAIL)
     writes = bench.writes(CHUNK_OFFSETS, b"x")
     bench.array.md.wait_until(lambda: bool(bench.array.table.pending_failure()), "no failure")
-    bench.disks.set_faults(
-        0
-    )  # Heal the disk, or md would slowly retry each write sector by sector.
+    # Heal the disk, or md would slowly retry each write sector by sector.
+    bench.disks.set_faults(0)
     bench.array.failures.fail(first.device, 1)
     bench.array.reads.apply()
     assert not writes.acknowledged

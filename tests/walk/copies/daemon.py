@@ -89,6 +89,10 @@ if __name__ == "__main__":
     from mdcluster.daemon import main
     from mdcluster.md import aio
 
-    aio.Contexts.take = lambda _: None  # Disable AIO, which would bypass the patched calls.
+    # Disable AIO, which would bypass the patched calls. A patched alias would have no effect.
+    if hasattr(aio, "ContextPool"):
+        aio.ContextPool.acquire = lambda _: None
+    else:
+        aio.Contexts.take = lambda _: None
     install(Path(sys.argv[sys.argv.index("--config") + 1]).parent)
     sys.exit(main.main())

@@ -37,9 +37,8 @@ class Steps:
         self.rig, self.rng, self.model = rig, rng, rig.model
         self.mirrors = rng.choice((2, 2, 3))
         self.exclusive = rng.random() < 0.6
-        self.poison_like_blocks = (
-            set()
-        )  # blocks written with data that looks like a lost sector's filler
+        # These blocks hold data that looks like a lost sector's filler.
+        self.poison_like_blocks = set()
 
     # --- helpers -----------------------------------------------------------------------------
 
