@@ -10,15 +10,12 @@ from mdcluster.md.io_counters import IoCounters
 
 @dataclass(slots=True)
 class RequestCounts:
-    """Counts of application requests, as [reads, all other requests].
-
-    Failed requests also count as completed. `error` is the reason for the latest failure.
-    """
+    """Application requests as [reads, others]. Failed requests also count as completed."""
 
     completed: list[int] = field(default_factory=lambda: [0, 0])
     in_flight: list[int] = field(default_factory=lambda: [0, 0])
     failed: int = 0
-    error: str = ""
+    error: str = ""  # the reason for the latest failure
 
     def note_failure(self, error: str) -> None:
         self.failed, self.error = self.failed + 1, error
@@ -29,11 +26,9 @@ class RequestCounts:
 
 @dataclass(frozen=True, slots=True)
 class ActivitySample:
-    """A sample of an array's request counts and of its members' I/O counters."""
-
     requests: RequestCounts
     members: Mapping[DeviceId, IoCounters]
-    refusal_reason: str = ""  # why the driver fails requests without counting them, or ''
+    refusal_reason: str = ""  # set while the driver rejects requests before they are counted
 
 
 @runtime_checkable

@@ -1,7 +1,7 @@
 """A blocking wrapper of Linux native AIO, which runs a batch of small requests in two system calls.
 
-The kernel waits for a killed process's requests only when it frees the address space, so
-`ProcessLock` lasts until then. No maintained library offers AIO without its own event loop.
+The kernel waits for a killed process's requests only when it frees the address space, so the
+daemon's `ProcessLock` lasts until then. No maintained AIO library works without its own event loop.
 """
 
 import ctypes
@@ -36,7 +36,7 @@ class Transfer(NamedTuple):
 
 
 class Context:
-    """An AIO context for one thread at a time. It is never destroyed, as that takes tens of ms."""
+    """An AIO context for one thread at a time. It is kept forever: io_destroy takes tens of ms."""
 
     def __init__(self) -> None:
         """Raise OSError if this host has no AIO, or has reached fs.aio-max-nr."""

@@ -6,7 +6,7 @@ from functools import cache
 from typing import Any, ClassVar, Final
 
 POOLED_MAX_BYTES: Final = 4 << 20
-_FREE_MAX_BYTES: Final = 32 << 20  # limit of the free list of each buffer size
+_FREE_MAX_BYTES: Final = 32 << 20  # the most unused memory that the pool keeps per buffer size
 _FREE_MAX: Final = 128
 _free_lists: list[list[mmap.mmap]] = []
 
@@ -34,7 +34,6 @@ def pooled_buffer(length_bytes: int) -> memoryview:
 
 
 def release_free_buffers() -> None:
-    """Return the pool's unused buffers to the operating system."""
     for free in _free_lists:
         free.clear()
 
@@ -56,7 +55,7 @@ def as_aligned(data: bytes | bytearray | memoryview) -> memoryview:
 
 
 class _PooledBuffer:
-    """The owner of a pooled buffer, which it returns to the pool when the last view is gone."""
+    """A buffer that returns its memory to the pool when its last memoryview is gone."""
 
     free: ClassVar[list[mmap.mmap]]
     free_max: ClassVar[int]
@@ -70,7 +69,7 @@ class _PooledBuffer:
 
 @cache
 def _pooled_buffer_type(size_log2: int) -> Any:
-    """Build a `_PooledBuffer` subclass on a ctypes array, as plain classes export no buffer before 3.12."""
+    """Mix `_PooledBuffer` into a ctypes array, as memoryview rejects plain classes before 3.12."""
     free: list[mmap.mmap] = []
     _free_lists.append(free)
     fields = {"free": free, "free_max": min(_FREE_MAX, _FREE_MAX_BYTES >> size_log2)}

@@ -5,7 +5,7 @@ sysfs offers for arrays with external metadata, and has the semantics of a stock
 
 * A newly started array blocks writes until the first `activate`.
 * A write that fails on a member blocks until `unblock` of that member and `activate`.
-* `activate` applies to the whole array: it unblocks writes whichever failure they wait for.
+* `activate` applies to the whole array: it unblocks writes, whichever member's failure they await.
 * A frozen array copies nothing. `limit_sync` corresponds to sync_max.
 * With a bitmap, a RESYNC or BITMAP sync ignores its start position and copies all dirty chunks of
   this node's slot. An interrupted chunk is copied again in full (drivers/md/md-bitmap.c,
@@ -36,9 +36,8 @@ UNREADABLE_SLOT_WARNING = (
     "array %s: %s: cannot read the bitmap slot at sector %d, so the whole array will be "
     "resynced; check that disk"
 )
-"""The warning that both drivers log when `MdDriver.merge_bits` cannot read a bitmap slot."""
 LAST_COPY_GONE_MESSAGE = "{} has the last copy of some data, and is gone; see mdcadm --why"
-"""The refusal of a new member while a last copy is gone, as md could not apply that commit."""
+"""Why no member may be added while data's only copy is missing: md could not apply the commit."""
 
 
 class DriverError(MdclusterError):
@@ -50,7 +49,7 @@ class ArrayBusyError(DriverError):
 
 
 class MemberLostError(DriverError):
-    """The step needs a member that md has dropped on this node after an error."""
+    """A driver call needs a member that md has dropped on this node after an I/O error."""
 
 
 class HungError(DriverError):
@@ -82,16 +81,16 @@ class ArrayStatus:
     raid_disks: int
     size_sectors: int  # the space used on each member (md's component_size)
     visible_sectors: int  # the part of `size_sectors` that is exposed to applications
-    read_only: bool = False  # whether the array is read-only for applications (`set_read_only`)
+    read_only: bool = False  # whether application writes fail; see `set_read_only`
     device: str = ""  # the kernel's name for the array, or '' with the embedded driver
     has_bitmap: bool = True  # whether writes are recorded in this node's bitmap slot
     nbd_socket: str = ""  # the socket that serves an embedded array
     block_bytes: int = 0  # the logical block size that applications see, or 0 if unknown
-    unreadable: Ranges = ()  # the ranges last passed to `set_unreadable` or `assemble`
+    unreadable: Ranges = ()  # the array ranges in which members may hold poison
 
     @property
     def clean(self) -> bool:
-        """Whether no failure blocks writes, as required to confirm a `hold` or to `activate`."""
+        """Whether no member failure blocks writes. Only then has a suspended range taken effect."""
         return (
             not self.write_pending
             and self.thread_idle
@@ -101,15 +100,15 @@ class ArrayStatus:
 
 @dataclass(frozen=True, slots=True)
 class SyncStep:
-    """The result of one step of a sync, up to the limit that was set.
+    """The result of one `limit_sync` call, which advances a sync operation by one window.
 
-    `planned_sectors` were due to be copied (for a check, compared). `copied_sectors` is equal only
-    if the step is complete. A driver that cannot count exactly verifies this otherwise, or raises.
+    `planned_sectors` were due to be copied or compared. `copied_sectors` equals that number only if
+    the window is complete. A driver without exact counts verifies completion otherwise, or raises.
     `mismatched_sectors` sums the differences that a check or repair found on each member. The
     kernel's mismatch_cnt counts whole requests of up to 64 KiB.
-    `unreadable` lists the array sectors that no in-sync member could supply. A step that would
-    write poison to a recovering member is incomplete, and keeps its bits, unless `set_unreadable`
-    has listed all these sectors.
+    `unreadable` lists the array sectors that no in-sync member could supply. A window that would
+    write poison to a recovering member stays incomplete and dirty in the bitmap, unless
+    `set_unreadable` has listed all these sectors.
     """
 
     position_sectors: int
@@ -126,7 +125,7 @@ class DriverEvents(Protocol):
     def member_failed(
         self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind = FailureKind.NONE
     ) -> None:
-        """Report a member error, and report it again if a `kind` arises later.
+        """Report an I/O error on a member. The report is repeated if its `kind` changes later.
 
         Failed writes stay blocked, unless `kind` says that md may have completed some of them.
         """
@@ -137,7 +136,7 @@ class BadSectorEvents(Protocol):
     """An optional extension of `DriverEvents` for bad sectors."""
 
     def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
-        """Report array sectors that need a repair, after a read error or a write to a lost sector.
+        """Report sectors to repair, after a read error or a write to a sector that held poison.
 
         `device` is set if md has failed that member for the error; `member_failed` then follows.
         """
@@ -148,7 +147,7 @@ class MdDriver(Protocol):
 
     @property
     def serial_holds(self) -> bool:
-        """Whether this node may move a suspended range only while no other does (Linux < 6.7)."""
+        """Whether only one node at a time may move its suspended range, as before Linux 6.7."""
 
     @property
     def outlives_daemon(self) -> bool:
@@ -156,27 +155,27 @@ class MdDriver(Protocol):
 
     @property
     def strangers(self) -> tuple[str, ...]:
-        """The kernel names of running cluster arrays that were not passed to `inherit`."""
+        """The kernel names of cluster arrays that run on this host but were not taken over."""
 
     @property
     def in_use(self) -> dict[DeviceId, DiskIdentity]:
-        """The members that are attached to md on this host, except those passed to `fail`."""
+        """The disks of the members that md has attached on this host, except faulty members."""
 
     def in_use_by(self, array: ArrayId) -> dict[DeviceId, DiskIdentity]:
-        """Return the part of `in_use` that belongs to one array."""
+        """Like `in_use`, but return only the members of one array."""
 
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
         """Take over the arrays that an earlier daemon left running, and return their IDs.
 
-        Call this once, before any other method. `states` are the known arrays of this cluster.
-        Every running one is returned, because the caller treats the rest as stopped. An unknown
+        Call this once, before any other method. `states` are the known arrays of this cluster. All
+        of them that are running are returned, as the caller treats the rest as stopped. An unknown
         running array is taken over if possible, or listed in `strangers`. On return, in each array:
 
         * All writes are suspended, as by `hold` of the whole array, and the earlier suspended range
           was never lifted in between. Writes may still be in flight, since a failed write does not
           return until it is unblocked.
         * Copying has stopped, as after `stop_sync`. md would continue to the last `limit_sync`.
-        * Reads are pinned, and no write has been unblocked by `unblock` or `activate`.
+        * Reads use a single copy, and no write has been unblocked by `unblock` or `activate`.
         * The bitmap slot and its bits are unchanged.
 
         A hung disk or a failed write can delay the first two guarantees until the first `stop_sync`
@@ -205,25 +204,25 @@ class MdDriver(Protocol):
     async def run(self, array: ArrayId) -> None:
         """Make the array available (readonly -> frozen -> clean). Writes wait for `activate`.
 
-        Any `hold`, `hold_all` or `pin_reads` since `assemble` applies from the first access on.
+        Suspended ranges and `pin_reads` calls since `assemble` apply from the first access on.
         """
 
     async def set_read_only(self, array: ArrayId, on: bool) -> None:
         """Make application writes fail with an error, or allow them again. This is idempotent.
 
         Switching on raises ArrayBusyError, without any change, if the array is open or has an
-        unfinished write or a pending failure. It interrupts a sync, whose `limit_sync` raises.
-        After switching off, any `hold`, failure or `activate` from the read-only period applies.
+        unfinished write or a pending failure. Otherwise it interrupts any sync operation.
+        Suspended ranges, failures and `activate` calls take effect once writes are allowed again.
         An array that is assembled from a read-only state starts read-only.
         """
 
     async def why_in_use(self, array: ArrayId) -> str:
-        """Return why `stop` would be refused now, or ''. The check may miss a user."""
+        """Return why the array is too busy to `stop`, or ''. The check may miss an opener."""
 
     async def set_bitmap(
         self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
     ) -> None:
-        """Record writes in this bitmap slot from now on, or in none for -1. No sync may be started.
+        """Record writes in this bitmap slot from now on, or in none for -1. No sync may be running.
 
         Once a bitmap is added, every write is either complete on all members or has its bit set.
         A `chunk_sectors` of 0 keeps the chunk size. A new chunk size discards the old bits.
@@ -235,7 +234,7 @@ class MdDriver(Protocol):
         Without `force`, raise ArrayBusyError and change nothing if the array is open or has an
         unfinished write or a pending failure. `force` disconnects users, fails blocked and
         suspended writes, and waits without a time limit for writes in flight, even on a hung disk.
-        Return True if every admitted write completed on every member in use.
+        Return True if every write that was issued has completed on every member in use.
         """
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
@@ -246,14 +245,14 @@ class MdDriver(Protocol):
         """
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
-        """`fail` a healthy member. No write that skips the member completes before `activate`."""
+        """Detach a healthy member like `fail`. Writes that miss the member wait for `activate`."""
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
         """Stop a `fail` call in progress from waiting for hung I/O on the `failed` members.
 
         `fail` may also wait for a suspended range to move (`serial_holds`) or for a sync to stop,
-        and these may wait for writes that failed only on the `failed` members. `free` unblocks
-        such writes. The call has no effect if nothing is waiting.
+        which may in turn wait for writes that failed only on the `failed` members. With `free`,
+        such writes are unblocked. The call has no effect if nothing is waiting.
         """
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None: ...
@@ -274,7 +273,7 @@ class MdDriver(Protocol):
         """
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
-        """Return why a member cannot be attached now (with `reshape`, a reshape done), or ''.
+        """Return why a member cannot be attached now, or ''. `reshape` asks about a reshape.
 
         The kernel first waits for all outstanding member I/O, and waits forever if that I/O fails.
         Before Linux 6.7, attaching a member does not wait.
@@ -312,7 +311,7 @@ class MdDriver(Protocol):
         """
 
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
-        """Set the ranges in which members may hold poison (`salvage.py`), which no read returns."""
+        """Set the array ranges in which members may hold poison. Reads never return poison."""
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         """Suspend writes in exactly [lo, hi), and return once the writes in flight have drained.
@@ -323,22 +322,22 @@ class MdDriver(Protocol):
         """
 
     def write_count(self, array: ArrayId) -> int | None:
-        """Return this node's application writes since the array started, or None if not counted."""
+        """Count this node's application writes since the array started. None means unknown."""
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
-        """Suspend or resume all writes, independently of `hold`, as for a lost I/O lease."""
+        """Suspend or resume all writes, as for a lost I/O lease. The suspended range is kept."""
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None: ...
 
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        """From the next `pin_reads` on, balanced reads use these members only as a last resort."""
+        """Read from these members only as a last resort, starting with the next `pin_reads`."""
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
         """Set the end of a spectator's read lease, on CLOCK_BOOTTIME. The default is no limit.
 
         With 0, reads fail with EIO from now on, even if the array starts later. The kernel driver
         cannot check the clock and acts only on 0. It then fails every member and ignores `add`
-        until reads are allowed again, so the caller must plan the array's steps again afterwards.
+        until reads are allowed again, so the caller must add the members again afterwards.
         """
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
@@ -364,7 +363,7 @@ class MdDriver(Protocol):
         """Continue the sync up to `hi_sectors`, and return once the data is copied and flushed.
 
         The limit may lie inside a bitmap chunk. The write gate is checked before each write or, if
-        the kernel does the copying, before the step starts.
+        the kernel does the copying, once at the start of this call.
         """
 
     async def stop_sync(self, array: ArrayId) -> None:
@@ -387,24 +386,24 @@ class MdDriver(Protocol):
 
 
 GateCheck = Callable[[], None]
-"""A check that runs right before each gated write, and raises GateShutError to forbid it."""
+"""A write gate check, called right before a write. It raises WriteGateClosedError to forbid it."""
 
 
 SourceCheck = Callable[[ArrayId, Collection[DeviceId]], Awaitable[str]]
-"""A check that returns why the data read from these members must not be copied, or ''."""
+"""Checks a sync's source members for writes from outside the cluster. Returns the finding or ''."""
 
 
 @runtime_checkable
 class CheckedSync(Protocol):
-    """A driver that can check for foreign writes between each read of a sync and its write."""
+    """A driver that can run a `SourceCheck` between each read of a sync and the matching write."""
 
     def check_sources_with(self, find_foreign_write: SourceCheck) -> None:
-        """Use this check in every sync that starts from now on."""
+        """Run `find_foreign_write` on the source members of every sync that starts from now on."""
 
 
 @runtime_checkable
 class SlidingSync(Protocol):
-    """A driver that can keep copying while the previous sync step is flushed and reported."""
+    """A driver that can copy the next window while the previous one is flushed and reported."""
 
     async def slide_sync(self, array: ArrayId, hi_sectors: int, lead_sectors: int) -> SyncStep:
-        """Like `limit_sync`, but copying may run ahead to `lead_sectors`, the next step's end."""
+        """Like `limit_sync`, but copying may run ahead to `lead_sectors`, the next window's end."""

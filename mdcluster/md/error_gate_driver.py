@@ -14,25 +14,25 @@ ERROR_GATES_LEVEL: Final = 5
 class ErrorGateDriver(Protocol):
     """A driver whose members have error gates.
 
-    Any `MdDriver` call may be stuck on I/O that a gate has queued, so these calls run concurrently.
+    An `MdDriver` call may hang on I/O that a gate has paused, so these methods run concurrently.
     """
 
     def postpone_gates(self, until: Callable[[], bool]) -> None:
-        """Attach members without error gates until `until`, called from any thread, is true."""
+        """Attach members without error gates until `until()` is true. Any thread may call it."""
 
     def committed(self, state: ArrayState) -> None:
-        """Stop new I/O to the members that `state` drops, before it is applied. Never block.
+        """Stop new I/O to the members that `state` no longer uses, without blocking.
 
-        Other nodes rely on this as soon as this node reports that it is applying the state.
+        Other nodes rely on this as soon as this node reports that it has begun to apply `state`.
         """
 
     async def release_gates(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        """Let the error gates of these failed members return errors, ahead of `unblock`."""
+        """Make these failed members' error gates fail I/O instead of pausing it, for `unblock`."""
 
     async def add_gates(self, array: ArrayId) -> None:
         """Add error gates to the members that lack one, if the array allows that now.
 
-        Unlike the other calls, this call waits behind the array's operations in progress.
+        Unlike this interface's other calls, this one waits for the array's operations in progress.
         """
 
     def unreachable(self) -> list[tuple[ArrayId, DeviceId]]:

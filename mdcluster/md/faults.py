@@ -1,8 +1,8 @@
 """Injection of I/O errors and delays into the embedded driver, for tests only.
 
-Tests pass a `FaultInjector` to the driver's constructor; no command or setting enables it. Rules run in
-the I/O thread, after the write gate check and right before the system call, so that a test can
-freeze a node between the two.
+Tests pass a `FaultInjector` to the driver's constructor; no command or setting enables it. Its
+rules run in the I/O thread, after the write gate check and right before the system call, so that a
+test can freeze a node between the two.
 """
 
 import errno
@@ -20,8 +20,6 @@ class Direction(StrEnum):
 
 
 class Purpose(StrEnum):
-    """The origin of a member access: application data, a bitmap update or a sync."""
-
     DATA = "data"
     BITMAP = "bitmap"
     COPY = "copy"
@@ -44,7 +42,7 @@ Action = Callable[[Access], None]
 
 @dataclass(eq=False, slots=True)
 class Rule:
-    """An action for matching accesses. `times` is the remaining count, or None for no limit."""
+    """A fault to inject into matching I/O. It fires `times` more times, or always for None."""
 
     path: str
     direction: Direction | None
@@ -67,7 +65,6 @@ class FaultInjector:
         self._rules: list[Rule] = []
 
     def run_rules(self, access: Access) -> None:
-        """Run the actions of all rules that match `access`. They may block or raise OSError."""
         with self._lock:
             due = [rule for rule in self._rules if rule.matches(access)]
             for rule in due:
@@ -85,7 +82,6 @@ class FaultInjector:
         purpose: Purpose | None = None,
         times: int | None = None,
     ) -> Rule:
-        """Add a rule that calls `action` before each matching access."""
         rule = Rule(path, direction, purpose, times, action)
         with self._lock:
             self._rules.append(rule)
@@ -100,7 +96,6 @@ class FaultInjector:
         times: int | None = None,
         error: int = errno.EIO,
     ) -> Rule:
-        """Add a rule that fails each matching access with `error`."""
 
         def refuse(access: Access) -> None:
             raise OSError(error, f"{os.strerror(error)} (injected)", access.path)
@@ -108,11 +103,11 @@ class FaultInjector:
         return self.add_hook(path, refuse, direction=direction, purpose=purpose, times=times)
 
     def disappear(self, path: str) -> Rule:
-        """Fail all accesses with ENXIO, as for a removed device, until the rule is lifted."""
+        """Add a rule that fails all I/O to `path` with ENXIO, as for a removed device."""
         return self.fail(path, error=errno.ENXIO)
 
     def remove_rule(self, rule: Rule) -> None:
-        """Remove a rule. Accesses that are already blocked in its action stay blocked."""
+        """Remove a rule. I/O that the rule has already blocked stays blocked."""
         with self._lock:
             if rule in self._rules:
                 self._rules.remove(rule)
@@ -123,7 +118,7 @@ class FaultInjector:
 
 
 class Freeze:
-    """An action that blocks accesses until `thaw`. `reached` is set by the first blocked access."""
+    """A fault that blocks I/O until `thaw`. `reached` is set when the first request blocks."""
 
     def __init__(self) -> None:
         self.reached = threading.Event()
@@ -134,5 +129,4 @@ class Freeze:
         self._thawed.wait()
 
     def thaw(self) -> None:
-        """Let the blocked accesses, and all later ones, proceed."""
         self._thawed.set()

@@ -17,30 +17,29 @@ from mdcluster.md import aio, io_threads
 from mdcluster.md.io_counters import IoCounters
 
 THREADS_MAX: Final = 4
-"""The maximum number of I/O threads that one member uses at a time."""
 _RETRY_S: Final = 0.05
 _contexts = aio.ContextPool()
 
 
 class RequestTimeoutError(OSError):
-    """An access missed its deadline."""
+    """A member's I/O request missed its deadline. The request itself is still running."""
 
     def __init__(self, why: str, path: str, access: "asyncio.Future[Any]") -> None:
         super().__init__(errno.ETIMEDOUT, why, path)
         self._access = access
 
     async def final_result(self) -> Any:
-        """Wait without a deadline for the access to finish. Return its result or raise."""
+        """Wait without a deadline for the timed-out request, and return its result or raise."""
         return await asyncio.shield(self._access)
 
 
 class IoRequest:
-    """One call for an I/O thread. Cancelling `future` does not stop the call."""
+    """A blocking function call to run in an I/O thread. Cancelling `future` does not stop it."""
 
-    future: "asyncio.Future[Any]"  # receives the call's outcome, or LateError at the deadline
+    future: "asyncio.Future[Any]"  # gets the outcome, or RequestTimeoutError at the deadline
     started_s: float
     ended_s = 0.0
-    transfer: aio.Transfer | None = None  # the AIO equivalent of `call`, if it may be batched
+    transfer: aio.Transfer | None = None  # the same read or write for Linux AIO, if it is allowed
 
     def __init__(self, call: Callable[..., Any], *arguments: Any) -> None:
         self.call = call
@@ -48,20 +47,16 @@ class IoRequest:
         self.is_write = self.is_sync_write = self.begun = False
         self.result: Any = None
         self.error: Exception | None = None
-        self.late_result: asyncio.Future[Any] | None = (
-            None  # receives the outcome after a missed deadline
-        )
+        self.late_result: asyncio.Future[Any] | None = None  # gets the outcome after a timeout
         self.group: IoGroup | None = None
 
     def run(self) -> None:
-        """Make the call and store its outcome. This runs in an I/O thread."""
         try:
             self.result = self.call(*self.arguments)
         except Exception as error:  # noqa: BLE001 - the waiting task re-raises it
             self.error = error
 
     def resolve(self, error: Exception | None) -> None:
-        """Deliver the result or `error` to the waiting task and to the request's group."""
         future = self.late_result or self.future
         if not future.done():
             if error is None:
@@ -88,8 +83,8 @@ class IoGroup:
 class IoQueue:
     """The request queue of one member. Call its methods only from the event loop.
 
-    `on_late_write` receives a future that resolves when a timed-out write returns. `before_batch`
-    is passed True if the batch has writes. If it raises OSError, the requests run one by one.
+    `on_late_write` gets a future that resolves when a timed-out write returns. `before_batch` gets
+    True if an AIO batch contains writes. If that hook raises OSError, the requests run one by one.
     """
 
     def __init__(
@@ -116,7 +111,7 @@ class IoQueue:
         self._lock = threading.Lock()  # serialises starting threads and taking waiting requests
         self._waiting: deque[IoRequest] = deque()
         self._threads = 0
-        self._waking = False  # True while a thread starts; that thread starts the next if needed
+        self._waking = False  # True while an I/O thread starts; it will start another if needed
 
     def submit(self, request: IoRequest) -> IoRequest:
         """Queue the request and return it. Its future never resolves before this call returns."""
@@ -142,7 +137,6 @@ class IoQueue:
         self._refuse(waiting)
 
     async def wait_for_requests(self, matches: Callable[[IoRequest], bool]) -> None:
-        """Wait without a deadline until no matching request is outstanding."""
         while any(map(matches, self.outstanding)):
             self._progress = self._progress or asyncio.Event()
             await self._progress.wait()
@@ -216,7 +210,7 @@ class IoQueue:
                 if result < 0 or result == len(transfers[index].buffer):
                     ended.append(left.pop(index))
             self._post_completion(ended)
-            for request in left.values():  # Restart the deadlines, since the device made progress.
+            for request in left.values():  # The device is responding, so restart the deadlines.
                 request.started_s = self._last_progress_s
         _contexts.release(context)
         self._run_each(list(left.values()))

@@ -18,7 +18,7 @@ from mdcluster.md.buffers import release_free_buffers
 
 IDLE_S: Final = 2.0
 _Inbox = SimpleQueue[Callable[[], None]]
-_idle: list[_Inbox] = []  # a stack, so that surplus threads stay unused and exit
+_idle: list[_Inbox] = []  # idle threads, reused newest first, so that surplus threads time out
 
 
 def spawn(work: Callable[[], None]) -> None:
@@ -36,7 +36,7 @@ def _serve(inbox: _Inbox) -> None:
         try:
             work = inbox.get(timeout=IDLE_S)
         except Empty:
-            with suppress(ValueError):  # raised if `spawn` has just taken this thread
+            with suppress(ValueError):  # `spawn` has just picked this thread, so it must not exit.
                 _idle.remove(inbox)
                 break
             continue

@@ -31,7 +31,6 @@ from mdcluster.md.io_queue import IoQueue, IoRequest
 SECTOR_BYTES: Final = 512
 ALIGN_MAX_BYTES: Final = 4096
 CLOSE_TIMEOUT_S: Final = 1.0
-"""How long `close` waits for an unresponsive device."""
 _BLKGETSIZE64: Final = 0x80081272
 _PUNCH_HOLE: Final = 0x03  # FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE
 _ZEROES_BYTES: Final = 1 << 20
@@ -46,7 +45,6 @@ class TimedOutWrites:
         self._counts: Counter[DiskIdentity] = Counter()
 
     def add(self, identity: DiskIdentity, future: "asyncio.Future[Any]") -> None:
-        """Count a timed-out write to the device until its `future` resolves."""
         self._counts[identity] += 1
 
         def returned(_: "asyncio.Future[Any]") -> None:
@@ -60,17 +58,11 @@ class TimedOutWrites:
 
 @dataclass(frozen=True, slots=True)
 class IoSettings:
-    """The I/O settings that all members of a driver share."""
-
     deadline_ms: int
     timed_out_writes: TimedOutWrites
     faults: FaultInjector | None
-    is_only_daemon: Callable[
-        [], bool
-    ]  # False if another daemon on this host may have locked the members
-    before_write: Callable[[str, DiskIdentity], None] | None = (
-        None  # raises OSError to veto a write
-    )
+    is_only_daemon: Callable[[], bool]  # False if another mdclusterd on this host may lock members
+    before_write: Callable[[str, DiskIdentity], None] | None = None  # may veto by raising OSError
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +99,7 @@ class MemberIo:
 
     @property
     def is_gone(self) -> bool:
-        """Whether the device has left this host. If it returns, it must be opened again."""
+        """Whether the device was removed from this host. If it returns, it must be reopened."""
         folder, number = self.identity
         if folder:
             return not os.fstat(self._fd).st_nlink
@@ -139,14 +131,12 @@ class MemberIo:
         return member
 
     async def update_size(self) -> None:
-        """Read the device's size again, in case the device was enlarged."""
         size_bytes, _ = await self._queue.submit(
             IoRequest(_size_and_identity, self._fd, self.path)
         ).future
         self.size_bytes = max(self.size_bytes, size_bytes)
 
     def check_no_timed_out_writes(self) -> None:
-        """Raise DriverError while a timed-out write may still reach the device."""
         if late := self._settings.timed_out_writes.count(self.identity):
             raise DriverError(
                 f"{self.path}: {late} timed-out write(s) are still in flight and may yet reach "
@@ -178,7 +168,7 @@ class MemberIo:
     def _before_batch(self, writes: bool) -> None:
         if writes:
             self._check_owner()
-        if self.identity[0]:  # Only image files have a non-zero first field.
+        if self.identity[0]:  # The member is an image file, not a block device.
             _check_image_file(self._fd, self.size_bytes, self.path)
 
     def _read(self, offset_sectors: int, into: memoryview, purpose: Purpose) -> None:
@@ -197,7 +187,7 @@ class MemberIo:
         """Write an aligned buffer, which must not change afterwards.
 
         `check` is the write gate check, and runs right before the system call. A missed deadline
-        raises LateError, but the write may still reach the disk.
+        raises RequestTimeoutError, but the write may still reach the disk.
         """
         await self.start_write(offset_sectors, data, purpose, durable=durable, check=check).future
 
@@ -243,14 +233,13 @@ class MemberIo:
         error = _punch_hole(self._fd, offset_bytes, length_bytes)
         if error in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
             self.can_punch = False
-        if error:  # Write zeros instead, since the mirrors may already have punched their holes.
+        if error:  # Write zeros instead, to match other members on which the hole was punched.
             zeroes = aligned_buffer(_ZEROES_BYTES)
             for done in range(0, length_bytes, _ZEROES_BYTES):
                 part = zeroes[: length_bytes - done]
                 _write_all(self._fd, part, offset_bytes + done, False, self.path)
 
     async def flush(self, purpose: Purpose = Purpose.DATA) -> None:
-        """Make all completed writes durable, with fdatasync."""
 
         def flush() -> None:
             self._inject_faults(Direction.FLUSH, purpose, 0, 0)
@@ -268,11 +257,9 @@ class MemberIo:
         await self._queue.wait_for_requests(lambda request: request.is_write)
 
     async def wait_for_sync_writes(self) -> None:
-        """Wait without a deadline until no write of a sync can still reach the disk."""
         await self._queue.wait_for_requests(lambda request: request.is_sync_write)
 
     def shut_down(self) -> None:
-        """Fail the accesses that no thread has started, and all later accesses."""
         self._queue.shut_down()
 
     async def close(self) -> None:
@@ -298,7 +285,7 @@ class MemberIo:
     ) -> None:
         if self._settings.faults is not None:
             self._inject_faults(direction, purpose, offset_sectors, length_bytes // SECTOR_BYTES)
-        if self.identity[0]:  # Only image files have a non-zero first field.
+        if self.identity[0]:  # The member is an image file, not a block device.
             _check_image_file(self._fd, self.size_bytes, self.path)
 
     def _check_owner(self) -> None:
@@ -345,7 +332,7 @@ def _open(path: str, read_only: bool, settings: IoSettings) -> _Opened:
 
 
 def _lock_exclusive(path: str, alone: Callable[[], bool]) -> int:
-    """Lock a block device with O_EXCL. Return -1 for a file, or if another daemon may hold it."""
+    """Return an O_EXCL descriptor, or -1 for a file or a disk that another mdclusterd may hold."""
     if not stat.S_ISBLK(os.stat(path).st_mode):
         return -1
     try:
@@ -371,7 +358,7 @@ def _open_unlocked(path: str, read_only: bool) -> _Opened:
         try:
             size_bytes, identity = _size_and_identity(fd, path)
             align_bytes = _probe_align(fd) if direct else SECTOR_BYTES
-            if not align_bytes and identity[0] == 0:  # A block device must not use the page cache.
+            if not align_bytes and identity[0] == 0:  # Only files may fall back to buffered I/O.
                 text = f"has blocks of more than {ALIGN_MAX_BYTES} bytes"
                 raise OSError(errno.EINVAL, text, path)
         except OSError:

@@ -17,16 +17,13 @@ from mdcluster.md.kernel.error_gates.state import GatePolicy
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
 """A UUID that the kernel generates at each boot; see random(4)."""
 _UUID_VERSION_INDEX = 14
-"""The index of the version digit in a UUID string."""
 
 
 @dataclass(frozen=True, slots=True)
 class OpenedDriver:
-    """A driver, and the boot ID of the incarnation that runs its arrays."""
-
     driver: MdDriver
     boot_id: str
-    has_error_gates: bool = False  # whether members get error gates
+    has_error_gates: bool = False
 
 
 def open_driver(
@@ -35,9 +32,9 @@ def open_driver(
     is_only_daemon: Callable[[], bool] = lambda: True,
     before_write: Callable[[str, DiskIdentity], None] | None = None,
 ) -> OpenedDriver:
-    """Create the configured driver, without assembling or inheriting any array.
+    """Create the configured driver, without starting or taking over any array.
 
-    `is_only_daemon` and `before_write` are passed to `EmbeddedDriver`. Embedded arrays end with the process,
+    Only `EmbeddedDriver` uses `is_only_daemon` and `before_write`. Its arrays end with the process,
     so each process is a new incarnation. With the kernel driver, an incarnation lasts until reboot.
     Raise ConfigError if a directory cannot be created, or DriverError if the driver is unavailable.
     """
@@ -54,15 +51,15 @@ def open_driver(
 
 
 def _embedded_boot_id() -> str:
-    """Return a random UUID of version 8, which differs from the kernel's version 4 boot IDs."""
+    """Return a random version 8 UUID, which can be told from a kernel boot ID (version 4)."""
     text = str(uuid.uuid4())
     return f"{text[:_UUID_VERSION_INDEX]}8{text[_UUID_VERSION_INDEX + 1 :]}"
 
 
 def may_lose_bits(incarnation: Incarnation) -> bool:
-    """Whether the incarnation may have used the kernel driver, where writes can precede their bits.
+    """Whether the incarnation may have used the kernel driver, whose bitmap can miss a write.
 
-    The answer comes from the boot ID, because the writer may never have heard from that host.
+    The boot ID's UUID version decides, because the writer may never have heard from that host.
     """
     return incarnation.boot_id[_UUID_VERSION_INDEX : _UUID_VERSION_INDEX + 1] != "8"
 
@@ -81,7 +78,6 @@ def _open_kernel(settings: Settings, gate_check: GateCheck) -> OpenedDriver:
 
 
 def kernel_boot_id(path: Path = BOOT_ID_FILE) -> str:
-    """Return the kernel's boot ID as a lower-case UUID. Raise DriverError if it is unreadable."""
     try:
         return str(uuid.UUID(path.read_text(encoding="ascii").strip()))
     except (OSError, ValueError) as error:
@@ -89,7 +85,7 @@ def kernel_boot_id(path: Path = BOOT_ID_FILE) -> str:
 
 
 def _make_private_dir(path: Path, key: str) -> Path:
-    """Create the directory for its owner only, since its sockets give access to the arrays."""
+    """Create a directory with mode 0700, since the NBD sockets in it give access to the arrays."""
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:

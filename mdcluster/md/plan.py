@@ -1,7 +1,7 @@
-"""The planner: the ordered driver calls that bring a local array to its committed state.
+"""Planning of the driver calls (*steps*) that bring a local array to its committed state.
 
 The number of roles and the size change before the members do. A reshape is committed on a state
-that every node has applied, so all nodes compact the roles alike (`mdcluster.core.rules.reshape`).
+that every node has applied, so all nodes renumber the roles alike (`mdcluster.core.rules.reshape`).
 
 The order of the member steps keeps a good member in the array at all times. Recovered members are
 marked in sync first. A new member is added before others are failed and removed, unless one of them
@@ -34,7 +34,7 @@ class UncommittedFailureError(DriverError):
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Assemble and run the array, and stop it again if it cannot run."""
+    """A planned driver call: assemble and run the array, and stop it again if it cannot run."""
 
     state: ArrayState
     paths: tuple[tuple[DeviceId, str], ...]
@@ -129,13 +129,13 @@ def plan(
     slot_offset_sectors: int,
     spectator: bool = False,
 ) -> tuple[Step, ...]:
-    """Return the steps that lead from `status` (None if not assembled) to `state`.
+    """Return the driver calls that lead from `status` (None if not assembled) to `state`.
 
     A node runs the arrays that list its incarnation. A spectator runs, read-only, every shared
     array that some node runs. `paths` are the devices found on this node. `slot_offset_sectors`
     locates this incarnation's bitmap slot, and is -1 for a spectator.
     Raise MissingMemberError if a needed member has no path, since other nodes would read it without
-    this node's writes. Raise UnseenFailureError while a local member failure is uncommitted.
+    this node's writes. Raise UncommittedFailureError if a member has failed only on this node.
     """
     wanted = bool(state.running) and not state.exclusive if spectator else me in state.running
     if not wanted:
@@ -145,15 +145,15 @@ def plan(
         slot = -1 if spectator else slot_offset_sectors
         return (Start(state, tuple(found.items()), slot, spectator),)
     if state.snapshot is not None and me.node in state.snapshot.readers:
-        # md cannot use a device in two arrays, so the snapshot's readers detach the split members.
-        # The other nodes leave them attached, which keeps them locked.
+        # md cannot use a disk in two arrays, so a node that reads a snapshot detaches the members
+        # split off for it. The other nodes leave those members attached, which keeps them locked.
         members = tuple(m for m in state.members if not state.is_split(m.device))
         state = replace(state, members=members)
     steps = _member_steps(status, state, paths, spectator)
-    if status.unreadable != state.unreadable:  # Do this before a member with poison becomes active.
+    if status.unreadable != state.unreadable:  # First, so that no read returns a member's poison.
         steps = (SetUnreadableStep(state.uuid, state.unreadable), *steps)
     if not spectator and status.has_bitmap != state.writes_bitmap:
-        # The bitmap step unfreezes a kernel array, so it must run before any member is recovering.
+        # Changing the bitmap lets the kernel start a sync, so it must precede adding a member.
         slot = slot_offset_sectors if state.writes_bitmap else -1
         steps = (SetBitmapStep(state.uuid, slot, state.bitmap_chunk_sectors), *steps)
     if spectator or status.read_only == state.readonly:
@@ -163,7 +163,7 @@ def plan(
 
 
 def expected_status(state: ArrayState, me: Incarnation) -> ArrayStatus | None:
-    """Return the status that `me` has after applying `state`, or None if `me` does not run it."""
+    """Return the status that `me` has after applying `state`, or None if it runs no such array."""
     if me not in state.running:
         return None
     members = tuple(
@@ -261,7 +261,6 @@ def _reshape_steps(status: ArrayStatus, state: ArrayState) -> list[Step]:
 
 
 def _members_after_reshape(status: ArrayStatus, state: ArrayState) -> list[MemberStatus]:
-    """Return the local members with the roles that they will have after `_reshape_steps`."""
     if _compacts_roles(status, state):
         return _with_compacted_roles([m for m in status.members if not m.faulty or m.role < 0])
     same = status.raid_disks == state.raid_disks
@@ -275,7 +274,7 @@ def _with_compacted_roles(members: list[MemberStatus]) -> list[MemberStatus]:
 
 
 def _compacts_roles(status: ArrayStatus, state: ArrayState) -> bool:
-    """Whether `state` has moved the members of a raid1 into the roles of failed members."""
+    """Whether `state` has renumbered a raid1's roles to close the gaps left by failed members."""
     if state.level != 1 or status.raid_disks != state.raid_disks:
         return False
     roles = {m.device: m.role for m in state.in_sync}
@@ -288,7 +287,6 @@ def _compacts_roles(status: ArrayStatus, state: ArrayState) -> bool:
 
 
 def _removal_steps(state: ArrayState, local: MemberStatus) -> tuple[Step, ...]:
-    """Return the steps that fail or remove a local member, if `state` requires that."""
     entry = state.member(local.device)
     if entry is not None and (_matches_commit(local, entry) or _is_recovered(local, entry)):
         return ()
@@ -304,7 +302,7 @@ def _removal_steps(state: ArrayState, local: MemberStatus) -> tuple[Step, ...]:
 
 
 def _conflicting_members(here: Mapping[DeviceId, MemberStatus], entry: Member) -> list[DeviceId]:
-    """Return the members to remove before adding `entry`: the same device and its role's holder."""
+    """Return the members that must be removed first, as they have `entry`'s device or role."""
     beside = entry.replacement
     return [
         device
@@ -319,7 +317,6 @@ def _faulty(entry: Member) -> bool:
 
 
 def _matches_commit(local: MemberStatus, entry: Member) -> bool:
-    """Whether the local member already has its committed role and state."""
     if _faulty(entry):
         return local.faulty
     if local.faulty or local.role != entry.role:
@@ -328,12 +325,10 @@ def _matches_commit(local: MemberStatus, entry: Member) -> bool:
 
 
 def _is_promoted_spare(local: MemberStatus, entry: Member) -> bool:
-    """Whether the member is a spare on this node and has a role in the committed state."""
     return local.role < 0 <= entry.role and not local.faulty
 
 
 def _is_recovered(local: MemberStatus, entry: Member) -> bool:
-    """Whether the member is recovering on this node and in sync in the committed state."""
     return (
         entry.state is MemberState.IN_SYNC
         and not local.faulty
@@ -343,19 +338,19 @@ def _is_recovered(local: MemberStatus, entry: Member) -> bool:
 
 
 BeforeRun = Callable[[ArrayId], Awaitable[None]]
-"""A hook between `assemble` and `run` that sets the array's suspended range and read pinning."""
+"""A hook that sets the suspended range and read policy of an assembled array before it runs."""
 
 
 async def _no_hook(_: ArrayId) -> None:
-    """The default `BeforeRun` hook, which does nothing."""
+    """Do nothing."""
 
 
 async def run_steps(
     driver: MdDriver, steps: tuple[Step, ...], before_run: BeforeRun = _no_hook
 ) -> None:
-    """Run the steps in order until the first DriverError. A new plan resumes from that point.
+    """Make the planned driver calls until one raises. Planning again resumes from that point.
 
-    A committed stop is forced even if the array is in use, because other nodes do not wait for it.
+    Stopping is forced even if the array is in use, as other nodes do not wait for a committed stop.
     """
     for step in steps:
         if isinstance(step, Start):

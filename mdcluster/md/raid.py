@@ -18,7 +18,7 @@ from mdcluster.errors import MdclusterError
 
 RAID10_NEAR2 = 0x102
 _SECTOR_BYTES = 512
-_COMPARED_BYTES = 64 * 1024  # size of the `bytes` slices to compare; memoryviews compare slowly
+_COMPARED_BYTES = 64 * 1024  # data is compared as `bytes` of this size, as memoryviews are slow
 
 
 class GeometryError(MdclusterError):
@@ -61,7 +61,6 @@ class Geometry:
 
     @property
     def array_sectors(self) -> int:
-        """The capacity of the whole array."""
         return self.array_sectors_of(self.size_sectors)
 
     def array_sectors_of(self, size_sectors: int) -> int:
@@ -81,7 +80,6 @@ class Geometry:
         return frozenset(frozenset((one + n) % self.raid_disks for n in copies) for one in first)
 
     def pieces(self, lo_sectors: int, hi_sectors: int) -> Iterator[Piece]:
-        """Split the array sectors [lo, hi) into pieces that are contiguous on each device."""
         if self.level == 1:
             if lo_sectors < hi_sectors:
                 copies = tuple(Copy(role, lo_sectors) for role in range(self.raid_disks))
@@ -109,16 +107,16 @@ class Geometry:
         return tuple(Copy(role, row * self.chunk_sectors + within) for row, role in places)
 
     def range_to_suspend(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
-        """Return the array range to suspend for the sync positions [lo, hi), rounded outward."""
+        """Return the array sectors that cover the per-device sectors [lo, hi), rounded outward."""
         if self.level == 1 or lo_sectors >= hi_sectors:
             return self._clip(lo_sectors, hi_sectors) if self.level == 1 else (0, 0)
         first = lo_sectors // self.chunk_sectors * self.raid_disks // self.copies
         return self._clip(first * self.chunk_sectors, self._end_of(hi_sectors))
 
     def range_to_copy(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
-        """Return the array sectors whose first copy lies in the sync positions [lo, hi).
+        """Return the array sectors whose first copy lies in the per-device sectors [lo, hi).
 
-        Adjacent windows get ranges without overlap or gap, so a sync is complete below `hi`.
+        Adjacent windows get ranges without overlap or gap, so a sync copies every sector once.
         """
         if self.level == 1 or lo_sectors >= hi_sectors:
             return self._clip(lo_sectors, hi_sectors) if self.level == 1 else (0, 0)
@@ -134,7 +132,7 @@ class Geometry:
         return lo, max(lo, min(hi_sectors, self.array_sectors))
 
     def sync_position(self, array_sector: int) -> int:
-        """Return the sync position at the start of the row that holds `array_sector`."""
+        """Return the per-device sector at which the stripe that holds `array_sector` starts."""
         if array_sector >= self.array_sectors:
             return self.size_sectors
         if self.level == 1:
@@ -144,7 +142,6 @@ class Geometry:
 
 
 def _follows(piece: Piece, after: Piece) -> bool:
-    """Whether `after` directly follows `piece` on the same devices."""
     return all(
         one.role == two.role and one.offset_sectors + piece.length_sectors == two.offset_sectors
         for one, two in zip(piece.copies, after.copies, strict=True)
@@ -152,7 +149,6 @@ def _follows(piece: Piece, after: Piece) -> bool:
 
 
 def differing_sectors(one: bytes | memoryview, two: bytes | memoryview) -> int:
-    """Count the sectors in which two copies differ."""
     differing = 0
     for at in range(0, len(one), _COMPARED_BYTES):
         ours, theirs = (bytes(copy[at : at + _COMPARED_BYTES]) for copy in (one, two))
@@ -165,7 +161,6 @@ def differing_sectors(one: bytes | memoryview, two: bytes | memoryview) -> int:
 
 
 def geometry_of(state: ArrayState) -> Geometry:
-    """Return the geometry of an array. Raise GeometryError if it is unsupported."""
     if state.level == 1 and state.raid_disks >= 1:
         return Geometry(1, state.raid_disks, 0, state.used_sectors)
     copies = copies_of(state.layout)

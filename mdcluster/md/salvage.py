@@ -2,8 +2,8 @@
 
 *Poison* is a byte pattern that marks a lost sector, in a buffer after a failed read or on a member
 that was recovered without the sector. Any write replaces it, so each node can see by itself whether
-an unreadable sector has been rewritten. Members hold poison only in the committed unreadable
-ranges. Anywhere else the same bytes are application data.
+an unreadable sector has been rewritten. Members hold poison only in the ranges that the array's
+committed state lists as unreadable. Anywhere else the same bytes are application data.
 """
 
 import errno
@@ -40,7 +40,7 @@ class PartialRead(bytes):
 
 
 class SalvageResult(NamedTuple):
-    """The merged `data`, with poison where it is `unreadable`, and the ranges to write per copy."""
+    """The data merged from all mirrors. `writes` lists the ranges to rewrite on each mirror."""
 
     data: bytes
     unreadable: Ranges
@@ -70,7 +70,7 @@ def salvage(
 ) -> SalvageResult:
     """Merge the copies, taking each sector from the first copy that could be read there.
 
-    `unit_sectors` is the smallest possible write. Members may hold poison in the `unreadable` ranges.
+    `unit_sectors` is the smallest possible write. `unreadable` is where members may hold poison.
     """
     doubtful = [ranges.union(unreadable, _failed(copy)) for copy in copies]
     chosen: list[bytes] = []
@@ -91,7 +91,7 @@ def salvage(
         for one, to_write in zip(found, writes, strict=True):
             differs = one not in (good, None)
             mismatched += differs and kind in SCRUB_KINDS
-            # As in md, every kind of sync rewrites bad sectors, but only some fix mismatches.
+            # As in md, any sync rewrites bad sectors, but a check or recovery fixes no mismatch.
             equalizes = kind not in (SyncKind.CHECK, SyncKind.RECOVER)
             if (differs and equalizes) or (one is None and good is not None):
                 to_write.append((unit, unit + unit_sectors))
@@ -103,7 +103,7 @@ def salvage(
 def ranges_for_recovering_member(
     lo_sectors: int, found: SalvageResult, kind: SyncKind, unit_sectors: int
 ) -> Ranges:
-    """Return the ranges to write to a recovering member. A check or repair skips lost sectors."""
+    """Return the ranges to write to a recovering member. A check or repair writes no poison."""
     whole = ((lo_sectors, lo_sectors + len(found.data) // SECTOR_BYTES),)
     if kind not in SCRUB_KINDS:
         return whole

@@ -1,8 +1,8 @@
 """Reading and validating the members of a plain mdadm array for `--adopt`.
 
-The requesting node and the writer each read the members. The adoption is refused unless both derive
-the same change, which catches writes in between. As in mdadm's Assemble.c, the superblock with the
-highest event count defines the roles, and members that are one event behind count as current.
+The requesting node and the writer each read the members. The adoption is refused unless their
+results agree, which detects writes between the two reads. As in mdadm's Assemble.c, the superblock
+with the highest event count defines the roles, and members one event behind it count as current.
 docs/internals/FORMAT.md lists the properties that an adoption keeps.
 """
 
@@ -66,7 +66,7 @@ _SHARED_FIELDS = (
 
 @dataclass(frozen=True, slots=True)
 class PlainMember:
-    """The metadata of a disk to adopt. Only a former cluster member has a `header`."""
+    """The metadata of a disk to adopt. `header` is set only if the disk has a cluster area."""
 
     path: str
     identity: DiskIdentity
@@ -74,12 +74,12 @@ class PlainMember:
     superblock: Superblock
     extra_metadata: BitmapAndBadBlocks
     header: AreaHeader | None
-    has_md_cluster_bits: bool = False  # whether md-cluster left dirty bits that can be imported
-    unreadable: Ranges = ()  # ranges that may hold poison, from the former cluster's last commit
+    has_md_cluster_bits: bool = False  # whether the kernel's md-cluster left dirty bitmaps on it
+    unreadable: Ranges = ()  # ranges that may hold poison, if the disk comes from another cluster
 
 
 def read_plain_member(path: str, force: bool) -> PlainMember:
-    """Read a disk to adopt. `force` also accepts a member of a lost cluster, with its guard bit.
+    """Read a disk to adopt. `force` also accepts a disk that still has some cluster's guard bit.
 
     This call blocks, and raises MembersError or MetadataError.
     """
@@ -147,7 +147,7 @@ def plan_adoption(plains: Sequence[PlainMember], name: str | None) -> AdoptArray
 def check_for_newer_member(change: AdoptArray, looks: Iterable[DeviceScan]) -> str:
     """Return an error if a disk that the user did not name has newer data of the array, or ''.
 
-    Only a lost cluster's array needs this. For a plain array, `_layout_problems` requires all members.
+    Only `--adopt --force` of another cluster's array needs this, as it may leave out members.
     """
     named = {member.device for member in change.state.members}
     for seen in looks:
@@ -164,7 +164,6 @@ def check_for_newer_member(change: AdoptArray, looks: Iterable[DeviceScan]) -> s
 
 
 def _member_problems(members: Sequence[PlainMember], newest: PlainMember) -> Iterator[str]:
-    """Yield the reasons why these disks are not all current, usable members of one array."""
     known: dict[DiskIdentity | UUID, str] = {}
     numbers: dict[int, str] = {}
     of = newest.superblock
@@ -195,15 +194,15 @@ def _member_problems(members: Sequence[PlainMember], newest: PlainMember) -> Ite
         if role == ROLE_FAULTY or marks_as_failed(of, sb):
             yield f"{path} has failed in this array: leave it out, and --add it afterwards"
         elif role <= ROLE_MAX < sb.role:
-            # The disk is one event behind: md assigned the role but has not updated this disk yet.
+            # The newest superblock gives this disk a role, but its own still says that it is spare.
             yield (
                 f"{path} is a spare that had just begun to recover in role {role}: let it finish "
                 "under mdadm first"
             )
         if one.extra_metadata.bad_blocks:
             yield (
-                f"{path} has {one.extra_metadata.bad_blocks} entries in its bad block log, which would be "
-                "lost; replace the device under mdadm first, or discard them with mdadm "
+                f"{path} has {one.extra_metadata.bad_blocks} entries in its bad block log, which "
+                "would be lost; replace the device under mdadm first, or discard them with mdadm "
                 "--assemble --update=force-no-bbl"
             )
         yield from _size_problems(one)
@@ -220,7 +219,7 @@ def _size_problems(one: PlainMember) -> Iterator[str]:
 def _role(sb: Superblock, newest: Superblock) -> int:
     """Return the member's role in the newest superblock, looked up by device number as in mdadm.
 
-    A member that was still recovering in a lost cluster lacks data, so it counts as a spare.
+    A member whose recovery is unfinished lacks data, so it counts as a spare.
     """
     if sb.feature_map & (FEATURE_RECOVERY | FEATURE_REPLACEMENT):
         return ROLE_SPARE
@@ -229,7 +228,6 @@ def _role(sb: Superblock, newest: Superblock) -> int:
 
 
 def _layout_problems(members: Sequence[PlainMember], newest: Superblock) -> Iterator[str]:
-    """Yield errors for an unsupported layout, duplicate roles and omitted active members."""
     if newest.level not in (1, 10):
         yield f"{members[0].path}: level {newest.level} is not supported: raid1 and raid10 only"
         return
@@ -246,7 +244,7 @@ def _layout_problems(members: Sequence[PlainMember], newest: Superblock) -> Iter
         here[role] = one.path
     active = {r for r in newest.dev_roles if r < newest.raid_disks}
     lacking = sorted(active - set(here))
-    # A lost cluster's array may lack members, since it cannot be started to fail them first.
+    # An array from a destroyed cluster may lack members, as it cannot be started to fail them.
     if lacking and not newest.has_guard_bit:
         yield (
             f"{len(lacking)} active members were not given (role {', '.join(map(str, lacking))}); "
@@ -258,7 +256,7 @@ def _layout_problems(members: Sequence[PlainMember], newest: Superblock) -> Iter
 
 
 def _shape(sb: Superblock) -> tuple[int, int, int]:
-    """Return (level, layout, chunk size), ignoring the unused values in a raid1 superblock."""
+    """Return (level, layout, chunk size). For raid1, which uses neither, the last two are 0."""
     return (sb.level, sb.layout, sb.chunksize_sectors) if sb.level == 10 else (sb.level, 0, 0)
 
 
@@ -318,7 +316,7 @@ def _member(sb: Superblock, newest: Superblock) -> Member:
 def _area(members: Sequence[PlainMember], covered_sectors: int) -> tuple[AreaLayout, int]:
     """Return a cluster area layout and bitmap chunk size that fit before every member's data.
 
-    The layout that a former cluster left on the member is kept if the bitmap fits into its slots.
+    If an earlier cluster left a cluster area whose bitmap slots are large enough, it is kept.
     """
     least = min(members, key=lambda one: one.superblock.data_offset_sectors)
     left = least.header
@@ -333,8 +331,8 @@ def _area(members: Sequence[PlainMember], covered_sectors: int) -> tuple[AreaLay
 def _resync_sectors(members: Sequence[PlainMember], state: ArrayState) -> int | None:
     """Return the position from which the array needs a resync, or None if it needs none.
 
-    This is mdadm's checkpoint, or 0 after a dirty bitmap or a lost cluster, whose slots may hold
-    unmerged bits. Spares are ignored, because mdadm fills their bitmaps and md never clears them.
+    This is mdadm's checkpoint, or 0 for a dirty bitmap or another cluster's unmerged bitmap slots.
+    Spares are ignored, because mdadm fills their bitmaps with ones and md never clears them.
     """
     held = [one for one, m in zip(members, state.members, strict=True) if m.role >= 0]
     if any(one.extra_metadata.dirty or one.superblock.has_guard_bit for one in held):

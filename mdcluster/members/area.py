@@ -2,14 +2,14 @@
 
 Every write of these steps passes the write gate. They run in this order:
 
-1. Verify by the superblock, the area's header or the nonce that this is the right device.
+1. Verify by the superblock, the cluster area's header or the nonce that this is the right device.
 2. Update the header's node table, or create a zeroed area if this member has none yet. An existing
    area is never zeroed, since its bitmap slots may be in use. A newly claimed disk also loses the
    signatures of other software (`wiping.py`).
-3. Write the commit to this node's ring. Only this node writes there, but the gate still applies,
-   because the member may have become a snapshot. A superblock thus always has its commit in a ring.
+3. Write the commit to this node's commit ring, so that every superblock has its commit in a ring.
+   Only this node writes there, but the gate applies because the member may now be a snapshot.
 4. Write the superblock, unless the existing superblock is newer.
-5. On a claimed disk, erase old leave records and the nonce, which the superblock now supersedes.
+5. On a claimed disk, erase old records of stopped nodes (`leave_records.py`) and the nonce.
 
 Each member's header assigns its rings to nodes. A node keeps its ring while it is a voter. If an
 adopted member has fewer rings than there are voters, the writer always gets a ring.
@@ -78,23 +78,19 @@ class CommitWrite:
 
 @dataclass(frozen=True, slots=True)
 class AreaCache:
-    """Cached state of a member's cluster area, valid for one term, as later writers change it."""
+    """Cached state of a member's cluster area. A later writer may change it, so it lasts a term."""
 
     term: int
     identity: DiskIdentity
     header: AreaHeader
-    ring_next: int  # the index of the next record in this node's ring
+    ring_next: int  # the index of the next record in this node's commit ring
     has_nonce: bool = False  # whether the member still has a nonce to erase
-    last_contents: tuple[
-        object, ...
-    ] = ()  # the contents of the last record, without its commit version
-    duplicate_index: int | None = (
-        None  # the index of the record before it, if its contents are the same
-    )
+    last_contents: tuple[object, ...] = ()  # the newest commit in the ring, without its version
+    duplicate_index: int | None = None  # the ring's second newest record, if it equals the newest
 
 
 def check_commit_write(write: CommitWrite) -> None:
-    """Raise MembersError for problems that affect all members, so that no member is failed."""
+    """Raise MembersError if the commit cannot be written at all, so that no member is blamed."""
     uuid_of(write.cluster.uuid, "cluster")
     if write.cluster.voter(write.me) is None:
         raise MembersError(f"node {write.me} is not a voter, so it has no commit ring")
@@ -117,10 +113,10 @@ def write_member(
     *,
     locked: bool = False,
 ) -> AreaCache:
-    """Durably write the commit to this member, and return the updated cache.
+    """Durably write the commit to this member, and return the new state of its cluster area.
 
-    `locked` means that the caller has the device's exclusive lock. Otherwise a plain member is locked
-    here until it has the new superblock, because every close would make udev assemble it.
+    `locked` means that the caller has the device open with O_EXCL. Otherwise a disk being adopted
+    is locked here until it has the guard bit, because every close would make udev assemble it.
     Raise MembersError or MetadataError. `check` raises if the write gate is closed.
     """
     assert not write.state.released, "a released member is written by release_member"
@@ -174,10 +170,10 @@ def _write(
 
 
 def release_member(path: str, member: Member, write: CommitWrite, check: Check) -> None:
-    """Durably convert a member to plain md: write a plain superblock, then erase the headers.
+    """Durably give a member a plain md superblock, then erase the cluster area's headers.
 
-    A member that is already plain may be in use by mdadm, so only leftover headers are erased.
-    The exceptions are those of `write_member`.
+    mdadm may be using a member that is already plain, so its superblock is left alone. This raises
+    the same exceptions as `write_member`.
     """
     state = write.state
     array, device = uuid_of(state.uuid, "array"), uuid_of(member.device, "device")
@@ -203,7 +199,7 @@ def _prepare_area(
     proof: MemberProof,
     gated: DeviceWriter,
 ) -> AreaCache:
-    """Before the term's first write, create or update the area and find the end of our ring."""
+    """Once per term, create or update the cluster area and find the end of our commit ring."""
     state, term = write.state, write.entry.version.term
     cluster = uuid_of(write.cluster.uuid, "cluster")
     header = proof.header
@@ -213,7 +209,7 @@ def _prepare_area(
         header = None
     if header is not None:
         refuse_fork(path, proof.superblock, write.entry)
-    # Skip the check for a half that --resolve-fork has just claimed, which is the older half.
+    # A disk that --resolve-fork has just chosen to keep may well be older, so it is not checked.
     if state.active or not (proof.has_nonce and member.state is MemberState.IN_SYNC):
         _refuse_old_copy(path, member, proof.superblock, write)
     if header is not None and header.area != area_layout(state):
@@ -222,7 +218,7 @@ def _prepare_area(
         header = _fresh_header(member, write)
         guarded = proof.superblock is not None and proof.superblock.has_guard_bit
         if proof.header is None and guarded:
-            # Both header copies are damaged. Do not zero the area, whose slots may be in use.
+            # Both cluster area headers are damaged. Keep the bitmap slots, which may be in use.
             gated.write(_header_offset_bytes(header), cluster_area.encode_header(header))
         else:
             for offset, data in cluster_area.new_area_writes(header):
@@ -243,10 +239,7 @@ def _prepare_area(
 
 
 def _verify(path: str, member: Member, write: CommitWrite) -> MemberProof:
-    """Verify the device, and raise WrongDeviceError if it is a plain md member.
-
-    A plain member has been released, unless an intact nonce shows that it is being adopted.
-    """
+    """Verify the device. Raise WrongDeviceError for a plain md member that is not being adopted."""
     array, device = uuid_of(write.state.uuid, "array"), uuid_of(member.device, "device")
     proof = verify_member(path, array, device)
     if proof.plain_md_problem:
@@ -270,10 +263,10 @@ def _refuse_newer_superblock(path: str, superblock: Superblock | None, write: Co
 def _refuse_old_copy(
     path: str, member: Member, superblock: Superblock | None, write: CommitWrite
 ) -> None:
-    """Raise OldCopyError if both the superblock and the rings are older than expected."""
+    """Raise OldCopyError if the disk lacks a commit that is known to have been written to it."""
     least = min_version(write.state, member, write.on_members)
     newest = CommitVersion.of_events(superblock.events) if superblock is not None else ZERO_VERSION
-    if newest < least:  # A former writer's late write can revert the superblock, but not the rings.
+    if newest < least:  # A deposed writer can revert the superblock, but not others' commit rings.
         newest = max(newest, CommitVersion(*read_member(path).newest_version))
     if newest < least:
         raise OldCopyError(
@@ -298,7 +291,6 @@ def _fresh_header(member: Member, write: CommitWrite) -> AreaHeader:
 
 
 def _update_header(header: AreaHeader, write: CommitWrite, gated: DeviceWriter) -> AreaHeader:
-    """Return the current header, rewriting it if the nodes, slots, size or chunk have changed."""
     current = replace(
         header,
         nodes=node_table(header.nodes, write),
@@ -317,7 +309,7 @@ def _header_offset_bytes(header: AreaHeader) -> int:
 
 
 def node_table(before: tuple[NodeEntry, ...], write: CommitWrite) -> tuple[NodeEntry, ...]:
-    """Build the header's node table, with each known voter's ring and current bitmap slot."""
+    """Build the cluster area's table of voters, with each one's commit ring and bitmap slot."""
     nodes = {uuid_of(v.node, "node"): v for v in write.cluster.voters if v.node}
     rings_of = _assign_rings(before, nodes, write)
     slots = {uuid_of(s.incarnation.node, "node"): s for s in write.state.slots if not s.dirty}
@@ -339,10 +331,10 @@ def node_table(before: tuple[NodeEntry, ...], write: CommitWrite) -> tuple[NodeE
 def _assign_rings(
     before: tuple[NodeEntry, ...], nodes: Iterable[UUID], write: CommitWrite
 ) -> dict[UUID, int]:
-    """Assign each node its previous ring or the lowest free index.
+    """Assign each node its previous commit ring, or else the lowest free one.
 
-    If rings run out, the writer takes the last ring. Without its records, a superblock that a
-    former writer wrote late would look like the member's newest commit.
+    If rings run out, the writer takes the last ring. If it had none, a superblock from a deposed
+    writer's delayed write would look like the member's newest commit.
     """
     known = {n.node_uuid: n.voter_index for n in before if n.voter_index is not None}
     shared = {node: known[node] for node in nodes if node in known}
@@ -356,7 +348,7 @@ def _assign_rings(
 
 
 def _boot_uuid(boot_id: str) -> UUID:
-    """Parse a boot ID for display in the node table. Return the nil UUID if it is not a UUID."""
+    """Parse a boot ID that is stored only for display. Return the nil UUID if it is not a UUID."""
     try:
         return UUID(boot_id)
     except ValueError:
@@ -364,7 +356,7 @@ def _boot_uuid(boot_id: str) -> UUID:
 
 
 def _ring_of(header: AreaHeader, node: UUID) -> int | None:
-    """Return the node's ring, or None if `_assign_rings` left the node without one."""
+    """Return the index of the node's commit ring, or None if the member has no ring for it."""
     for entry in header.nodes:
         if entry.node_uuid == node and entry.voter_index is not None:
             return entry.voter_index if entry.voter_index < header.area.ring_count else None
@@ -372,10 +364,10 @@ def _ring_of(header: AreaHeader, node: UUID) -> int | None:
 
 
 def _write_ring(gated: DeviceWriter, cache: AreaCache, write: CommitWrite) -> AreaCache:
-    """Append the commit to this node's ring.
+    """Append the commit to this node's commit ring.
 
-    A commit that changes only the version overwrites the older of two equal records. That keeps
-    earlier changes readable, and never tears the newest record.
+    If the last two records differ from this commit only in version, the older is overwritten
+    instead. That keeps earlier changes in the ring, and never risks tearing the newest record.
     """
     header = cache.header
     node = uuid_of(write.me, "node")
@@ -407,7 +399,7 @@ def skip_write_gate() -> None:
 
 
 def payload_of(entry: Entry) -> bytes:
-    """Encode the entry, dropping its oldest `recent` outcomes until it fits into a ring record."""
+    """Encode the entry for a commit ring, dropping its oldest `recent_proposals` until it fits."""
     payload = ENTRY_CODEC.encode(entry)
     while len(payload) > rings.PAYLOAD_BYTES_MAX and entry.recent_proposals:
         entry = replace(
@@ -420,8 +412,8 @@ def payload_of(entry: Entry) -> bytes:
 def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> str:
     """Test that this node can write and read the member. Return the error, or ''.
 
-    The test rewrites a block of this node's ring with its current contents. A node without a ring
-    on the member only reads.
+    The test rewrites a block of this node's commit ring with its current contents. A node without a
+    ring on the member only reads.
     """
     try:
         proof = verify_member(path, array, device)

@@ -1,7 +1,7 @@
-"""Claiming disks for a new array or as new members: the checks, and writing the nonce. Calls block.
+"""Claiming disks for a new array or as new members, by writing a nonce. All calls block.
 
 Every node must read the nonce back before the disk is used. A clone shows the nonce twice, and a
-wrong path does not show it at all. The block's old contents are restored if the claim is abandoned.
+wrong path does not show it at all. Abandoning a claim restores the block that the nonce replaced.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -48,7 +48,7 @@ Check = Callable[[], None]
 
 @dataclass(frozen=True, slots=True)
 class ClaimedDisk:
-    """A claimed disk, locked until it has a superblock. `original_block` is the block under the nonce."""
+    """A disk whose `original_block` a nonce has replaced. It is locked until it is a member."""
 
     path: str
     identity: DiskIdentity | None
@@ -64,9 +64,9 @@ def claim_problem(
     arrays: Iterable[ArrayState],
     force: bool,
 ) -> str:
-    """Return why these disks cannot be claimed, or ''. `looks` is in the order of `members`.
+    """Return why these disks cannot become members, or ''. `looks` has one scan per member.
 
-    The warnings that `force` overrides are reported together, because it overrides all of them.
+    All warnings about overwriting data are reported together, because `force` overrides them all.
     """
     names: dict[DiskIdentity, str] = {}
     known = tuple(arrays)
@@ -107,7 +107,7 @@ def loss_by_adding(seen: DeviceScan, arrays: Iterable[ArrayState]) -> str:
 
 
 def _is_left_over(seen: DeviceScan, arrays: Iterable[ArrayState]) -> bool:
-    """Whether the device was a member of an array that this cluster has forgotten."""
+    """Whether the disk was a member of one of this cluster's arrays that no longer exists."""
     guarded = seen.superblock is not None and seen.superblock.has_guard_bit
     ours = guarded and seen.header is not None and not seen.other_cluster
     return ours and all(state.uuid != seen.array for state in arrays)
@@ -142,7 +142,6 @@ def _re_add_problem(state: ArrayState, member: NewMember, seen: DeviceScan) -> s
 def _in_use_problem(
     member: NewMember, seen: DeviceScan, state: ArrayState | None, arrays: tuple[ArrayState, ...]
 ) -> str:
-    """Return a refusal if an array of this cluster still uses the disk, or ''."""
     device = seen.device or (DeviceId(str(seen.nonce.device)) if seen.nonce else None)
     for other in arrays:
         present = other.member(device) if device is not None else None
@@ -164,7 +163,6 @@ def _in_use_problem(
 def _overwrite_warning(
     array: ArrayId, member: NewMember, seen: DeviceScan, state: ArrayState | None
 ) -> str:
-    """Describe the data that overwriting the disk would destroy, or return ''."""
     if seen.other_cluster and seen.array == array:
         return f"{member.path} belongs to another {seen.other_cluster}: it may have newer data"
     if seen.superblock is not None and seen.array == array and not seen.written_by_mdadm:
@@ -188,10 +186,10 @@ def _overwrite_warning(
 
 
 def _has_newer_data(seen: DeviceScan, state: ArrayState | None) -> bool:
-    """Whether the disk has data and marks all current in-sync members as failed.
+    """Whether the disk has data, and its superblock marks all current in-sync members as failed.
 
-    The array was then adopted from the wrong member. Plain md records an absent member as a spare
-    (drivers/md/md.c, super_1_sync).
+    If so, the array was adopted from outdated members while this disk was left out. Plain md
+    records an absent member as a spare (drivers/md/md.c, super_1_sync), so spares count as failed.
     """
     told = seen.superblock
     if state is None or told is None or told.role > ROLE_MAX or told.feature_map & FEATURE_RECOVERY:
@@ -207,7 +205,7 @@ def claim_disk(
 ) -> ClaimedDisk:
     """Write a nonce to the disk and read it back, or raise MembersError or MetadataError.
 
-    The claim fails if another change has claimed the disk since the scan `seen`.
+    This fails if another command has written a nonce or superblock since the scan `seen`.
     """
     path = seen.path
     held = lock_exclusive(path) if exclusive else ExclusiveLock()
@@ -220,10 +218,10 @@ def claim_disk(
             nonce = Nonce(uuid_of(array, "array"), uuid_of(member.device, "device"), value)
             before = reader.read(NONCE_OFFSET_BYTES, BLOCK)
             left = decode_nonce(before)
-            if left != seen.nonce:  # Another change has claimed the disk through a different path.
+            if left != seen.nonce:  # Another command has just written a nonce via a different path.
                 raise MembersError(f"{path} was just claimed by another operation")
             if left is not None:
-                before = bytes(BLOCK)  # Never restore the stale nonce of a dead writer.
+                before = bytes(BLOCK)  # An undo must not restore the nonce that a dead writer left.
             with DeviceWriter(path, check) as writer:
                 writer.write(NONCE_OFFSET_BYTES, encode_nonce(nonce))
             if decode_nonce(reader.read(NONCE_OFFSET_BYTES, BLOCK)) != nonce:
@@ -235,7 +233,7 @@ def claim_disk(
 
 
 def undo_claim(disk: ClaimedDisk, check: Check) -> None:
-    """Restore the nonce block, unless it has been overwritten since, and unlock the disk."""
+    """Restore the block that our nonce replaced, if the nonce is still there. Unlock the disk."""
     try:
         with DeviceReader(disk.path) as reader:
             if decode_nonce(reader.read(NONCE_OFFSET_BYTES, BLOCK)) != disk.nonce:

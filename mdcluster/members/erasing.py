@@ -1,6 +1,6 @@
 """Erasure of a disk's md and cluster metadata, with blocking I/O.
 
-The superblock is erased last, so that an interrupted erasure can identify the disk and be repeated.
+The superblock is erased last, so that the disk can still be identified after an interruption.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,8 +18,7 @@ def erase(seen: DeviceScan, check: Callable[[], None]) -> None:
     """Durably erase a disk's metadata, provided that the disk still matches the scan `seen`.
 
     Like mdadm (Kill.c), erase the superblocks of all versions and leave the data. Raise
-    MembersError if the disk is in use on this host or has changed, and MetadataError for an I/O
-    error. Exceptions from `check` propagate.
+    MembersError if the disk is in use here or has changed, and MetadataError for an I/O error.
     """
     path, held = seen.path, lock_exclusive(seen.path)
     try:
@@ -39,7 +38,7 @@ def _blocks(seen: DeviceScan) -> Iterator[tuple[int, int]]:
     if seen.nonce is not None:
         yield NONCE_OFFSET_BYTES, BLOCK
     if seen.superblock is None and seen.header is None:
-        return  # The disk has only an abandoned nonce, so its other contents are not ours.
+        return  # The disk never became a member, so everything but the nonce is someone else's.
     for copy in range(HEADER_COPIES):
         yield AREA_OFFSET_BYTES + copy * HEADER_BYTES, HEADER_BYTES
     with DeviceReader(seen.path) as device:

@@ -20,8 +20,8 @@ class NewerCommitError(MembersError):
 
 
 class OldCopyError(MembersError):
-    """A member lacks a commit that was written to it, so the disk was restored from an old copy."""
+    """A member lacks a commit that was written to it, as if it was restored from a backup."""
 
 
 class OverwrittenError(MembersError):
-    """Another program has overwritten the member (see `foreign_writes.py`), so nothing was written."""
+    """A program outside the cluster has overwritten the member, so nothing was written."""

@@ -1,8 +1,8 @@
 """Detection of writes to a member from outside the cluster. Calls block, and are thread-safe.
 
-Only the cluster writes a member's superblock and header. If either is missing, foreign or outdated,
-another program has written to the disk and may have damaged the data too. A torn or unreadable
-block is not evidence, because a power cut can cause it.
+Only the cluster writes a member's superblock and cluster area header. If either is missing, foreign
+or outdated, another program has written to the disk and may have damaged the data too. A torn or
+unreadable block is not evidence, because a power cut can cause it.
 """
 
 from typing import NamedTuple
@@ -21,7 +21,7 @@ _MAGIC_BYTES = MAGIC.to_bytes(4, "little")
 
 
 class ExpectedMetadata(NamedTuple):
-    """The IDs and the oldest commit version that an intact member may show."""
+    """The UUIDs that an undamaged member's superblock has, and its lowest valid commit version."""
 
     array: str
     device: str
@@ -38,7 +38,6 @@ def expected_metadata(
 
 
 def read_superblock_and_headers(path: str) -> tuple[bytes, list[bytes]]:
-    """Return the raw superblock and header copies, or raise MetadataError."""
     with DeviceReader(path) as reader:
         return reader.read(SUPER_OFFSET_BYTES, SUPER_BYTES), read_header_copies(reader, [])
 
@@ -46,16 +45,15 @@ def read_superblock_and_headers(path: str) -> tuple[bytes, list[bytes]]:
 def find_foreign_write(
     path: str, expected: ExpectedMetadata, front: tuple[bytes, list[bytes]] | None = None
 ) -> str:
-    """Describe a foreign write, or return ''. `front` reuses a fresh result of `read_superblock_and_headers`."""
+    """Describe a write from outside the cluster, or return ''. `front` is metadata just read."""
     try:
         raw, headers = front or read_superblock_and_headers(path)
     except MetadataError:
         return ""
     if _is_as_expected(raw, headers, path, expected):
         return ""
-    seen = scan_device(
-        path, probe=False
-    )  # The first read may have raced with a write by the cluster.
+    # Read again, because the first read may have raced with a write by the cluster.
+    seen = scan_device(path, probe=False)
     if seen.problem or seen.is_claimed or expected.identity not in (None, seen.identity):
         return ""
     what = _evidence(seen, expected, has_magic=raw.startswith(_MAGIC_BYTES))
@@ -85,7 +83,8 @@ def _evidence(seen: DeviceScan, expected: ExpectedMetadata, *, has_magic: bool) 
         return "its cluster metadata is gone"
     if seen.version >= expected.min_version:
         return ""
-    device = read_member(seen.path)  # A late write can revert the superblock, but not the rings.
+    # A deposed writer's delayed write can revert the superblock, but not others' commit rings.
+    device = read_member(seen.path)
     newest = CommitVersion(*device.newest_version)
     if newest >= expected.min_version or device.superblock is None:
         return ""

@@ -1,4 +1,4 @@
-"""Read-only detection of disks from the other half of a forked array (`core/rules/forks.py`)."""
+"""Detection of forks: arrays whose members were split into two halves, each used on its own."""
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
@@ -24,7 +24,7 @@ from mdcluster.workers import Workers
 
 @dataclass(frozen=True, slots=True)
 class ForkedMember:
-    """A disk from the other half of a fork, with the last commit that it holds."""
+    """A disk that was used apart from the rest of its array, with the last commit that it holds."""
 
     scan: DeviceScan
     device: DeviceId
@@ -42,14 +42,14 @@ def fork_reason(path: str, name: str) -> Reason:
 
 
 def may_be_forked(superblock: Superblock, state: ArrayState) -> bool:
-    """Test the superblock for signs of a fork, so that most members' rings need not be read."""
+    """Whether the superblock suggests that the disk was used without some in-sync member."""
     roles = dict(enumerate(superblock.dev_roles))
     lacks_one = any(roles.get(member.number, ROLE_MAX + 1) > ROLE_MAX for member in state.in_sync)
     return superblock.has_guard_bit and superblock.role <= ROLE_MAX and lacks_one
 
 
 def forked_commit(device: ScannedDevice, current: Entry) -> Entry | None:
-    """Return the member's last commit if that diverges from `current` and gives it a role."""
+    """Return the disk's last commit if it diverges from `current` and gives the disk a role."""
     commit = last_commit(device)
     if commit is None or not is_forked(commit, current):
         return None
@@ -59,7 +59,7 @@ def forked_commit(device: ScannedDevice, current: Entry) -> Entry | None:
 
 
 def read_forked_commit(path: str, current: Entry) -> Entry | None:
-    """Read a disk and call `forked_commit`. Raise DeviceError if bad sectors may hide a fork."""
+    """Read a disk for `forked_commit`. Raise DeviceError if bad sectors may hide its commit."""
     device = read_member(path)
     commit = forked_commit(device, current)
     records = (record for ring in device.rings for record in ring.records_of("array"))
@@ -71,7 +71,7 @@ def read_forked_commit(path: str, current: Entry) -> Entry | None:
 
 
 def refuse_fork(path: str, superblock: Superblock | None, current: Entry) -> None:
-    """Raise MembersError if the member is forked. `superblock` is None if it is torn."""
+    """Raise MembersError if the disk's history has diverged. `superblock` is None if it is torn."""
     state = current.state
     assert isinstance(state, ArrayState)
     doubtful = superblock is None or may_be_forked(superblock, state)
@@ -80,7 +80,7 @@ def refuse_fork(path: str, superblock: Superblock | None, current: Entry) -> Non
 
 
 class ForkDetector:
-    """A fork detector that compares this node's disks with its newest entries."""
+    """A detector of disks whose commit history has diverged from this node's entries."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class ForkDetector:
         self.entries = entries
 
     async def check(self, seen: DeviceScan) -> ForkedMember | None:
-        """Return the disk as a `ForkedMember`, or None. Raise MdclusterError if undecidable."""
+        """Return the disk if its history has diverged, or None. Raise MdclusterError if unsure."""
         entries = self.entries()
         current, cluster = entries.get(seen.array or ""), entries.get(CLUSTER_KEY)
         if not (current and cluster and seen.superblock and seen.header and seen.device):
@@ -111,13 +111,13 @@ class ForkDetector:
         read = partial(read_forked_commit, seen.path, current)
         commit = await self._workers.run(seen.path, self._deadline_ms, read)
         assert isinstance(cluster.state, ClusterState)
-        # Adoption starts a new history, so commits from before the release are not comparable.
+        # An array that was released and adopted again has a new history, so ignore older commits.
         if commit is None or commit.version <= tombstone_version(cluster.state, current.key):
             return None
         return ForkedMember(seen, seen.device, commit)
 
     async def refusal(self, seen: DeviceScan) -> str:
-        """Return why a fork, known or possible, forbids using or overwriting the disk, or ''."""
+        """Return a refusal if the disk has, or may have, writes that its array lacks, or ''."""
         try:
             found = await self.check(seen)
         except MdclusterError as error:
@@ -125,6 +125,6 @@ class ForkDetector:
         return fork_reason(seen.path, self.entries()[found.commit.key].state.name) if found else ""
 
     async def scan(self, states: Iterable[ArrayState]) -> tuple[DeviceScan, ...]:
-        """Scan the disks that may be forks of these arrays, skipping members that are in use."""
+        """Scan for disks that were used apart from these arrays, skipping members in use."""
         idle = [m.device for s in states for m in s.members if m not in s.writable or not s.running]
         return await self._registry.scan(only=idle)

@@ -1,7 +1,7 @@
-"""Leave records on the members, by which a node reports that it has stopped an array.
+"""Leave records: blocks on the members by which a node reports that it has stopped an array.
 
 Each voter has one block before the nonce, which only it writes, so no write gate applies. Claiming
-a disk erases all records, because stay numbers restart after a release or a fork.
+a disk erases all records, as their `join_epoch` restarts after a release or a fork (`forks.py`).
 """
 
 import struct
@@ -37,7 +37,7 @@ def encode_record(record: LeaveRecord) -> bytes:
 
 
 def _offset_bytes(path: str, device: DeviceId, record: LeaveRecord) -> int | None:
-    """Return the offset of the node's block, or None if it has none or a claim is pending."""
+    """Return where the node's record goes, or None if it has no block or the disk has a nonce."""
     proof = verify_member(path, uuid_of(record.array, "array"), uuid_of(device, "device"))
     if proof.header is None or proof.has_nonce or not proof.guarded:
         return None
@@ -58,7 +58,7 @@ def write_record(path: str, device: DeviceId, record: LeaveRecord) -> bool:
 def read_record(
     path: str, device: DeviceId, state: ArrayState, incarnation: Incarnation
 ) -> LeaveRecord | None:
-    """Return the incarnation's leave record if it matches its current stay in `state`, or None."""
+    """Return proof that the incarnation has stopped the array since it last joined, or None."""
     slot = state.slot_of(incarnation)
     wanted = [
         LeaveRecord(state.uuid, incarnation, slot.join_epoch if slot else 0, x)
@@ -72,7 +72,7 @@ def read_record(
 
 
 class LeaveRecordStore:
-    """Leave record I/O in separate threads, so that a hung member cannot delay a failover."""
+    """I/O of `LeaveRecord`s in separate threads, so that a hung member cannot delay a failover."""
 
     def __init__(self, path_of: Callable[[DeviceId], str | None]) -> None:
         self._path_of = path_of
@@ -90,7 +90,7 @@ class LeaveRecordStore:
     async def read(
         self, states: Iterable[ArrayState], incarnation: Incarnation
     ) -> tuple[LeaveRecord, ...]:
-        """Read the incarnation's records. Stop at a missing record, as fencing is then needed."""
+        """Read each array's record. Stop at a missing one, as the node must then be fenced."""
         found = []
         for state in (state for state in states if incarnation in state.running):
             if (record := await self._read_one(state, incarnation)) is None:

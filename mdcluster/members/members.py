@@ -1,9 +1,9 @@
-"""The runtime's interface to the member disks, with one method for each effect of the core.
+"""The daemon's interface to the member disks, with one method for each disk effect of the core.
 
 Every device access runs in a worker thread with a deadline, so the event loop never waits for a
 disk, and a slow disk delays only its own requests. Most methods return errors as text for the
 core's events. A closed write gate is reported as "nothing was written", and the core retries once
-it has a lease.
+the writer's lease is renewed.
 """
 
 import asyncio
@@ -97,9 +97,9 @@ class VerifyResult:
 class MemberDisks:
     """The member disks of one daemon. Use it from a single event loop.
 
-    `patterns`, `in_use` and `places` are passed to `DeviceRegistry`. `entries` returns this node's newest
-    entries by key. `alone` returns whether this is the only daemon on the host. `projected` returns
-    the newest commit version that is known to be on every member of an array.
+    `patterns`, `in_use` and `path_cache` are passed to `DeviceRegistry`. `entries` returns this
+    node's newest entries by key. `on_members` returns the newest commit version that is known to be
+    on every member of an array.
     """
 
     def __init__(
@@ -119,7 +119,7 @@ class MemberDisks:
         on_members: Callable[[ArrayId], CommitVersion] = lambda _: ZERO_VERSION,
     ) -> None:
         self._on_members = on_members
-        self._writes: set[object] = set()  # the gated writes that are running in worker threads
+        self._writes: set[object] = set()  # the metadata writes that are running in worker threads
         self._me = me
         self._gate = gate
         self._timing = timing
@@ -166,14 +166,14 @@ class MemberDisks:
         return write()
 
     def _write_if_intact(self, path: str, expected: ExpectedMetadata, write: Callable[[], T]) -> T:
-        """Like `_write_if_owned`, but also refuse after a foreign write, which `write` would conceal."""
+        """Call `write`, unless the member was adopted or overwritten, which `write` would hide."""
         self._ownership.check(path)
         if why := find_foreign_write(path, expected):
             raise OverwrittenError(why)
         return write()
 
     async def _run_gated(self, path: str, write: Callable[[], T]) -> T:
-        """Run a gated write in a thread, and track it for `is_writing` even after a timeout."""
+        """Run a metadata write in a thread. `is_writing` counts it even after it has timed out."""
 
         def counted() -> T:
             self._writes.add(write)
@@ -188,7 +188,7 @@ class MemberDisks:
         return bool(self._writes)
 
     def expected_metadata(self, array: ArrayId) -> dict[DeviceId, ExpectedMetadata]:
-        """Return the expected metadata of the members md has open, or else all writable members."""
+        """Return the metadata expected on each member in use, or on all if the array is stopped."""
         entry, opened = self._entries().get(array), self._in_use_by(array)
         if entry is None or not isinstance(entry.state, ArrayState) or entry.state.released:
             return {}
@@ -212,7 +212,6 @@ class MemberDisks:
         return tuple(state for state in states if isinstance(state, ArrayState))
 
     def state(self, array: ArrayId) -> ArrayState:
-        """Return the array's newest state. Raise MembersError if this node does not know it."""
         entry = self._entries().get(array)
         if entry is not None and isinstance(entry.state, ArrayState):
             return entry.state
@@ -224,7 +223,8 @@ class MemberDisks:
         Raise AdoptedError if another cluster owns a member that md has not opened yet.
         """
         for member in state.writable:
-            self._unlock(state.uuid, member.device)  # Another writer may have committed our claim.
+            # Drop our O_EXCL lock, in case we claimed the disk and a later writer committed it.
+            self._unlock(state.uuid, member.device)
         wanted = [member.device for member in state.writable]
         if not all(map(self.registry.path_of, wanted)):
             await self.registry.scan(only=wanted)
@@ -235,12 +235,10 @@ class MemberDisks:
 
     @property
     def paths(self) -> dict[DeviceId, str]:
-        """The path at which each device was last seen."""
         return self.registry.paths
 
     @property
     def former_paths(self) -> dict[DeviceId, str]:
-        """The last known paths of the devices that are now missing."""
         return self.registry.former_paths
 
     async def look(self, paths: Iterable[str]) -> dict[str, DeviceScan]:
@@ -253,9 +251,9 @@ class MemberDisks:
         }
 
     async def with_history(self, looks: Mapping[str, DeviceScan]) -> dict[str, DeviceScan]:
-        """Add the last commit from each disk's rings to the scans. This reads megabytes per disk.
+        """Add each disk's last commit, from its commit rings, to the scans. This reads megabytes.
 
-        For a disk without a header, another disk's header supplies the layout of the rings.
+        If a disk's cluster area has lost its header, another disk's header locates the rings.
         """
         shared = next((seen.header for seen in looks.values() if seen.header), None)
 
@@ -284,7 +282,7 @@ class MemberDisks:
         )
 
     async def present(self) -> dict[DeviceId, str]:
-        """Scan now, and return the path of every member found on this node, except clones."""
+        """Scan now, and return the path of every member on this node, except ambiguous clones."""
         places = [one.device for one in await self.registry.scan() if one.device is not None]
         known = self.registry.paths
         return {device: known[device] for device in places if device in known}
@@ -296,9 +294,9 @@ class MemberDisks:
     ) -> WriteResults:
         """Write the commit to all non-faulty members. Return (written, failed with reasons).
 
-        An in-sync member without a commit as new as `on_members` fails as an old copy. An adopted
-        member fails with `Code.CONFLICT`, and a possibly unreachable one with `Code.UNAVAILABLE`.
-        `WriteSuperblocks` describes the other codes and `late_writes`.
+        An in-sync member whose last commit is older than `on_members` fails. A member that another
+        cluster adopted fails with `Code.CONFLICT`, and one that may be unreachable with
+        `Code.UNAVAILABLE`. `WriteSuperblocks` describes the other codes and `late_writes`.
 
         If the write gate is closed, both results are empty, so that no member is blamed. Raise
         MembersError for a problem that prevents this node from writing to any member.
@@ -321,7 +319,7 @@ class MemberDisks:
         return written, tuple((member.device, why) for member, why in pairs if why)
 
     async def _write_one(self, member: Member, commit_write: CommitWrite, late_writes: bool) -> str:
-        """Return why the member could not be written, or ''. Raise errors not caused by it."""
+        """Return why writing the member failed, or ''. Raise if the member is not to blame."""
         device = member.device
         cache = self._area_caches.pop(device, None)
         opened = self._in_use_by(commit_write.state.uuid).get(device)
@@ -357,14 +355,13 @@ class MemberDisks:
             answered = isinstance(error, WrongDeviceError | OldCopyError | WriteRejectedError)
             return str(error) if answered else Reason(Code.UNAVAILABLE, str(error))
         finally:
-            self._unlock(
-                commit_write.state.uuid, device
-            )  # The lock would keep the local md out too.
+            # Release our O_EXCL lock, which would keep this host's md from opening the disk.
+            self._unlock(commit_write.state.uuid, device)
         self._forget_claim(commit_write.state.uuid, device)
         return ""
 
     async def _is_being_claimed(self, path: str, device: DeviceId) -> bool:
-        """Whether the disk awaits its first commit, which erases signatures in the data area."""
+        """Whether the disk has a nonce but no commit yet. Its first commit may wipe data."""
         seen = await self.registry.scan_device(path, probe=False)
         return seen.nonce is not None and not (seen.device == device and seen.member_ids)
 
@@ -374,7 +371,6 @@ class MemberDisks:
         return [one for marked in self._claims_by_op.values() for one in marked]
 
     def _claim_of(self, array: ArrayId, device: DeviceId) -> ClaimedDisk | None:
-        """Return this node's claim on the device, which includes its exclusive lock, or None."""
         ids = array, device
         marks = self._claims
         return next((m for m in marks if (str(m.nonce.array), str(m.nonce.device)) == ids), None)
@@ -384,7 +380,7 @@ class MemberDisks:
             one.lock.release()
 
     def _forget_claim(self, array: ArrayId, device: DeviceId) -> None:
-        """Forget the claim on a device that now has a superblock, so that it is never undone."""
+        """Forget the nonce of a disk that now has a superblock, so that it is never undone."""
         if settled := self._claim_of(array, device):
             for op, marked in list(self._claims_by_op.items()):
                 self._claims_by_op[op] = [one for one in marked if one is not settled]
@@ -394,7 +390,7 @@ class MemberDisks:
     # --- adoption ---------------------------------------------------------------------------
 
     async def adoption(self, paths: Sequence[str], name: str | None, force: bool) -> AdoptArray:
-        """Read these plain members and return the change to adopt them, or raise MdclusterError."""
+        """Read these plain md members and return the change that adopts them, or raise."""
         deadline_ms = self._timing.probe_deadline_ms
         calls = (
             self.workers.run(path, deadline_ms, partial(read_plain_member, path, force))
@@ -412,7 +408,7 @@ class MemberDisks:
     async def _adoption_mismatch(self, adopt: AdoptArray, force: bool) -> str:
         """Read the members again, and return why they no longer match `adopt`, or ''."""
         try:
-            name = None if adopt.state.set_name else adopt.state.name  # the requested --name
+            name = None if adopt.state.set_name else adopt.state.name  # the user's --name, if any
             found = await self.adoption(adopt.paths, name, force)
         except MdclusterError as error:
             return str(error)
@@ -433,7 +429,7 @@ class MemberDisks:
         force: bool,
         adopt: AdoptArray | None = None,
     ) -> tuple[str, tuple[tuple[DeviceId, bytes], ...]]:
-        """Claim the devices. Return (error, ()), or '' and the nonce written to each device."""
+        """Write a nonce to each disk. Return (error, ()) or ('', the nonce of each device)."""
         members = [await self._with_local_path(member) for member in members]
         if lost := next((m.device for m in members if not m.path), None):
             return Reason(Code.NOT_FOUND, f"member {lost} was not found"), ()
@@ -459,7 +455,7 @@ class MemberDisks:
     async def _fork_problem(
         self, members: Sequence[NewMember], looks: Sequence[DeviceScan], force: bool
     ) -> str:
-        """Refuse a forked disk. `force` allows overwriting it, but a re-add would mix the data."""
+        """Refuse a disk used apart from its array. `force` permits a new member, not a re-add."""
         for member, seen in zip(members, looks, strict=True):
             overruled = force and seen.device != member.device
             if not overruled and (why := await self.forks.refusal(seen)):
@@ -493,7 +489,6 @@ class MemberDisks:
         return ""
 
     def _concurrent_claim_problem(self, looks: Sequence[DeviceScan]) -> str:
-        """Return a refusal if a concurrent change is claiming one of the devices, or ''."""
         taken = self._being_claimed | {
             one.identity for one in self._claims if not one.lock.released
         }
@@ -520,7 +515,7 @@ class MemberDisks:
         return "", values
 
     async def _with_local_path(self, member: NewMember) -> NewMember:
-        """Look up a current or former member by UUID, since its path may be another host's."""
+        """Give a current or former member its path on this host, which is found by UUID."""
         arrays = self.arrays()
         if not any(a.member(member.device) or a.removed_member(member.device) for a in arrays):
             return member
@@ -536,7 +531,7 @@ class MemberDisks:
     async def _claim(
         self, array: ArrayId, member: NewMember, seen: DeviceScan
     ) -> ClaimedDisk | str:
-        # The local md keeps its exclusive lock on a faulty member until the member is removed.
+        # md on this host keeps a faulty member open with O_EXCL until the member is removed.
         attached = any(
             state.member(member.device) not in (None, *state.writable)
             and any(incarnation.node == self._me for incarnation in state.running)
@@ -552,7 +547,7 @@ class MemberDisks:
         return disk
 
     async def drop_nonces(self, op: int) -> str:
-        """Undo an operation's claims by restoring the nonce blocks. Return any errors, or ''."""
+        """Restore the blocks that operation `op` overwrote with nonces. Return errors, or ''."""
         return await self._undo_claims(self._claims_by_op.pop(op, []))
 
     async def _undo_claims(self, marked: Sequence[ClaimedDisk]) -> str:
@@ -565,7 +560,6 @@ class MemberDisks:
         return "; ".join(problems)
 
     async def _try_gated(self, path: str, call: Callable[[], None]) -> str:
-        """Run a gated write, and return its error message, or '' on success."""
         try:
             await self._run_gated(path, call)
         except MdclusterError as error:
@@ -577,7 +571,8 @@ class MemberDisks:
     async def erase(self, array: ArrayId, device: DeviceId, path: str, force: bool) -> str:
         """Erase the md and cluster metadata of a device. Return the error, or ''.
 
-        `path` is only a hint. `force` also erases a forked disk or another cluster's member.
+        `path` is only a hint. `force` also erases a disk that was used apart from its array, or
+        that belongs to another cluster.
         """
         looks = await self.registry.scan([path])
         seen = [one for one in looks if one.member_ids == (array, device)]
@@ -612,15 +607,15 @@ class MemberDisks:
             f"{seen.path} belongs to {owner}; use --force only if that cluster no longer exists",
         )
 
-    # --- verifying devices in a prepare round -----------------------------------------------
+    # --- verifying devices in a round before a commit ---------------------------------------
 
     async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool = False) -> VerifyResult:
-        """Find and verify each device by its nonce or, if that is empty, by its superblock's UUID.
+        """Find each device by its nonce or, if it has none, by the UUID in its superblock.
 
         `named` means that the user gave the paths on this host, so each path must lead to the disk
-        that the writer claimed. In the result, `found` has each superblock's commit version. For a
-        claimed disk it has the newest commit on the disk as this member, or `ZERO_VERSION` for a new disk.
-        `problem` is set if a device is duplicated or forked, and then no device may be used.
+        that has the writer's nonce. In the result, `found` has each member's commit version, which
+        is `ZERO_VERSION` for a new disk. `problem` is set if a device has a clone or was used apart
+        from its array, and then no device may be used.
         """
         for claim in claims:
             if claim.path:
@@ -640,10 +635,10 @@ class MemberDisks:
                 return VerifyResult(
                     _duplicate_problem(claim, seen, "the nonce" if claim.nonce else "the UUID")
                 )
-            if len(same) > 1:  # Once the nonce is erased, the clones could not be told apart.
+            if len(same) > 1:  # Disks with one UUID cannot be told apart once the nonce is erased.
                 return VerifyResult(_duplicate_problem(claim, same, "the UUID"))
             if not seen:
-                if not same:  # Keep the path if the request is a repeat from after the commit.
+                if not same:  # A member that has already lost its nonce to a commit keeps its path.
                     self.registry.forget(claim.device)
                 why = self._why_missing(claim, looks)
                 missing.append((claim.device, f"{why}; {STABLE_PATH_ADVICE}" if named else why))
@@ -690,7 +685,7 @@ class MemberDisks:
     async def _in_sync_fork_problem(
         self, claims: Sequence[DeviceClaim], looks: Sequence[DeviceScan]
     ) -> str:
-        """Refuse a forked in-sync member. Treating it as missing would start the older half."""
+        """Refuse an in-sync member whose history diverged, or older members would start alone."""
         opened = {claim.device for claim in claims if not claim.nonce}
         for seen in (one for one in looks if one.device in opened):
             entry = self._entries().get(seen.array or "")
@@ -702,7 +697,7 @@ class MemberDisks:
         return ""
 
     async def _version(self, seen: DeviceScan, claim: DeviceClaim) -> CommitVersion:
-        """Return the disk's commit version. A returning member's rings may have a newer version."""
+        """Return the disk's commit version. For a re-add, also consult its commit rings."""
         if seen.device != claim.device or seen.version is None:
             return ZERO_VERSION
         if not claim.nonce:
@@ -724,8 +719,8 @@ class MemberDisks:
     async def _in_use_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
         """Return an error if a new disk is in use on this host, for example mounted, or ''.
 
-        The check skips former members, which the local md may still have attached, and shared
-        hosts, where another daemon may be the writer that has locked the disk.
+        The check skips former members, which md may still have attached here. It also skips hosts
+        with several daemons, where another daemon may be the writer and have locked the disk.
         """
         known = (a.member(claim.device) or a.removed_member(claim.device) for a in self.arrays())
         if not claim.nonce or any(known) or not self._is_only_daemon():
@@ -741,7 +736,7 @@ class MemberDisks:
         return ""
 
     def _other_cluster_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
-        """Return an error if another cluster owns the disk, unless a nonce is taking it over."""
+        """Return an error if another cluster owns the disk, unless our nonce now claims it."""
         ours = self._cluster_uuid()
         if (
             claim.nonce
@@ -779,11 +774,11 @@ class MemberDisks:
     # --- zeroing bitmap slots ---------------------------------------------------------------
 
     async def zero_slot(self, state: ArrayState, index: int) -> str:
-        """Zero a dead incarnation's slot on all non-faulty members. Return the errors, or ''."""
+        """Zero a dead incarnation's bitmap slot on all non-faulty members. Return errors, or ''."""
         return await self._zero(state, index, self._gate.check)
 
     async def clear_own_slot(self, state: ArrayState, index: int) -> str:
-        """Zero this incarnation's new slot before the array is assembled. Return errors, or ''.
+        """Zero our new bitmap slot before the array is assembled. Return the errors, or ''.
 
         Only this node writes the slot, so no write gate applies. Never call this once the
         incarnation has run the array, because a resync after its crash depends on the bits.
@@ -826,7 +821,7 @@ def _all_missing_if_adopted(
 ) -> tuple[tuple[DeviceId, str], ...]:
     """Report all members as missing if another cluster has adopted any of them.
 
-    The array continues in that cluster. Starting the other members degraded would serve old data.
+    The array lives on in that cluster, so starting it from the other members would serve old data.
     """
     wanted = [claim.device for claim in claims if not claim.nonce]
     ours = {one.device for one in looks if not one.other_cluster}
@@ -878,7 +873,6 @@ def _matches_claim(seen: DeviceScan, claim: DeviceClaim) -> bool:
 
 
 def _plain_md_problem(seen: DeviceScan, claim: DeviceClaim) -> str:
-    """Return an error if a known member is now a plain md member and is not being adopted."""
     return "" if claim.nonce else seen.plain_md_problem
 
 

@@ -29,14 +29,14 @@ _BLOCK: Final = struct.Struct("<8sI4x16s16s16s")
 
 @dataclass(frozen=True, slots=True)
 class Nonce:
-    """A claim of a device for an array. `value` is unique to one attempt to claim the device."""
+    """A mark that reserves a disk for an array. `value` is new each time the mark is written."""
 
     array: UUID
     device: UUID
     value: bytes
 
     def matches(self, before: bytes) -> bool:
-        """Whether the bytes `before` the block are unchanged since the nonce was written."""
+        """Whether the disk's start, given in `before`, is unchanged since the nonce was written."""
         return self.value[_RANDOM_BYTES:] == _digest_of(before)
 
 
@@ -50,7 +50,7 @@ def _digest_of(before: bytes) -> bytes:
 
 
 def plain_md_problem(nonce: Nonce | None, used_since: bool) -> str:
-    """Return why a plain md member is not this cluster's, or '' if its `nonce` is still intact."""
+    """Return why the cluster must not use a plain md member, or '' if it is being adopted."""
     if nonce is None:
         return (
             "it has the superblock of a plain md array: it was released, or restored from an old "
@@ -92,12 +92,11 @@ def changed_since_nonce(device: DeviceReader, nonce: Nonce | None) -> bool:
 
 
 def nonce_is_damaged(raw: bytes) -> bool:
-    """Whether the block has a nonce's magic number, but `decode_nonce` rejects it."""
+    """Whether the block has a nonce's magic number, but a bad checksum, length or version."""
     return raw[: len(_MAGIC)] == _MAGIC and decode_nonce(raw) is None
 
 
 def decode_nonce(raw: bytes) -> Nonce | None:
-    """Return the nonce in the block, or None if the block holds no valid nonce."""
     head, seal = raw[: _BLOCK.size], raw[_BLOCK.size : _BLOCK.size + 16]
     if len(raw) < BLOCK or raw[:8] != _MAGIC or seal != digest(head):
         return None

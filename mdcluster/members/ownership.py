@@ -1,8 +1,8 @@
 """Detection of members that another cluster has adopted. Calls block, and are thread-safe.
 
 `--adopt --force` keeps the UUIDs of the array and its devices, so only the cluster UUID in the
-area's header identifies the owner. A cluster may write to a device with another cluster's header
-only while an intact nonce shows that a takeover is in progress.
+cluster area's header identifies the owner. A cluster may write to a device with another cluster's
+header only while a valid nonce shows that the device is being adopted.
 """
 
 import errno
@@ -22,11 +22,10 @@ from mdcluster.metadata.scan import read_header_copies
 from mdcluster.write_gate import boottime_ms
 
 RECHECK_MS: Final = 250
-"""How long the embedded driver may write to a member after a successful ownership check."""
+"""How long the embedded driver trusts a check that no other cluster has adopted a member."""
 
 
 def outdated_hint(name: str) -> Hint:
-    """Return the advice for an array that another cluster has adopted."""
     text = "this cluster's copy of the array is outdated: use the other cluster, and here run "
     return Hint(text, forget_command(name))
 
@@ -49,7 +48,7 @@ def adopted_reason(path: str, owner: str, hint: str = OUTDATED_HINT) -> Reason:
 
 
 class Ownership:
-    """A check that members still belong to this cluster. The daemon sets both callbacks at start.
+    """A check that no other cluster has adopted a member. The daemon sets its callbacks at start.
 
     `on_refused` is called in the writing thread when `before_write` refuses a write.
     """
@@ -58,7 +57,7 @@ class Ownership:
         self.cluster_uuid: Callable[[], str | None] = lambda: None
         self.on_refused: Callable[[DiskIdentity, str], None] = lambda _identity, _why: None
         self._checked_ms: dict[DiskIdentity, int] = {}
-        # For each path, the cluster UUID and the digest of the headers that last passed the check.
+        # By path: our cluster UUID and a digest of the cluster area headers that last passed.
         self._passed: dict[str, tuple[str | None, bytes]] = {}
 
     def check(
@@ -66,8 +65,8 @@ class Ownership:
     ) -> None:
         """Raise AdoptedError if another cluster owns the device. An unreadable device passes.
 
-        If `identity` is given, a different disk at `path` is ignored. `copies` are header copies
-        that the caller has just read.
+        If `identity` is given, a different disk at `path` is ignored. `copies` are the cluster
+        area's header copies, if the caller has just read them.
         """
         ours = self.cluster_uuid()
         try:

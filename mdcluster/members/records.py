@@ -1,4 +1,4 @@
-"""Decoding of the commit records in a member's rings."""
+"""Decoding of the records in a member's commit rings."""
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
@@ -15,7 +15,7 @@ ENTRY_CODEC = Codec([Entry])
 
 
 def last_commit(device: ScannedDevice) -> Entry | None:
-    """Return the newest valid array commit in the rings of `device`, or None."""
+    """Return the newest valid array entry in the disk's commit rings, or None."""
     records = (record for ring in device.rings for record in ring.records_of("array"))
     for record in sorted(records, key=lambda one: one.version, reverse=True):
         try:
@@ -28,7 +28,7 @@ def last_commit(device: ScannedDevice) -> Entry | None:
 
 
 def read_last_commit(path: str, header: AreaHeader) -> Entry | None:
-    """Read a disk's last commit. If its own `header` was erased, pass another member's."""
+    """Read a disk's last commit. Any member's cluster area `header` serves to locate the rings."""
     try:
         with DeviceReader(path) as reader:
             rings = tuple(

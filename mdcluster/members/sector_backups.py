@@ -30,14 +30,14 @@ DEADLINE_MS: Final = 3000
 
 
 class SectorBackups:
-    """The backups, stored as one file per range in the state directory of each running node."""
+    """Files in the state directory with the old data of sectors that a recovery will poison."""
 
     def __init__(self, state_dir: Path) -> None:
         self._folder = state_dir / "overwritten"
         self._workers = Workers()
 
     async def save(self, state: ArrayState, new: Ranges, paths: Mapping[DeviceId, str]) -> None:
-        """Back up the `new` ranges before the driver learns of them. Errors are only logged."""
+        """Back up the `new` unreadable ranges before the driver poisons them. Only log errors."""
         for member in state.members:
             spans = intersection(new, sectors_to_salvage(state, member))
             if not spans or (path := paths.get(member.device)) is None:
@@ -54,7 +54,7 @@ class SectorBackups:
             found = [
                 (sector, data)
                 for sector, data in _sectors(reader, state, spans, member)
-                if data != poison(sector, sector + 1)  # The recovery may already have got here.
+                if data != poison(sector, sector + 1)  # Skip sectors that are already overwritten.
             ]
         for _, run in groupby(enumerate(found), lambda one: one[1][0] - one[0]):
             sectors, contents = zip(*(one for _, one in run), strict=True)
@@ -71,7 +71,8 @@ class SectorBackups:
             file.flush()
             os.fsync(file.fileno())
         unfinished.rename(target)
-        for folder in (self._folder, self._folder.parent):  # The original will be overwritten.
+        # The backup must be durable before the recovery overwrites the member's data.
+        for folder in (self._folder, self._folder.parent):
             sync_dir(folder)
         log.warning(
             "a recovering member's data for unreadable sectors, which may be outdated, is saved "

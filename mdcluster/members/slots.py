@@ -1,7 +1,7 @@
 """Locating, importing and zeroing bitmap slots, with blocking I/O.
 
-All members of an array have the same area layout. It follows from the committed state alone, so
-no member has to be read to find a slot.
+All members of an array have the same cluster area layout. It follows from the committed state
+alone, so no member has to be read to find a slot.
 """
 
 from collections.abc import Callable
@@ -36,7 +36,7 @@ def area_layout(state: ArrayState) -> AreaLayout:
 
 
 def slot_offset_sectors(state: ArrayState, index: int) -> int:
-    """Return the member sector where slot `index` starts. Raise MembersError for a bad index."""
+    """Return the member sector where bitmap slot `index` starts, or raise MembersError."""
     area = area_layout(state)
     if not 0 <= index < area.slot_count:
         raise MembersError(
@@ -49,9 +49,9 @@ def slot_offset_sectors(state: ArrayState, index: int) -> int:
 def import_node_bits(
     path: str, state: ArrayState, member: Member, superblock: Superblock, gated: DeviceWriter
 ) -> None:
-    """Copy md-cluster's dirty bits into `IMPORTED_SLOT`.
+    """When adopting an array of the kernel's md-cluster, copy its dirty bits to `IMPORTED_SLOT`.
 
-    This must run before md-cluster's superblock is replaced, so that a later writer can repeat it.
+    Call this before replacing the superblock, so that the next writer can repeat it after a crash.
     """
     if IMPORTED_SLOT not in state.slots or not md_cluster_bitmaps.is_clustered(superblock):
         return
@@ -69,11 +69,11 @@ def import_node_bits(
 def zero_slot(
     path: str, state: ArrayState, member: Member, index: int, check: Callable[[], None]
 ) -> None:
-    """Durably zero a slot on one member. Raise WrongDeviceError or MetadataError on failure."""
+    """Durably zero a bitmap slot on one member, or raise WrongDeviceError or MetadataError."""
     verify_member(path, uuid_of(state.uuid, "array"), uuid_of(member.device, "device"))
     area = area_layout(state)
     at_bytes = slot_offset_sectors(state, index) * SECTOR
-    with DeviceReader(path) as reader, suppress(DeviceError):  # An unreadable slot is rewritten.
+    with DeviceReader(path) as reader, suppress(DeviceError):  # Zero it if it cannot be read, too.
         if not any(reader.read(at_bytes, area.slot_bytes)):
             return
     with DeviceWriter(path, check, quiet=True) as writer:

@@ -30,7 +30,6 @@ from mdcluster.metadata.superblock import (
 
 
 def uuid_of(text: str, what: str) -> UUID:
-    """Parse an ID of the core as a UUID, or raise MembersError."""
     try:
         return UUID(text)
     except ValueError:

@@ -1,7 +1,7 @@
-"""On-disk marks for --continue-without, which let only the up-to-date node continue alone.
+"""On-disk marks for --continue-without, which let only the up-to-date one of two nodes run alone.
 
-A node first writes a mark to its own ring on each member: a cluster-lane record with the next term
-and sequence number 0. The other node is then refused until it has caught up. All calls block.
+That node first writes a mark to its commit ring on each member: the cluster's entry, with the next
+term and sequence number 0. The other node is then refused until it has caught up. All calls block.
 """
 
 from collections.abc import Mapping
@@ -27,7 +27,7 @@ def _read(path: str) -> ScannedDevice:
 
 
 def has_newer_commit(path: str, entries: Mapping[str, Entry], me: NodeId) -> bool:
-    """Whether the member holds a commit, or another node's mark, that is newer than `entries`."""
+    """Whether the member has a commit or another node's --continue-without that `entries` lack."""
     device, own = _read(path), uuid_of(me, "node")
     records = (record for ring in device.rings for record in ring.records_of("cluster"))
     newest = CommitVersion(

@@ -22,17 +22,17 @@ class MemberProof:
     header: AreaHeader | None
     has_nonce: bool
     plain_md_problem: str = ""
-    """Why the member's plain md superblock excludes it from the cluster, or ''."""
+    """Why the cluster must not use this disk, if its superblock lacks the guard bit, or ''."""
     guarded: bool = False
-    """Whether the superblock has the guard bit, or lost it only to a former writer's late write."""
+    """Whether the guard bit is set, or was cleared only by a deposed writer's delayed --release."""
 
 
 def verify_member(path: str, array: UUID, device: UUID) -> MemberProof:
     """Raise WrongDeviceError unless the disk identifies itself as this device of this array.
 
-    The superblock, or an intact nonce of a claim in progress, is sufficient. The area's header
-    counts only beside a torn superblock. If the superblock was replaced by other data, the disk
-    has been reused and the header is a leftover.
+    A matching superblock or a valid nonce is sufficient. The cluster area's header is sufficient
+    only if the superblock is torn. If other data has replaced the superblock, the disk has been
+    reused and the header is a leftover.
     """
     superblock = read_member(path, with_rings=False).superblock
     with DeviceReader(path) as reader:
@@ -67,11 +67,11 @@ def verify_member(path: str, array: UUID, device: UUID) -> MemberProof:
 def is_late_release(
     path: str, superblock: Superblock | None, header: AreaHeader | None, used_since: bool = False
 ) -> bool:
-    """Whether a frozen writer's --release made the superblock plain after a later --adopt.
+    """Whether a frozen writer's --release reached the disk after the array was adopted again.
 
-    An adoption empties the rings, so all their commits are then newer than the superblock. An
-    adoption that was interrupted after its first commit looks the same, but also leaves a nonce.
-    `used_since` means that this nonce shows a later write by mdadm, and makes the result False.
+    An adoption empties the commit rings, so all commits in them are then newer than the superblock.
+    An adoption that was interrupted after its first commit looks the same, but leaves a nonce.
+    `used_since` means that mdadm wrote to the disk after that nonce, and makes the result False.
     """
     if superblock is None or superblock.has_guard_bit or header is None or used_since:
         return False
@@ -84,7 +84,6 @@ def is_late_release(
 
 
 def refuse_newer_format(problems: Iterable[MetadataError]) -> None:
-    """Raise NewerFormatError if a newer version of mdcluster wrote the metadata."""
     for problem in problems:
         if isinstance(problem, NewerFormatError):
             raise problem
@@ -103,7 +102,7 @@ def _looks_like_md(reader: DeviceReader) -> bool:
 
 
 def _header(reader: DeviceReader) -> tuple[AreaHeader | None, tuple[MetadataError, ...]]:
-    """Return the newest readable header and any errors, regardless of the superblock."""
+    """Return the cluster area's newest readable header and any errors. No superblock is needed."""
     if reader.size_bytes < layout.AREA_OFFSET_BYTES + layout.HEADER_BYTES * layout.HEADER_COPIES:
         return None, ()
     copies = reader.read_stable(lambda: read_header_copies(reader, []))

@@ -20,12 +20,12 @@ from mdcluster.metadata.superblock import SECTOR, SUPER_OFFSET_BYTES
 def wipe_behind_area(
     state: ArrayState, member: Member, proof: MemberProof, gated: DeviceWriter
 ) -> bool:
-    """Erase signatures after the cluster area, and return whether the disk's start needs wiping.
+    """Erase signatures after the cluster area. Return whether any remain at the disk's start.
 
-    The start validates the nonce, so `wiped_start` erases it in the superblock's own write.
+    Changing the start invalidates the nonce, so it is wiped along with the superblock write.
     """
     found: Sequence[Signature] = ()
-    with suppress(OSError):  # The user has already confirmed a disk that could not be probed.
+    with suppress(OSError):  # If libblkid cannot probe the disk, the user has agreed to lose it.
         found = find_signatures(gated.path)
     has_md = any(one.offset_bytes == SUPER_OFFSET_BYTES for one in found)
     was_member = has_md or proof.header is not None
@@ -45,7 +45,7 @@ def wipe_behind_area(
 
 
 def wiped_start(superblock: bytes) -> bytes:
-    """Return the bytes before the nonce, zeroed except for the superblock, to write at once."""
+    """Return the disk's contents up to the nonce: the superblock, surrounded by zeros."""
     return (bytes(SUPER_OFFSET_BYTES) + superblock).ljust(NONCE_OFFSET_BYTES, b"\0")
 
 

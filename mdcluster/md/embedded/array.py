@@ -44,10 +44,10 @@ from mdcluster.write_gate import boottime_ms
 
 _LOG = logging.getLogger(__name__)
 _PIECES_AT_ONCE = 32
-_TRIM_STEP_SECTORS = 32768  # kept short, because suspending a range waits for the step in flight
-_TRIM_CHUNKS = 16  # the number of bits that a long trim sets in one bitmap write
+_TRIM_STEP_SECTORS = 32768  # small, because suspending a range waits for any trim in flight
+_TRIM_CHUNKS = 16  # the number of bitmap chunks that a long trim marks dirty in one bitmap write
 _Submit = Callable[[AttachedMember, int, Piece], IoRequest]
-"""A function that submits the write of a piece to a member, at the given member sector."""
+"""Submits the write of a range of array sectors to a member, starting at the given sector."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,9 +85,7 @@ class EmbeddedArray:
         self.reads_pinned = state.resync_sectors is not None or any(
             slot.dirty for slot in state.slots
         )
-        self.avoided_members: frozenset[DeviceId] = (
-            frozenset()
-        )  # balanced reads use these members last
+        self.avoided_members: frozenset[DeviceId] = frozenset()  # read only as a last resort
         self.resyncing = False
         self.reads_until_ms: int | None = None  # the end of a spectator's read lease
         self._has_torn_write = False
@@ -111,7 +109,6 @@ class EmbeddedArray:
 
     @property
     def size_bytes(self) -> int:
-        """The size of the array as applications see it."""
         return self.geometry.array_sectors_of(self.visible_sectors) * SECTOR_BYTES
 
     @property
@@ -120,7 +117,6 @@ class EmbeddedArray:
 
     @property
     def is_spectator(self) -> bool:
-        """Whether this is a spectator's array, which never writes data or bitmap bits."""
         return self._read_only
 
     async def read(self, offset_bytes: int, length_bytes: int) -> memoryview:
@@ -149,7 +145,7 @@ class EmbeddedArray:
         fua: bool = False,
         wanted: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Write whole blocks, and return once the write may be acknowledged."""
+        """Write whole blocks, and return once the application may be told of success."""
         lo, hi = self._sectors(offset_bytes, len(data))
         buffer = as_aligned(data)
 
@@ -161,7 +157,6 @@ class EmbeddedArray:
         await self._write(lo, hi, hi, submit, wanted)
 
     async def flush(self) -> None:
-        """Make all acknowledged writes durable on all members."""
         self.writes.refuse_if_closed()
         if not self._read_only:
             await self._flush_members()
@@ -174,7 +169,7 @@ class EmbeddedArray:
     async def discard(
         self, offset_bytes: int, length_bytes: int, wanted: Callable[[], bool]
     ) -> None:
-        """Trim the range in steps while `wanted()` is true. Each step is handled like a write."""
+        """Trim the range in parts while `wanted()` is true. Each part is handled like a write."""
         lo, end = self._sectors(offset_bytes, length_bytes)
 
         def submit(member: AttachedMember, at: int, piece: Piece) -> IoRequest:
@@ -198,13 +193,13 @@ class EmbeddedArray:
     async def _write(
         self, lo: int, hi: int, dirty_hi: int, submit: _Submit, wanted: Callable[[], bool]
     ) -> None:
-        """Admit a write to [lo, hi), set the bits of [lo, dirty_hi), then write every copy."""
+        """Wait until [lo, hi) is writable, mark [lo, dirty_hi) dirty, then write every copy."""
         if self.read_only:
             raise OSError(errno.EROFS, "the array is read-only on this node")
         write = await self.writes.admit(lo, hi)
         chunks, everywhere = None, False
         try:
-            if dirty_hi * SECTOR_BYTES > self.size_bytes:  # The array shrank during the wait.
+            if dirty_hi * SECTOR_BYTES > self.size_bytes:  # The array shrank while we waited.
                 raise OSError(errno.EINVAL, "beyond the end of the array")
             if not wanted():  # A disconnected client's write could overwrite newer data.
                 raise OSError(errno.ECONNABORTED, "the client of this write has disconnected")
@@ -236,10 +231,10 @@ class EmbeddedArray:
         return everywhere
 
     async def _write_piece(self, piece: Piece, submit: _Submit) -> bool:
-        """Write all copies of a piece, and return whether every role received the write.
+        """Write a range to all its mirrors, and return whether every role received the write.
 
-        Raise OSError if no good member took the write, or if it failed on a member that stays in
-        use as the last copy of other data, because other nodes still read that member.
+        Raise OSError if no in-sync member took the write, or if the write failed on a member that
+        stays in use as the last copy of other data, because other nodes still read that member.
         """
         members = [(m, copy) for copy in piece.copies for m in self.members.of_role(copy.role)]
         requests = [submit(m, m.sector_of(copy), piece) for m, copy in members]
@@ -255,16 +250,15 @@ class EmbeddedArray:
         )
         took = [m for (m, _), ok in zip(members, done, strict=True) if ok]
         if not any(member.readable for member in took):
-            for member in took:  # A recovery that is past this range would not undo the write.
+            for member in took:  # These recovering members now differ from the in-sync copy.
                 self.members.note_error(
                     member, "accepted a write that failed on the last good member"
                 )
             raise OSError(errno.EIO, f"array {self.name}: the write failed on every good member")
         for (member, _), ok in zip(members, done, strict=True):
             if not ok and member.readable:
-                self._has_torn_write = (
-                    True  # The copies differ until the resync after this node's next stop.
-                )
+                # The copies differ until they are resynced, after this node next stops the array.
+                self._has_torn_write = True
                 text = f"the write failed on {member.io.path}, which cannot be set faulty"
                 raise OSError(errno.EIO, f"array {self.name}: {text}")
         return all(done) and {copy.role for _, copy in members} == {c.role for c in piece.copies}
@@ -277,7 +271,7 @@ class EmbeddedArray:
         return True
 
     async def _flush_members(self) -> bool:
-        """Flush, and return whether a role missed it. Raise OSError if a whole mirror set did."""
+        """Return whether any role missed the flush. Raise OSError if all mirrors of a range did."""
 
         async def flush(member: AttachedMember) -> bool:
             if member.failed:
@@ -342,7 +336,7 @@ class EmbeddedArray:
     def choose_source(
         self, piece: Piece, tried: set[DeviceId] | None = None, *, first: bool = False
     ) -> tuple[AttachedMember, Copy] | None:
-        """Pick the member to read from. `first` or pinned reads select the first in-sync member."""
+        """Pick a mirror to read. With `first` or pinned reads, pick the first in-sync member."""
         good = [
             (m, copy)
             for copy in piece.copies
@@ -351,7 +345,7 @@ class EmbeddedArray:
         ]
         if not good:
             return None
-        # Copies can differ during a write or after a torn write. One source keeps reads stable.
+        # Mirrors can differ during a write or after a partial one, so always read the same mirror.
         unequal = self._has_torn_write or self.writes.overlaps_in_flight(
             piece.lo_sectors, piece.hi_sectors
         )
@@ -369,7 +363,7 @@ class EmbeddedArray:
 
     @property
     def thread_idle(self) -> bool:
-        """Whether no failed read is being retried on another member."""
+        """Whether no failed read is being retried. The kernel's md retries them in its thread."""
         return not self._retrying
 
     async def attach(self, member: AttachedMember) -> None:
@@ -389,7 +383,8 @@ class EmbeddedArray:
         try:
             await self.bitmap.rewrite()
             await self.writes.drain()
-            member.io.check_no_timed_out_writes()  # A write from its last attachment may have timed out now.
+            # A write from when the disk was last attached may have timed out during the drain.
+            member.io.check_no_timed_out_writes()
         except OSError as error:
             self.members.detach(member)
             raise DriverError(
@@ -400,7 +395,7 @@ class EmbeddedArray:
             raise
 
     async def set_raid_disks(self, raid_disks: int) -> None:
-        """Change the number of roles once writes have drained, so that no write spans a change."""
+        """Change the number of roles after draining writes, so that no write sees both layouts."""
         if self.geometry.level != 1 or raid_disks < 1:
             raise DriverError(f"array {self.name}: cannot change to {raid_disks} raid devices")
         shape = replace(self.geometry, raid_disks=raid_disks)
@@ -412,7 +407,7 @@ class EmbeddedArray:
         """Resize the array. A shrink refuses new I/O beyond the end and drains the writes there."""
         shape = replace(self.geometry, size_sectors=size_sectors)
         for member in (m for m in self.members if not m.failed):
-            with suppress(OSError):  # `_check_size` raises if the old size is too small.
+            with suppress(OSError):  # On error, the size read earlier is checked instead.
                 await member.io.update_size()
             self._check_size(member, shape)
         if not self.bitmap.can_cover(shape.array_sectors):
@@ -435,7 +430,6 @@ class EmbeddedArray:
             )
 
     def check_member(self, member: AttachedMember) -> None:
-        """Raise DriverError if the member's size, block size, role or offsets do not fit."""
         entry, io = member.entry, member.io
         self._check_size(member, self.geometry)
         if io.align_bytes > self.align_bytes:
@@ -466,7 +460,6 @@ class EmbeddedArray:
     # --- bitmap slot I/O --------------------------------------------------------------------
 
     async def set_bitmap(self, slot_offset_sectors: int, chunk_sectors: int = 0) -> None:
-        """Record writes in this bitmap slot, or in none if the offset is -1."""
         end = self.geometry.array_sectors
         async with self.writes.locked(0, end):
             if slot_offset_sectors >= 0:
@@ -476,7 +469,7 @@ class EmbeddedArray:
                     if chunk_sectors not in (0, self.bitmap.chunk_sectors):
                         self.bitmap = await self.bitmap.with_chunk_size(chunk_sectors)
                     await self.bitmap.rewrite()
-                    if not self.all_writes_complete:  # A member missed writes that set no bits.
+                    if not self.all_writes_complete:  # A member missed writes that no bitmap has.
                         await self.bitmap.mark_for_sync(0, end)
                 except OSError as error:
                     raise DriverError(f"array {self.name}: cannot add a bitmap: {error}") from error
@@ -505,18 +498,18 @@ class EmbeddedArray:
         """Load this node's bitmap slot from the members, and pin reads if any chunk is dirty."""
         found = await self._raw_slots(self.slot_offset_sectors)
         self.bitmap.load(union(map(strip_header, found)))
-        # A slot has a header if the kernel driver used it last. Its copies differ if a member was
-        # attached while this node was not running the array.
+        # Only the kernel driver puts a header in a bitmap slot. The members' copies of the slot
+        # differ if a member was attached while this node was not running the array.
         if any(map(has_header, found)) or len(set(found)) > 1:
             await self.bitmap.rewrite()
         self.reads_pinned = self.reads_pinned or self.bitmap.needs_sync()
 
     async def read_slot(self, offset_sectors: int) -> bytes:
-        """Return the union of a slot's copies. Raise DriverError if no member can be read."""
+        """Return a bitmap slot ORed over all members. Raise DriverError if none is readable."""
         return union(map(strip_header, await self._raw_slots(offset_sectors)))
 
     async def _raw_slots(self, offset_sectors: int) -> list[bytes]:
-        """Read a slot from each member with a role. An unreadable last copy counts as all dirty."""
+        """Read a bitmap slot from each active member. A read error on a last copy sets all bits."""
         found = []
         for member in self.members:
             if member.role < 0 or member.failed:
@@ -536,7 +529,7 @@ class EmbeddedArray:
         return found
 
     async def _prepare_clear(self) -> bool:
-        """Flush the members, and return whether they all have the data, so bits may be cleared."""
+        """Flush the members. Return whether all have every write, so that bits may be cleared."""
         if self._read_only or self.members.degraded or self.members.failure_pending:
             return False
         try:
@@ -551,7 +544,6 @@ def _next_multiple(number: int, step: int) -> int:
 
 
 def _raise_first_error(results: Iterable[bool | BaseException]) -> list[bool]:
-    """Return the results, or raise the first exception among them."""
     good = []
     for result in results:
         if isinstance(result, BaseException):
@@ -561,7 +553,6 @@ def _raise_first_error(results: Iterable[bool | BaseException]) -> list[bool]:
 
 
 def _batches(pieces: Iterable[Piece]) -> Iterable[list[Piece]]:
-    """Group the pieces into batches, which limits the concurrent I/O of one request."""
     source = iter(pieces)
     while batch := list(itertools.islice(source, _PIECES_AT_ONCE)):
         yield batch

@@ -13,11 +13,11 @@ from mdcluster.md.salvage import PAGE_SECTORS, PartialRead
 from mdcluster.write_gate import boottime_ms
 
 REPORT_AGAIN_MS = 60_000
-"""The time between reports of one bad sector, so that not every read of it triggers a repair."""
+"""The time between reports of one bad sector, so that repeated reads do not each start a repair."""
 
 
 class BadSectors:
-    """An array's bad sectors. `unreadable` is the committed list; `report` requests a repair."""
+    """An array's bad sectors. Poison may lie in `unreadable`, and `report` requests a repair."""
 
     def __init__(
         self, members: MemberSet, unreadable: Ranges, report: Callable[[Ranges], None]
@@ -69,7 +69,7 @@ class BadSectors:
     async def _read(
         self, member: AttachedMember, at: int, span: tuple[int, int], unit: int, purpose: Purpose
     ) -> bytes:
-        """Read the span, retrying by page and then by block, since each error can take seconds."""
+        """Read `span`. Errors can take seconds, so narrow one down by page first, then by block."""
         lo, hi = span
         buffer = aligned_buffer((hi - lo) * SECTOR_BYTES)
         try:

@@ -16,7 +16,7 @@ from mdcluster.metadata import bitmap as raw
 PAGE_BYTES: Final = 4096
 
 SlotWriter = Callable[[int, bytes], Awaitable[None]]
-"""Writes durably at a byte offset in the slot, and raises OSError if no good member succeeds."""
+"""Writes durably at a byte offset of a bitmap slot. Raises OSError if all in-sync members fail."""
 
 
 class SlotBitmap:
@@ -35,7 +35,7 @@ class SlotBitmap:
         self.chunk_sectors = chunk_sectors
         self.size_bytes = size_bytes
         self._count = raw.chunk_count(covered_sectors, chunk_sectors)
-        self._bits = bytearray(self.size_bytes)  # the intended contents of the slot
+        self._bits = bytearray(self.size_bytes)  # the bitmap as it should be on disk
         self._durable = bytearray(self.size_bytes)  # the bits known to be set on all members
         self._needed = bytearray(self.size_bytes)
         self._writers: Counter[int] = Counter()
@@ -54,7 +54,7 @@ class SlotBitmap:
     # --- application writes -------------------------------------------------------------
 
     async def begin_write(self, lo_sectors: int, hi_sectors: int) -> range:
-        """Durably set the bits for a write. Pass the returned chunks to `end_write` after the write."""
+        """Durably mark a write's chunks dirty, and return them for the later `end_write` call."""
         chunks = raw.chunks_covering(lo_sectors, hi_sectors, self.chunk_sectors)
         for chunk in chunks:
             self._writers[chunk] += 1
@@ -68,7 +68,7 @@ class SlotBitmap:
         return chunks
 
     def end_write(self, chunks: range, *, everywhere: bool) -> None:
-        """Finish a write. Unless it succeeded `everywhere`, mark its chunks for the next sync."""
+        """Finish a write. If some member missed it, mark its chunks for the next sync."""
         now_s = asyncio.get_running_loop().time()
         for chunk in chunks:
             self._writers[chunk] -= 1
@@ -88,7 +88,6 @@ class SlotBitmap:
         await self._set(chunks)
 
     async def merge(self, bits: bytes) -> None:
-        """Durably set the given bits, and mark their chunks for the next sync."""
         self._mark_bits_for_sync(bits)
         for first, end in raw.extents(bits, self._count):
             self._change(range(first, end))
@@ -104,8 +103,7 @@ class SlotBitmap:
         await self._commit()
 
     async def with_chunk_size(self, chunk_sectors: int) -> "SlotBitmap":
-        """Close this bitmap, and return an empty bitmap with the new chunk size."""
-        async with self._clearing, self._lock:  # Wait, as a cancelled write could still land.
+        async with self._clearing, self._lock:  # A cancelled bitmap write could still land later.
             await self.close()
         return SlotBitmap(
             self.covered_sectors,
@@ -117,31 +115,28 @@ class SlotBitmap:
         )
 
     def can_cover(self, covered_sectors: int) -> bool:
-        """Whether the slot has room for a bitmap that covers `covered_sectors`."""
         return raw.slot_bytes(covered_sectors, self.chunk_sectors) <= self.size_bytes
 
     def resize(self, covered_sectors: int) -> None:
-        """Resize the bitmap to `covered_sectors`. Chunks beyond the new end need no more sync."""
         count = raw.chunk_count(covered_sectors, self.chunk_sectors)
         if count < self._count:
             self.mark_synced(count * self.chunk_sectors, self.covered_sectors)
         self.covered_sectors, self._count = covered_sectors, count
 
     def needs_sync(self) -> bool:
-        """Whether any chunk is waiting for a sync."""
         return any(self._needed)
 
     def load(self, bits: bytes) -> None:
         """Load the bits found on disk at assembly, and mark their chunks for the next sync."""
         self._mark_bits_for_sync(bits)
         self._bits[:] = self._needed
-        self._durable[:] = bytes(self.size_bytes)  # Some members may lack the loaded bits.
+        self._durable[:] = bytes(self.size_bytes)  # A loaded bit may be set on only some members.
 
     def mark_synced(self, lo_sectors: int, hi_sectors: int) -> None:
         """Record that all members are equal in [lo, hi), so the chunks that end there are synced.
 
-        This includes a chunk that starts before `lo`, because earlier steps copied its first part.
-        Chunks without recent writes may be cleared at once, or a crash would resync them again.
+        This includes a chunk that starts before `lo`, since earlier windows covered its first part.
+        Chunks without recent writes may be cleared at once, so that no crash resyncs them again.
         """
         first = lo_sectors // self.chunk_sectors
         at_end = hi_sectors >= self.covered_sectors
@@ -157,20 +152,19 @@ class SlotBitmap:
         self._clean_later()
 
     def extents_to_sync(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
-        """Yield the parts of [lo, hi) that a sync has to copy, in ascending order."""
         bits = bytes(self._needed)
         return raw.sector_extents(bits, hi_sectors, self.chunk_sectors, lo_sectors=lo_sectors)
 
     # --- clearing bits -------------------------------------------------------------------
 
     async def clear_idle(self, *, all_idle: bool = False) -> None:
-        """Clear the bits of idle chunks that need no sync. `all_idle` skips the usual delay."""
-        async with self._clearing:  # No chunk may age into `_idle` during the flush.
+        """Clear the bits of idle, synced chunks. `all_idle` includes recently written chunks."""
+        async with self._clearing:  # No other call may add chunks to `_idle` while this flushes.
             self._update_idle(all_idle)
             due = self._clearable_bits()
             if not raw.count(due) or not await self._prepare_clear():
                 return
-            # Keep the bits of chunks written during the flush, whose data may not be durable yet.
+            # Chunks written while `_prepare_clear` flushed stay dirty, as they may not be durable.
             for first, end in raw.extents(_bitwise_and(due, self._clearable_bits())):
                 raw.clear_range(self._idle, first, end)
                 raw.clear_range(self._bits, first, end)
@@ -178,14 +172,12 @@ class SlotBitmap:
             await self._commit()
 
     def _update_idle(self, all_idle: bool) -> None:
-        """Mark chunks as idle once their last write is older than the clearing delay."""
         latest_s = asyncio.get_running_loop().time() - (0 if all_idle else self._clear_after_s)
         for chunk in [chunk for chunk, at_s in self._written_s.items() if at_s <= latest_s]:
             del self._written_s[chunk]
             raw.set_range(self._idle, chunk, chunk + 1)
 
     def _clearable_bits(self) -> bytes:
-        """Return the bits that may be cleared, because their chunks are idle and need no sync."""
         word = int.from_bytes(self._idle, "little") & ~int.from_bytes(self._needed, "little")
         return word.to_bytes(self.size_bytes, "little")
 
@@ -199,10 +191,9 @@ class SlotBitmap:
             try:
                 await self.clear_idle()
             except OSError:
-                return  # `_write` has reported the error, and extra set bits are harmless.
+                return  # The member's error is already reported, and extra dirty bits are harmless.
 
     async def close(self) -> None:
-        """Stop the background task that clears bits."""
         if self._cleaner is not None:
             self._cleaner.cancel()
             await asyncio.wait([self._cleaner])
@@ -229,7 +220,7 @@ class SlotBitmap:
         self._changes += 1
 
     async def _commit(self) -> None:
-        """Make all changes durable. Callers that wait for the lock share one write."""
+        """Write the changed bitmap pages durably. Concurrent callers share one write."""
         wanted = self._changes
         async with self._lock:
             if self._committed >= wanted:
@@ -246,7 +237,7 @@ class SlotBitmap:
 
     async def _commit_pages(self, lo: int, hi: int) -> None:
         content = bytes(self._bits[lo:hi])
-        # Bits that this write clears stop counting as durable before the write is issued.
+        # A bit that is being cleared on disk must stop counting as durable before the write starts.
         self._durable[lo:hi] = _bitwise_and(self._durable[lo:hi], content)
         await self._write(lo, content)
         self._durable[lo:hi] = content

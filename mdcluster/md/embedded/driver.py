@@ -43,17 +43,14 @@ from mdcluster.md.nbd.server import NbdServer
 from mdcluster.md.raid import GeometryError, geometry_of
 
 DRAIN_S: Final = 1.0
-"""How long a stop waits for the reads and flushes in flight."""
+"""How long stopping an array waits for the reads and flushes in flight."""
 SLOW_STOP_WARNING_S: Final = 5.0
-"""The time after which an unfinished stop logs a warning."""
 _LOG = logging.getLogger(__name__)
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:+-]{0,63}")
 
 
 @dataclass(eq=False, slots=True)
 class _AssembledArray:
-    """An assembled array with its sync and its NBD server."""
-
     array: EmbeddedArray
     socket: Path
     sync: SyncCopier | None = None
@@ -69,7 +66,7 @@ class EmbeddedDriver:
 
     I/O threads call `gate_check` right before each write of a sync, and `before_write`, which may
     raise OSError, before every write. A bit is cleared `bitmap_clear_ms` after the last write to
-    its chunk. `alone` returns whether this is the only daemon on the host.
+    its chunk. `is_only_daemon` returns False if another mdclusterd on this host may lock members.
     """
 
     serial_holds: Final = False
@@ -141,7 +138,6 @@ class EmbeddedDriver:
         *,
         read_only: bool,
     ) -> None:
-        """Open the members and load this node's bitmap slot. On error, close all members again."""
         if state.uuid in self._arrays:
             raise DriverError(f"array {state.name} is already assembled")
         socket = self._socket_of(state)
@@ -237,7 +233,7 @@ class EmbeddedDriver:
     async def why_in_use(self, array: ArrayId) -> str:
         assembled_array = self._assembled(array)
         if assembled_array.array.members.failure_pending and not assembled_array.array.is_spectator:
-            await asyncio.sleep(DRAIN_S)  # A committed failure should be unblocked by then.
+            await asyncio.sleep(DRAIN_S)  # Give the cluster time to unblock the writes.
         try:
             _refuse_in_use(assembled_array)
         except ArrayBusyError as error:
@@ -245,7 +241,6 @@ class EmbeddedDriver:
         return ""
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
-        """Stop the NBD server, flush, clear the bits of clean chunks, and close the members."""
         assembled_array = self._assembled(array)
         if not force:
             _refuse_in_use(assembled_array)
@@ -278,12 +273,11 @@ class EmbeddedDriver:
         if array.sync is not None:
             await array.sync.stop()
         await target.bitmap.close()
-        with suppress(OSError):  # The member error is already reported. Extra bits are harmless.
+        with suppress(OSError):  # The error is already reported, and dirty bits are harmless.
             await target.bitmap.clear_idle(all_idle=True)
         await target.members.wait_for_writes()
 
     async def close(self) -> None:
-        """Force-stop all arrays, and wait until no write can still reach a member."""
         await asyncio.gather(*(self._shut_down(*item) for item in list(self._arrays.items())))
 
     # --- member changes ---------------------------------------------------------------------
@@ -298,7 +292,7 @@ class EmbeddedDriver:
             assembled_array.sync.interrupt()
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
-        """Call `fail`, which in this driver already blocks every write in flight."""
+        """Call `fail`, which in this driver already makes writes in flight wait for `activate`."""
         await self.fail(array, device)
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
@@ -308,7 +302,6 @@ class EmbeddedDriver:
         self._assembled(array).array.members.unblock(device)
 
     async def activate(self, array: ArrayId) -> None:
-        """Unblock all writes, unless a member is still blocked."""
         self._assembled(array).array.members.activate()
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
@@ -365,7 +358,8 @@ class EmbeddedDriver:
         assembled_array = self._assembled(array)
         if assembled_array.sync is not None:
             raise DriverError(
-                f"array {assembled_array.array.name}: {what} cannot change during a {assembled_array.sync.kind}"
+                f"array {assembled_array.array.name}: {what} cannot change during a "
+                f"{assembled_array.sync.kind}"
             )
 
     # --- suspended ranges, read selection and bitmaps -----------------------------------------
@@ -374,7 +368,7 @@ class EmbeddedDriver:
         self._assembled(array).array.bad_sectors.set_unreadable(unreadable)
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        """Suspend writes to these array sectors. The caller must then check `ArrayStatus.clean`."""
+        """Suspend writes to [lo, hi). They have drained only if the array's status is `clean`."""
         tracker = self._assembled(array).array.writes
         tracker.suspend(lo_sectors, hi_sectors)
         if lo_sectors < hi_sectors:
@@ -384,7 +378,6 @@ class EmbeddedDriver:
         return self._assembled(array).array.writes.count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
-        """Suspend all new writes and drain the writes in flight, or resume writing."""
         tracker = self._assembled(array).array.writes
         tracker.all_suspended = on
         tracker.wake_waiters()
@@ -395,7 +388,6 @@ class EmbeddedDriver:
         self._assembled(array).array.avoided_members = frozenset(devices)
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
-        """Read only from the first in-sync member if `on`, otherwise from all members in turn."""
         self._assembled(array).array.reads_pinned = on
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
@@ -404,7 +396,7 @@ class EmbeddedDriver:
             assembled_array.array.reads_until_ms = until_ms
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        """Mark the chunks that overlap these sync positions for the next sync to copy."""
+        """Mark the chunks that overlap [lo, hi), in per-device sectors, for the next sync."""
         target = self._writable(array)
         try:
             await target.bitmap.mark_for_sync(
@@ -470,7 +462,6 @@ class EmbeddedDriver:
                 assembled_array.sync = None
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
-        """Return the next sync position to copy. If no sync is running, the bitmap decides."""
         assembled_array = self._assembled(array)
         if assembled_array.sync is not None:
             return assembled_array.sync.next_dirty(from_sectors)
@@ -536,7 +527,7 @@ def _refuse_in_use(array: _AssembledArray) -> None:
             f"array {target.name} is in use: {array.openers} NBD client(s),"
             f" {target.writes.in_flight} write(s) not finished"
         )
-    if target.members.failure_pending and not target.is_spectator:  # A spectator has no writes.
+    if target.members.failure_pending and not target.is_spectator:  # Spectators block no writes.
         raise ArrayBusyError(
             f"array {target.name}: a member failure has not been applied on every node yet"
         )

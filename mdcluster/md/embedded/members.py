@@ -1,7 +1,4 @@
-"""The member states of an embedded array, and their transitions.
-
-`mdcluster.md.embedded.array` lists the rules that these transitions implement.
-"""
+"""The members of an embedded array and their state changes. `array.py` lists the rules."""
 
 import errno
 import logging
@@ -31,7 +28,7 @@ BAD_RANGES_MAX: Final = 20
 REFUSAL_REPORT_MS: Final = 10_000
 _HOUR_MS: Final = 3_600_000
 _REQUEST_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENODATA, errno.EILSEQ)
-"""Errors that affect only one request, and that any other node would also get."""
+"""Errors that concern one request, not the whole disk, and that every node would get."""
 
 
 class BadSectorError(OSError):
@@ -40,13 +37,11 @@ class BadSectorError(OSError):
 
 @dataclass(eq=False, slots=True)
 class AttachedMember:
-    """A member that is attached to an array on this node."""
-
     entry: MemberEntry
     io: MemberIo
     in_sync: bool
     failed: bool = False  # no longer used on this node, even if the failure is not yet committed
-    faulty: bool = False  # set by `fail`, when the committed failure is applied
+    faulty: bool = False  # the cluster has committed the failure, and this node has applied it
     blocked: bool = False
     unacknowledged_errors: int = 0
     reported: bool = False
@@ -63,15 +58,14 @@ class AttachedMember:
         return self.in_sync and not self.failed
 
     def sector_of(self, copy: Copy) -> int:
-        """Return the member sector at which `copy` starts."""
         return self.entry.data_offset_sectors + copy.offset_sectors
 
 
 class MemberSet:
     """The attached members of one array.
 
-    `report` is called once per failed member, and `on_failure` when a member with a role goes out
-    of use. `report_refusal` is called, rate-limited, while the last good member rejects requests.
+    `report_failure` is called once per failed member, and `on_failure` when a member with a role is
+    dropped. `report_refusal` is called, rate-limited, while a last copy rejects single requests.
     """
 
     def __init__(
@@ -106,7 +100,7 @@ class MemberSet:
 
     def detach(self, member: AttachedMember) -> None:
         """Detach a member. `wait_for_writes` still waits for its outstanding writes."""
-        member.failed = True  # Writes in progress must count as having missed this member.
+        member.failed = True  # A write in flight must not count this member as written.
         del self._members[member.entry.device]
         self._detached = [io for io in (*self._detached, member.io) if io.writes_in_flight]
         self._writes.wake_waiters()
@@ -119,7 +113,7 @@ class MemberSet:
     async def read(
         self, member: AttachedMember, at: int, into: memoryview, purpose: Purpose = Purpose.DATA
     ) -> None:
-        """Read through `await_access`. A bad sector raises BadSectorError and does not fail the member."""
+        """Read from a member. A bad sector raises BadSectorError, and other errors fail it."""
         reading = member.io.start_read(at, into, purpose).future
         span = at, at + len(into) // SECTOR_BYTES
         await self.await_access(member, reading, f"read of sector {at}", (span, purpose))
@@ -142,7 +136,7 @@ class MemberSet:
         member.bad_ranges = ranges.coarsened(
             ranges.union(member.bad_ranges, [span]), BAD_RANGES_MAX + 1
         )
-        # A sync never fails a member for bad sectors. It repairs them, or is replacing the member.
+        # Bad sectors found by a sync never fail a member, as the sync repairs them or replaces it.
         tolerated = len(member.bad_ranges) <= BAD_RANGES_MAX or purpose is Purpose.COPY
         return tolerated or self.is_last_good(member)
 
@@ -155,8 +149,8 @@ class MemberSet:
     ) -> _T:
         """Await `access`, and fail the member if the access fails or times out.
 
-        The last good member has no deadline. There is no mirror to fall back on, and a timed-out
-        write that was answered with EIO could later overwrite newer data.
+        The last in-sync mirror has no deadline. There is no other copy to fall back on, and a
+        timed-out write that was answered with EIO could later overwrite newer data.
         """
         try:
             return await access
@@ -187,7 +181,7 @@ class MemberSet:
         return [m for m in self._members.values() if m.role == role and not m.failed]
 
     def compact_roles(self, shape: Geometry) -> None:
-        """Move the members that have a role to the roles 0, 1, ... of `shape`, keeping order."""
+        """Renumber the roles in use as 0, 1, ... in their current order, and switch to `shape`."""
         ranked = sorted((m for m in self if m.role >= 0), key=lambda m: m.role)
         if len(ranked) > shape.raid_disks:
             raise DriverError(
@@ -199,7 +193,6 @@ class MemberSet:
 
     @property
     def degraded(self) -> bool:
-        """Whether some role has no working in-sync member."""
         roles = {m.role for m in self._members.values() if m.readable}
         return not roles.issuperset(range(self.geometry.raid_disks))
 
@@ -211,13 +204,12 @@ class MemberSet:
 
     @property
     def recovering(self) -> list[AttachedMember]:
-        """The working members that have a role and are not yet in sync."""
         members = self._members.values()
         return [m for m in members if m.role >= 0 and not m.in_sync and not m.failed]
 
     @property
     def failure_pending(self) -> bool:
-        """Whether a member failure has yet to be committed, applied and unblocked."""
+        """Whether writes are blocked until the cluster has committed a member's failure."""
         return self._writes.failure_pending or any(m.blocked for m in self._members.values())
 
     @property
@@ -282,7 +274,7 @@ class MemberSet:
         self._writes.wake_waiters()
 
     def activate(self) -> None:
-        """Admit new writes and unblock the waiting writes, unless a member is still blocked."""
+        """Let new and blocked writes proceed, unless a member still has its `blocked` flag."""
         self._writes.awaiting_activation = False
         self._writes.failure_pending = any(
             m.blocked and m.role >= 0 for m in self._members.values()
@@ -290,7 +282,6 @@ class MemberSet:
         self._writes.wake_waiters()
 
     async def remove(self, device: DeviceId) -> None:
-        """Detach a faulty member or a spare."""
         member = self.get(device)
         if member.role >= 0 and not member.faulty:
             raise DriverError(f"array {self.name}: {member.io.path} is in use, fail it first")
@@ -298,7 +289,6 @@ class MemberSet:
         await member.io.close()
 
     def mark_in_sync(self, device: DeviceId) -> None:
-        """Mark a recovered member as in sync, so that reads may use it."""
         member = self.get(device)
         if member.failed:
             raise MemberLostError(f"array {self.name}: {member.io.path} is failed, not recovered")
@@ -308,14 +298,12 @@ class MemberSet:
         member.entry = replace(member.entry, state=MemberState.IN_SYNC)
 
     def get(self, device: DeviceId) -> AttachedMember:
-        """Return the member, or raise DriverError if it is not attached on this node."""
         member = self._members.get(device)
         if member is None:
             raise DriverError(f"array {self.name}: device {device} is not attached on this node")
         return member
 
     def status(self) -> tuple[MemberStatus, ...]:
-        """Return the members' states, ordered by role, with spares last."""
         found = sorted(self._members.values(), key=lambda m: (m.role < 0, m.role, m.entry.number))
         return tuple(
             MemberStatus(

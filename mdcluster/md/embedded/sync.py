@@ -1,12 +1,12 @@
 """The copy loop for a resync, recovery, check or repair in the embedded driver.
 
-The loop copies *stretches* of up to 1 MiB, two at a time, so that reads and writes overlap. Each
-stretch is locked against local writes, read from the first in-sync member and written to the
-targets. Other nodes have suspended their writes, so the source cannot change during the copy. The
-I/O thread checks the write gate right before each write. A pending failure stops all copying.
+The loop copies batches of up to 1 MiB, two at a time, so that reads and writes overlap. Each batch
+is locked against local writes, read from the first in-sync member and written to its mirrors. Other
+nodes have suspended their writes, so the source cannot change during the copy. The I/O thread
+checks the write gate right before each write. An unresolved member failure stops all copying.
 
-The sources are checked for foreign writes between each read and its write. A program that formats
-a disk starts at the front, so data that was read before a clean check still belongs to the array.
+Between each read and its write, the source's metadata is checked for writes from outside the
+cluster. Formatting starts at a disk's front, so data read before a passed check is still good.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ _EQUALIZING: Final = (SyncKind.RESYNC, SyncKind.BITMAP, SyncKind.REPAIR)
 
 
 class SyncCopier:
-    """A running sync. Its positions are sync positions, as defined in `mdcluster.md.raid`."""
+    """A running sync operation. Its positions count sectors of one member, not of the array."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class SyncCopier:
         array.resyncing = kind in _EQUALIZING
 
     async def copy_up_to(self, hi_sectors: int) -> SyncStep:
-        """Copy up to `hi_sectors`. Raise DriverError on an error or stop, or GateShutError."""
+        """Copy up to `hi_sectors`. Raise WriteGateClosedError, or DriverError on error or stop."""
         if self._running is not None and not self._running.done():
             raise DriverError(f"array {self._array.name}: the sync is already running")
         hi_sectors = min(hi_sectors, self._array.geometry.size_sectors)
@@ -69,7 +69,7 @@ class SyncCopier:
         return await asyncio.shield(self._running)
 
     def interrupt(self) -> None:
-        """Make the current step and all later steps raise. The caller must still call `stop`."""
+        """Make current and later `copy_up_to` calls raise. The caller must still call `stop`."""
         self._stopping = True
 
     async def stop(self) -> None:
@@ -82,7 +82,7 @@ class SyncCopier:
         self._array.resyncing = False
 
     def next_dirty(self, from_sectors: int) -> int:
-        """Return the next sync position to copy, or the component size if there is none."""
+        """Return the next per-device sector to copy, or the component size if there is none."""
         geometry = self._array.geometry
         if not self.by_bitmap:
             return min(from_sectors, geometry.size_sectors)
@@ -98,10 +98,9 @@ class SyncCopier:
 
     @property
     def _writes_poison(self) -> bool:
-        """Whether some member gets poison for the sectors that no member can supply."""
         return self.kind not in SCRUB_KINDS and bool(self._array.members.recovering)
 
-    # --- copying one step ---------------------------------------------------------------------
+    # --- copying one window -------------------------------------------------------------------
 
     async def _copy_to(self, hi_sectors: int) -> SyncStep:
         lo, hi = self._array.geometry.range_to_copy(self.position_sectors, hi_sectors)
@@ -109,7 +108,8 @@ class SyncCopier:
         planned = sum(_length(stretch) for stretch in self._batches(plan))
         self._step_failed, self._copied, self._mismatched = False, 0, 0
         self._unreadable = ()
-        listed = self._array.bad_sectors.unreadable  # The step may skip ranges listed after this.
+        # Take the list now, as this window may skip a range that is listed while it is copied.
+        listed = self._array.bad_sectors.unreadable
         self._refuse_if_pending()
         stretches = self._batches(plan)
         await _gather_all(self._work(stretches) for _ in range(PARALLEL_BATCHES))
@@ -126,7 +126,7 @@ class SyncCopier:
                 and not self._array.members.has_vacant_role
             ):
                 self._array.bitmap.mark_synced(lo, hi)
-                with suppress(OSError):  # The error is already reported. Extra bits are harmless.
+                with suppress(OSError):  # The error is already reported. Dirty bits are harmless.
                     await self._array.bitmap.clear_idle()
         self.position_sectors = max(self.position_sectors, hi_sectors)
         position = self.position_sectors
@@ -140,17 +140,16 @@ class SyncCopier:
             yield lo, hi
 
     def _batches(self, extents: list[tuple[int, int]]) -> Iterator[list[Piece]]:
-        """Split the extents into lists of pieces to copy, each of which fits one buffer."""
         for lo, hi in extents:
             for at in range(lo, hi, BATCH_SECTORS):
                 pieces = self._array.geometry.pieces(at, min(at + BATCH_SECTORS, hi))
-                # A repair also reads pieces without a mirror, since they may have a bad sector.
+                # A repair also reads ranges that have no mirror left, to find their bad sectors.
                 every = self.kind is SyncKind.REPAIR
                 if stretch := [piece for piece in pieces if every or self._targets(piece)]:
                     yield stretch
 
     async def _work(self, stretches: Iterator[list[Piece]]) -> None:
-        """Copy stretches from the shared iterator. The buffer is never reused after an error."""
+        """Copy batches until none is left or one fails, which makes the buffer unsafe to reuse."""
         buffer = aligned_buffer(BATCH_SECTORS * SECTOR_BYTES)
         for stretch in stretches:
             if self._stopping or self._step_failed:
@@ -178,7 +177,7 @@ class SyncCopier:
         await self._salvage(piece)
 
     async def _salvage(self, piece: Piece) -> None:
-        """Sync a piece with bad sectors, taking each sector from a mirror that can supply it."""
+        """Sync a range with bad sectors, taking each sector from a mirror that can supply it."""
         array, lo = self._array, piece.lo_sectors
         unit = array.align_bytes // SECTOR_BYTES
         self._source(piece)  # raises DriverError if no member is in sync
@@ -231,7 +230,7 @@ class SyncCopier:
                 await self._write(member, at, data)
 
     async def _check_sources(self) -> None:
-        """Raise DriverError on a foreign write. One check covers all reads that ended before it."""
+        """Raise DriverError if a source member was overwritten. Concurrent calls share a check."""
         needed = self._checks_begun + 1
         async with self._checking:
             if self._find_foreign_write is not None and self._last_clean_check < needed:
@@ -296,7 +295,7 @@ class SyncCopier:
 
         await _gather_all(flush(member) for member in targets)
         self._refuse_if_pending()
-        self._refuse_if_stopped()  # A member that was added during the step lacks the copied data.
+        self._refuse_if_stopped()  # A member added meanwhile stops the sync, as it lacks this data.
 
     def _fail_member(self, member: AttachedMember, what: str, error: OSError) -> DriverError:
         why = f"{what}: {error.strerror or error}"
@@ -316,7 +315,7 @@ class SyncCopier:
 
 
 def next_dirty(array: EmbeddedArray, from_sectors: int) -> int:
-    """Return the next dirty sync position in the bitmap, or the component size if none is left."""
+    """Return the next per-device sector that is dirty in the bitmap, or else the component size."""
     geometry = array.geometry
     lo, hi = geometry.range_to_copy(from_sectors, geometry.size_sectors)
     found = next(array.bitmap.extents_to_sync(lo, hi), None)

@@ -1,11 +1,11 @@
-"""Admission and draining of the writes of an embedded array.
+"""Admission and draining of the writes of an embedded array. An admitted write may be issued.
 
 A new write waits before the first `activate`, while a member failure is pending, and while all
 writes are suspended. It also waits if it overlaps the suspended range, a range that the local sync
 has locked, or a write in flight.
 
-As in md of Linux 6.1, a write that a failure has blocked counts as drained. After a drain, the
-caller must therefore check that the array is clean.
+As in md of Linux 6.1, a write that a member failure has blocked counts as drained. After a drain,
+the caller must therefore check that no failure is pending.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 @dataclass(eq=False, slots=True)
 class AdmittedWrite:
-    """One admitted write to the array sectors [lo, hi)."""
+    """A write to the array sectors [lo, hi) that was allowed to start and has not finished."""
 
     lo_sectors: int
     hi_sectors: int
@@ -44,7 +44,7 @@ class _Signal:
 
 
 class WriteTracker:
-    """Admission control for the writes of one array. Use it only on the event loop's thread."""
+    """The conditions on which an array's writes wait. Use it only on the event loop's thread."""
 
     def __init__(self) -> None:
         self.suspend_lo_sectors = 0
@@ -57,11 +57,11 @@ class WriteTracker:
         self._locked: set[tuple[int, int]] = set()
         self._in_flight: set[AdmittedWrite] = set()
         self._changed = _Signal()
-        self._settled = _Signal()  # signalled when a write finishes or a failure blocks it
+        self._settled = _Signal()  # notified when a write finishes or a member failure blocks it
 
     @property
     def in_flight(self) -> int:
-        """The number of admitted writes that have not finished, including blocked writes."""
+        """The number of unfinished writes, including those that a member failure has blocked."""
         return len(self._in_flight)
 
     async def admit(self, lo_sectors: int, hi_sectors: int) -> AdmittedWrite:
@@ -79,12 +79,11 @@ class WriteTracker:
         return write
 
     def finish(self, write: AdmittedWrite) -> None:
-        """Mark an admitted write as finished."""
         self._in_flight.discard(write)
         self._settled.notify()
 
     async def wait_until_unblocked(self, write: AdmittedWrite | None = None) -> None:
-        """Wait while a member failure is `failure_pending`, and mark `write` as blocked by the failure."""
+        """Wait until no member failure is pending. A `write` that has to wait counts as drained."""
         if write is not None and self.failure_pending:
             write.blocked = True
             self._settled.notify()
@@ -93,7 +92,6 @@ class WriteTracker:
             await self._changed.wait()
 
     def wake_waiters(self) -> None:
-        """Wake the waiting writes, so that they check their conditions again."""
         self._changed.notify()
 
     def suspend(self, lo_sectors: int, hi_sectors: int) -> None:
@@ -104,14 +102,13 @@ class WriteTracker:
         self.wake_waiters()
 
     def overlaps_in_flight(self, lo_sectors: int, hi_sectors: int) -> bool:
-        """Whether a write in flight overlaps [lo, hi)."""
         for write in self._in_flight:  # This runs for every request, so `overlaps` is inlined.
             if write.lo_sectors < hi_sectors and lo_sectors < write.hi_sectors:
                 return True
         return False
 
     async def drain(self, lo_sectors: int = 0, hi_sectors: int | None = None) -> None:
-        """Wait for the current writes in [lo, hi), by default all. Blocked writes are ignored."""
+        """Wait for the writes in flight in [lo, hi), except any that a member failure blocks."""
         waiting = {
             t for t in self._in_flight if hi_sectors is None or t.overlaps(lo_sectors, hi_sectors)
         }
@@ -136,10 +133,7 @@ class WriteTracker:
         self.wake_waiters()
 
     async def wait_until_finished(self) -> None:
-        """Wait without a deadline until all admitted writes have finished.
-
-        Call `close` first, which stops admission and fails the writes that a failure has blocked.
-        """
+        """Wait for all writes in flight. Call `close` first, or blocked writes never finish."""
         while self._in_flight:
             await self._settled.wait()
 
@@ -148,7 +142,7 @@ class WriteTracker:
             raise OSError(errno.ESHUTDOWN, "the array was closed")
 
     def _must_wait(self, lo_sectors: int, hi_sectors: int) -> bool:
-        """Whether a new write to [lo, hi) must wait, apart from overlapping a write in flight."""
+        """Whether a new write to [lo, hi) must wait. Overlap with other writes is not checked."""
         self.refuse_if_closed()
         if self.awaiting_activation or self.failure_pending or self.all_suspended:
             return True

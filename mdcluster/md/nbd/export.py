@@ -27,7 +27,7 @@ from mdcluster.md.nbd.protocol import (
 )
 from mdcluster.md.nbd.socket import StreamSocket
 
-_ZEROES: Final = aligned_buffer(1 << 20).toreadonly()  # aligned, so that writes need not copy it
+_ZEROES: Final = aligned_buffer(1 << 20).toreadonly()  # O_DIRECT writes can use it without a copy
 _PREFERRED_BYTES: Final = 4096
 _OPTIONS_MAX: Final = 256
 
@@ -36,7 +36,7 @@ class BlockBackend(Protocol):
     """The block device that the server exports.
 
     Calls may run concurrently. They raise OSError with an errno, which `error_of` maps to an NBD
-    error. Only `NbdServer.stop` cancels a call, after its drain time.
+    error. A call is cancelled only if it is still running when `NbdServer.stop` times out.
     """
 
     @property
@@ -63,7 +63,7 @@ class BlockBackend(Protocol):
     ) -> None:
         """Write the data, and return once it may be acknowledged or, with `fua`, is durable.
 
-        Call `wanted` after all waiting, just before the write starts. If it is false, do not write.
+        Call `wanted` just before the write starts. False means a lost client, so do not write.
         """
         ...
 
@@ -78,7 +78,7 @@ class BlockBackend(Protocol):
 
 @runtime_checkable
 class DiscardingBackend(Protocol):
-    """A backend whose trim changes data, so that a trim must stop when its client disconnects."""
+    """A block device whose trim changes data, so a trim must stop when its client disconnects."""
 
     async def discard(
         self, offset_bytes: int, length_bytes: int, wanted: Callable[[], bool]
@@ -89,14 +89,13 @@ class DiscardingBackend(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class NbdExport:
-    """A backend with its export name. `align_bytes`, a power of two, is the minimum block size."""
+    """A named block device to serve. `align_bytes`, a power of two, is its minimum block size."""
 
     name: str
     backend: BlockBackend
     align_bytes: int
 
     def describe(self) -> Export:
-        """Return the export's current size and transmission flags."""
         flags = (
             ExportFlag.HAS_FLAGS
             | ExportFlag.SEND_FLUSH
@@ -166,14 +165,12 @@ class NbdExport:
 
 
 class Negotiation:
-    """The server side of one connection's handshake."""
-
     def __init__(self, export: NbdExport, stream: StreamSocket) -> None:
         self._export = export
         self._stream = stream
 
     async def run(self) -> bool:
-        """Return True if the transmission phase starts, or False if the client sent ABORT."""
+        """Run the handshake. Return True if I/O requests may follow, or False after an ABORT."""
         stream = self._stream
         await stream.send(proto.encode_greeting())
         flags = proto.decode_client_flags(await stream.receive(proto.CLIENT_FLAGS_BYTES))

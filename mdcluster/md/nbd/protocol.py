@@ -22,7 +22,7 @@ CLIENT_FLAGS_BYTES: Final = 4
 EXPORT_INFO_BYTES: Final = 10
 EXPORT_PADDING_BYTES: Final = 124  # zeros after the reply to EXPORT_NAME, omitted with NO_ZEROES
 
-PAYLOAD_MAX_BYTES: Final = 32 << 20  # the limit that clients may assume if none is negotiated
+PAYLOAD_MAX_BYTES: Final = 32 << 20  # NBD's default limit on the size of a read or write
 NAME_MAX_BYTES: Final = 4096
 OPTION_MAX_BYTES: Final = 8192  # room for an export name and about 2000 information requests
 
@@ -43,8 +43,6 @@ _BLOCK_SIZES: Final = struct.Struct(">HIII")
 
 
 class HandshakeFlag(IntFlag):
-    """Flags in the server's greeting and in the client's answer."""
-
     FIXED_NEWSTYLE = 1
     NO_ZEROES = 2
 
@@ -80,8 +78,6 @@ class Info(IntEnum):
 
 
 class ExportFlag(IntFlag):
-    """The transmission flags, which announce the capabilities of an export."""
-
     HAS_FLAGS = 1 << 0
     READ_ONLY = 1 << 1
     SEND_FLUSH = 1 << 2
@@ -108,7 +104,7 @@ class CommandFlag(IntFlag):
 
 
 class NbdError(MdclusterError):
-    """The base class of the errors that the NBD server and the test client raise."""
+    """An error of the NBD server or the test client."""
 
 
 class NbdProtocolError(NbdError):
@@ -137,7 +133,6 @@ class Request:
 
     @property
     def payload_bytes(self) -> int:
-        """The payload's length. Raise NbdProtocolError if it exceeds `PAYLOAD_MAX_BYTES`."""
         if self.command != Command.WRITE:
             return 0
         if self.length_bytes > PAYLOAD_MAX_BYTES:
@@ -177,8 +172,6 @@ class OptionReplyHeader:
 
 @dataclass(frozen=True, slots=True)
 class Export:
-    """The size and transmission flags of an export, as sent in the handshake."""
-
     size_bytes: int
     flags: ExportFlag
 
@@ -189,8 +182,6 @@ class Export:
 
 @dataclass(frozen=True, slots=True)
 class BlockSizes:
-    """The minimum, preferred and maximum request size of an export."""
-
     min_bytes: int
     preferred_bytes: int
     max_bytes: int = PAYLOAD_MAX_BYTES
@@ -204,7 +195,7 @@ class BlockSizes:
 
 @dataclass(frozen=True, slots=True)
 class InfoRequest:
-    """The payload of an INFO or GO option."""
+    """The payload of NBD_OPT_INFO or NBD_OPT_GO."""
 
     name: str
     infos: tuple[int, ...] = ()
@@ -235,13 +226,11 @@ def decode_reply(data: bytes | memoryview) -> Reply:
 
 
 def encode_greeting() -> bytes:
-    """Encode the server's first message, which offers fixed newstyle and NO_ZEROES."""
     flags = HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES
     return _GREETING.pack(_GREETING_MAGIC, _OPTION_MAGIC, flags)
 
 
 def decode_greeting(data: bytes | memoryview) -> HandshakeFlag:
-    """Return the server's handshake flags. Raise NbdProtocolError unless it is fixed newstyle."""
     _check_length(data, GREETING_BYTES, "greeting")
     magic, style, flags = _GREETING.unpack(data)
     _check_magic(magic, _GREETING_MAGIC, "greeting")
@@ -256,7 +245,6 @@ def encode_client_flags(flags: HandshakeFlag) -> bytes:
 
 
 def decode_client_flags(data: bytes | memoryview) -> HandshakeFlag:
-    """Return the client's flags. Raise NbdProtocolError for a flag that was not offered."""
     _check_length(data, CLIENT_FLAGS_BYTES, "client flags")
     (flags,) = _CLIENT_FLAGS.unpack(data)
     known = HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES
@@ -298,7 +286,6 @@ def decode_export(data: bytes | memoryview) -> Export:
 
 
 def decode_name(data: bytes) -> str:
-    """Decode an export name. Raise NbdProtocolError if it is too long or is not UTF-8."""
     if len(data) > NAME_MAX_BYTES:
         raise NbdProtocolError(f"an export name of {len(data)} bytes")
     try:
@@ -324,7 +311,7 @@ def encode_info(info: Info, body: bytes) -> bytes:
 
 
 def encode_server_name(name: str) -> bytes:
-    """Encode one entry of the reply to LIST."""
+    """Encode one export's name for the reply to NBD_OPT_LIST."""
     raw = name.encode()
     return len(raw).to_bytes(4, "big") + raw
 
@@ -346,10 +333,7 @@ _ERRORS: Final = {
 
 
 def error_of(error: OSError) -> int:
-    """Map an OSError to one of the protocol's eight errors, which use Linux's errno values.
-
-    The default is EIO. EDQUOT and EFBIG become ENOSPC, as the protocol requires.
-    """
+    """Map an OSError to an NBD error. The protocol requires ENOSPC for EDQUOT and EFBIG."""
     return _ERRORS.get(error.errno or errno.EIO, errno.EIO)
 
 

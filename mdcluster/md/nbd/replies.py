@@ -11,7 +11,7 @@ _PARTS_MAX: Final = 1024  # IOV_MAX
 
 
 class ReplyQueue:
-    """Unsent replies. `on_done` receives each reply's `cost` once the reply is sent or dropped."""
+    """Unsent replies. When one is sent or dropped, `on_done` gets the `cost` given to `put`."""
 
     def __init__(
         self,

@@ -7,9 +7,9 @@ Clients can rely on these rules:
 - The server announces CAN_MULTI_CONN. It caches nothing and all connections share one backend, so
   an acknowledged write is visible to reads, and covered by flushes, on every connection. The
   backend's `flush` must guarantee this too.
-- An admitted write finishes even if its client disconnects, because cancelling it could leave the
-  members different. Only `stop` cancels writes, after its drain time. A write that is not yet
-  admitted is dropped with its client, because it could overwrite newer data.
+- A write that has started finishes even if its client disconnects, because cancelling it could
+  leave the members different. Only `stop` cancels writes, after a timeout. A write that has not
+  started is dropped when its client disconnects, because it could overwrite newer data.
 - A request to a stopping array (ESHUTDOWN) gets no reply, and its connection is closed. QEMU
   repeats unanswered requests after it reconnects, but would pass an error on to its guest.
 """
@@ -43,7 +43,7 @@ _NO_PAYLOAD: Final = memoryview(b"")
 
 
 class NbdServerError(NbdError):
-    """The server cannot start. The message names the socket and the remedy."""
+    """The NBD server cannot start. The message names the socket and how to fix the problem."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,8 +93,6 @@ class _Budget:
 
 
 class _Connection:
-    """One client connection, from the handshake until it is closed."""
-
     def __init__(
         self, export: NbdExport, limits: NbdLimits, sock: socket.socket, counts: RequestCounts
     ) -> None:
@@ -111,7 +109,7 @@ class _Connection:
         self.saw_shutdown_error = False
 
     async def run(self) -> None:
-        """Serve until the client disconnects or `stop_reading` is called, then finish pending requests."""
+        """Serve until a disconnect or `stop_reading`, then finish the requests in flight."""
         try:
             if not self._ending:
                 self._reader = asyncio.create_task(self._read())
@@ -132,7 +130,6 @@ class _Connection:
             self._reader.cancel()
 
     def cancel(self) -> None:
-        """Cancel the requests in flight, and break the connection."""
         self._stream.shutdown()
         self._replies.drop()
         for task in self._requests.values():
@@ -176,10 +173,10 @@ class _Connection:
                 payload = await self._receive_payload(cost_bytes)
             answer = self._answer(number, request, payload, cost_bytes)
             self._requests[number] = loop.create_task(answer)
-            del payload  # The buffer must be freed when the request returns its budget.
+            del payload  # Do not keep the buffer alive after its request has finished.
 
     async def _receive_payload(self, length_bytes: int) -> memoryview:
-        """Receive a payload into an aligned buffer, so that the array need not copy it again."""
+        """Receive a write's data into an aligned buffer, which O_DIRECT can use without a copy."""
         payload = pooled_buffer(length_bytes)
         if ahead := self._stream.take_buffered(length_bytes):
             payload[:] = ahead
@@ -208,7 +205,7 @@ class _Connection:
             error = errno.EIO
             self._counts.note_failure(str(failure))
             _LOG.warning("NBD %s: %s failed: %s", self._export.name, request, failure)
-        except Exception:  # noqa: BLE001 - a bug ends only its connection
+        except Exception:  # noqa: BLE001 - a bug in one request must not stop the server
             _LOG.exception("NBD %s: internal error in a request of %s; dropping its connection",
                            self._export.name, self._peer)  # fmt: skip
             self._stream.shutdown()
@@ -261,7 +258,7 @@ class NbdServer:
         return len(self._connections)
 
     async def start(self) -> None:
-        """Bind and serve. Replace a stale socket, but raise NbdServerError if it is in use."""
+        """Start serving. Replace a stale socket file, but raise NbdServerError for a live one."""
         if self._listener is not None:
             raise NbdServerError(f"the NBD server on {self.path} is already started")
         _remove_stale_socket(self.path)
@@ -337,7 +334,7 @@ class NbdServer:
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         if self._connections.pop(task).saw_shutdown_error and self._accepting is not None:
-            self._accepting.cancel()  # Otherwise the client would keep reconnecting until `stop`.
+            self._accepting.cancel()  # The array is stopping, so clients must not reconnect.
         if not task.cancelled() and (failure := task.exception()) is not None:
             _LOG.error(
                 "NBD %s: internal error in a connection", self._export.name, exc_info=failure
@@ -352,7 +349,6 @@ def _in_flight_bytes(request: Request) -> int:
 
 
 def _remove_stale_socket(path: Path) -> None:
-    """Remove a dead server's socket. Raise NbdServerError if it is in use or is not a socket."""
     try:
         if not stat.S_ISSOCK(path.lstat().st_mode):
             raise NbdServerError(f"{path} exists and is not a socket; remove it or choose another")
@@ -372,7 +368,6 @@ def _remove_stale_socket(path: Path) -> None:
 
 
 def _peer_of(sock: socket.socket) -> str:
-    """Describe the peer process for log messages."""
     try:
         raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
     except OSError:

@@ -12,9 +12,9 @@ from typing import Final
 
 from mdcluster.md.buffers import aligned_buffer
 
-_AHEAD_BYTES: Final = 64 << 10  # the read-ahead size, which bounds the extra copying per payload
+_AHEAD_BYTES: Final = 64 << 10  # the read-ahead size; at most this much of a payload is copied
 _BURST_BYTES: Final = 1 << 20
-_SEND_BUFFER_BYTES: Final = 2 << 20  # fits a large reply, unless net.core.wmem_max is lower
+_SEND_BUFFER_BYTES: Final = 2 << 20  # SO_SNDBUF for large read replies; capped by net.core.wmem_max
 
 
 async def accept(listener: socket.socket) -> socket.socket:
@@ -50,7 +50,7 @@ class StreamSocket:
         self._hangup.register(sock, 0)  # poll() always reports POLLHUP and POLLERR.
 
     def take_buffered(self, length_bytes: int) -> memoryview | None:
-        """Return the next bytes if they are buffered, or None. A receive invalidates the view."""
+        """Consume already buffered bytes, or return None. The next receive overwrites the view."""
         lo = self._ahead_lo
         if lo + length_bytes > self._ahead_hi:
             return None
@@ -64,7 +64,7 @@ class StreamSocket:
         return bytes(data)
 
     async def receive_into(self, target: memoryview) -> None:
-        """Fill `target`. Raise IncompleteReadError at end of stream, or OSError on failure."""
+        """Fill `target`, or raise IncompleteReadError at the end of the stream."""
         filled = 0
         while filled < len(target):
             if self._ahead_lo == self._ahead_hi:
@@ -83,7 +83,7 @@ class StreamSocket:
 
     async def _fill(self, free: memoryview, have: memoryview, wanted_bytes: int) -> int:
         while True:
-            # Yield after each burst, or a client that always has data would starve other tasks.
+            # Yield every `_BURST_BYTES`, or a client that always has data would starve other tasks.
             if self._drained or self._burst_bytes >= _BURST_BYTES:
                 self._burst_bytes = 0
                 await self._until_readable()
@@ -99,7 +99,7 @@ class StreamSocket:
         return count
 
     def _until_readable(self) -> "asyncio.Future[None]":
-        """Wait for input. Unlike `loop.sock_recv_into`, keep the socket registered afterwards."""
+        """Wait for input. Unlike `loop.sock_recv_into`, leave the socket in the loop's selector."""
         if not self._watching:
             self._watching = True
             self._loop.add_reader(self._sock.fileno(), self._on_readable)
@@ -110,7 +110,7 @@ class StreamSocket:
         if self._readable is None or self._readable.done():
             self._unwatch()  # No reader is waiting, so stop polling until one does.
         elif self._woke:
-            self._woke = False  # This event predates the last read. It recurs if data remains.
+            self._woke = False  # Skip a stale event. The loop reports it again if data is left.
         else:
             self._woke = True
             self._readable.set_result(None)

@@ -57,21 +57,19 @@ class DeviceScan:
     superblock: Superblock | None = None
     header: AreaHeader | None = None
     nonce: Nonce | None = None
-    changed_since_nonce: bool = (
-        False  # whether the bytes before the nonce changed after it was written
-    )
+    changed_since_nonce: bool = False  # whether the disk's start changed after it got its nonce
     md_problem: str = ""  # describes md metadata that is damaged or has an unsupported version
     foreign_data: str = ""  # describes other data on the device, such as a file system
     problem: str = ""  # why the device cannot be used at all
     stable_path: str = ""  # a path that is valid on all hosts; set only for devices a user named
     block_bytes: int = 512  # the smallest possible write
     other_cluster: str = ""  # the cluster that owns the device, if that is not this cluster
-    witness_id: str = ""  # the witness ID, if the device is a quorum disk
-    late_release: bool = False  # whether a former writer's late --release cleared the guard bit
-    tail_signature_bytes: int | None = None  # the offset of a foreign signature in the last MiB
-    lost_header: bool = False  # whether the header was overwritten while the superblock survived
-    last_commit: Entry | None = None  # the newest ring record; only `with_history` reads it
-    outdated: bool = False  # whether this in-sync member lacks a commit that was written to it
+    witness_id: str = ""  # set if the device is a shared disk that serves as a witness
+    late_release: bool = False  # whether a deposed writer's delayed --release cleared the guard bit
+    tail_signature_bytes: int | None = None  # where the last MiB has other software's signature
+    lost_header: bool = False  # whether the cluster area's header is gone, but not the superblock
+    last_commit: Entry | None = None  # from the commit rings; set by `MemberDisks.with_history`
+    outdated: bool = False  # whether the disk is an old copy of an in-sync member
     device: DeviceId | None = field(init=False, default=None)  # the device UUID in the superblock
 
     def __post_init__(self) -> None:
@@ -80,14 +78,14 @@ class DeviceScan:
 
     @property
     def torn_device(self) -> DeviceId | None:
-        """The device UUID from the header if the superblock is damaged. It is not yet verified."""
+        """The unverified device UUID from the cluster area, if the superblock is damaged."""
         if self.header is None or self.md_problem != _DAMAGED:
             return None
         return DeviceId(str(self.header.device_uuid))
 
     @property
     def overwritten_member(self) -> tuple[ArrayId, DeviceId] | None:
-        """The (array, device) IDs of a member whose superblock or header was overwritten."""
+        """The (array, device) IDs of a member whose superblock or cluster area was overwritten."""
         if self.superblock is not None and self.lost_header:
             return _ids(self.superblock.set_uuid, self.superblock.device_uuid)
         if self.superblock is not None or self.header is None or self.other_cluster:
@@ -102,7 +100,7 @@ class DeviceScan:
 
     @property
     def claimed_device(self) -> DeviceId | None:
-        """The device UUID in an intact nonce, which identifies a new member after a power cut."""
+        """The device UUID in a valid nonce, which identifies a member without a superblock yet."""
         if self.nonce is None or self.changed_since_nonce:
             return None
         return DeviceId(str(self.nonce.device)) if self.md_problem in ("", _DAMAGED) else None
@@ -114,7 +112,7 @@ class DeviceScan:
 
     @property
     def plain_md_problem(self) -> str:
-        """Why the device's plain md superblock excludes it from the cluster, or ''."""
+        """Why the cluster must not use this disk, if its superblock lacks the guard bit, or ''."""
         if self.superblock is None or self.superblock.has_guard_bit or self.late_release:
             return ""
         return plain_md_problem(
@@ -123,7 +121,7 @@ class DeviceScan:
 
     @property
     def written_by_mdadm(self) -> bool:
-        """Whether mdadm used the disk after an adoption claimed it, so it may hold unique data."""
+        """Whether mdadm wrote to the disk during an unfinished adoption, so it may be newer."""
         return bool(self.plain_md_problem) and self._nonce_matches_superblock
 
     @property
@@ -134,12 +132,11 @@ class DeviceScan:
 
     @property
     def array(self) -> ArrayId | None:
-        """The array UUID in the superblock."""
         return None if self.superblock is None else ArrayId(str(self.superblock.set_uuid))
 
     @property
     def member_ids(self) -> tuple[ArrayId, DeviceId] | None:
-        """The (array, device) IDs in any cluster metadata on the disk, or None if it is plain."""
+        """The (array, device) IDs in the disk's mdcluster metadata, or None if it has none."""
         found: AreaHeader | Nonce | None = self.header or self.nonce
         if self.superblock is not None:
             ids = self.superblock.set_uuid, self.superblock.device_uuid
@@ -159,7 +156,7 @@ def _ids(array: UUID, device: UUID) -> tuple[ArrayId, DeviceId]:
 
 
 def identity_of(path: str) -> DiskIdentity:
-    """Return the path's identity. Raise MembersError unless it is a block device or a file."""
+    """Return the disk's identity. Raise MembersError unless it is a block device or a file."""
     try:
         status = os.stat(path)
     except (OSError, ValueError) as error:
@@ -173,10 +170,7 @@ def identity_of(path: str) -> DiskIdentity:
 
 
 def scan_device(path: str, *, probe: bool = True) -> DeviceScan:
-    """Scan a device. Errors are returned in `DeviceScan.problem` rather than raised.
-
-    `probe` also searches for other software's data, which takes dozens of reads.
-    """
+    """Scan a device, with errors in `problem`. `probe` also seeks foreign data, which is slow."""
     try:
         identity = identity_of(path)
         scanned_device = read_member(path, with_rings=False)
@@ -247,7 +241,6 @@ class ExclusiveLock:
         self.released = False
 
     def release(self) -> None:
-        """Release the lock. Repeated calls do nothing."""
         self.released = True
         fd, self._fd = self._fd, -1
         if fd >= 0:
@@ -259,9 +252,9 @@ class ExclusiveLock:
 
 
 def lock_exclusive(path: str) -> ExclusiveLock:
-    """Lock a block device exclusively on this host. For a regular file, return a dummy lock.
+    """Lock a block device with O_EXCL on this host. For a regular file, return a dummy lock.
 
-    Without the lock, each close after a write triggers udev, and mdadm assembles plain members.
+    Without the lock, each close after a write triggers udev, which assembles plain md members.
     Raise MembersError if the device is mounted, in an array, or locked by a daemon.
     """
     try:
@@ -282,7 +275,7 @@ def candidate_paths(
 ) -> tuple[str, ...]:
     """Return up to `MAX_DEVICES` paths to scan: the `hints`, then the matches of `patterns`.
 
-    Each device appears once. Multipath paths and devices under device mapper are left out.
+    Each device appears once. Devices that multipath or other device-mapper targets use are omitted.
     """
     found: dict[DiskIdentity, str] = {}
     names, wwids = [*hints], multipath_wwids()

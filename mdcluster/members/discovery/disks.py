@@ -15,15 +15,15 @@ _SKIPPED_PREFIXES: Final = ("md", "ram", "zram", "sr", "fd")
 """Device name prefixes that scans skip. An md array cannot stop while a scan has it open."""
 _CLUSTER_METADATA_VERSION: Final = "external:mdcluster"
 _MULTIPATH_PATH_PROPERTY: Final = "E:DM_MULTIPATH_DEVICE_PATH=1"
-"""udev's mark on a multipath path (60-multipath.rules), set a second before multipathd takes it."""
+"""Marks a device that multipathd is about to take as one of its paths (udev 60-multipath.rules)."""
 _WWN_PREFIXES: Final = ("wwn-", "nvme-eui.", "nvme-uuid.", "dm-uuid-mpath-", "scsi-3")
-"""Prefixes of the by-id links that are world wide names. Other links depend on the host or slot."""
+"""Prefixes of the /dev/disk/by-id links that are world wide names, and so equal on all hosts."""
 
 
 def list_partitions(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iterator[str]:
     """Yield every disk and partition in /proc/partitions, like `DEVICE partitions` in mdadm.conf.
 
-    Volumes on cluster arrays are skipped, because reading them could wait for this daemon.
+    Devices stacked on cluster arrays are skipped, because reading them could wait for this daemon.
     """
     try:
         lines = (proc / "partitions").read_text().splitlines()
@@ -58,7 +58,7 @@ def _on_our_arrays(proc: Path, sys: Path) -> set[str]:
 
 
 def _loop_backing_devices(proc: Path, sys: Path) -> dict[Path, str]:
-    """Map each loop device to the block device under its file, without a stat, which could hang."""
+    """Map each loop device to the block device that holds its file. Avoid stat, which may hang."""
     sources = {}
     for line in attribute(proc, "self/mounts").splitlines():
         source, place = (word.replace("\\040", " ") for word in line.split(" ")[:2])
@@ -106,7 +106,7 @@ def is_multipath_path(wwids: frozenset[str], number: int, sys: Path = SYS) -> bo
         return False
     device = (sys / f"dev/block/{os.major(number)}:{os.minor(number)}").resolve()
     disk = device.parent if attribute(device, "partition") else device
-    # multipath spells the SCSI designator type as a digit, but leaves NVMe names unchanged.
+    # multipath writes a SCSI WWID's type as a digit (naa. is 3, eui. is 2), but not an NVMe one's.
     scsi = attribute(disk, "device/wwid").replace("naa.", "3", 1).replace("eui.", "2", 1)
     return (scsi or attribute(disk, "wwid")) in wwids
 

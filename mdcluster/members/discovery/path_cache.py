@@ -1,4 +1,4 @@
-"""The member path cache, which is kept across restarts. Calls block.
+"""A file that remembers each member's device path across restarts. All calls block.
 
 Cached paths are scanned first but always verified, so a lost or wrong file costs only a search.
 """
@@ -16,12 +16,10 @@ from mdcluster.files import read_bounded
 log = logging.getLogger(__name__)
 
 PATH_CACHE_FILE: Final = "members.json"
-"""The name of the cache file in the state directory."""
 BYTES_MAX: Final = 1 << 20
 
 
 def load_path_cache(path: Path) -> dict[DeviceId, str]:
-    """Return the cached paths, or an empty dict if the file is missing or unreadable."""
     try:
         data = json.loads(read_bounded(path, BYTES_MAX))
         if not isinstance(data, dict) or not all(isinstance(x, str) for x in data.values()):
@@ -35,7 +33,6 @@ def load_path_cache(path: Path) -> dict[DeviceId, str]:
 
 
 def save_path_cache(path: Path, places: Mapping[DeviceId, str]) -> None:
-    """Replace the cache file atomically, or raise OSError."""
     new = path.with_suffix(".new")
     with new.open("w", encoding="utf-8") as file:
         file.write(json.dumps(places, indent=1, sort_keys=True) + "\n")

@@ -1,8 +1,8 @@
 """The mapping from device UUIDs to paths on this host.
 
 Device names differ between hosts and across reboots, so a path is only a hint, and the device UUID
-decides. The registry scans the configured globs and directories and the hints, read-only and in
-parallel. A hung device delays only one scan, by one deadline.
+decides. The registry scans the hinted paths and the configured globs and directories, read-only and
+in parallel. A hung device delays only one scan, and only until its timeout.
 """
 
 import asyncio
@@ -48,9 +48,9 @@ log = logging.getLogger(__name__)
 class DeviceRegistry:
     """The paths of this host's devices, by device UUID. Use it from a single event loop.
 
-    `patterns` is the `[driver] members` setting, and `places` is the path cache file. `in_use`
-    returns the members that md has open. A clone is never mistaken for such a member, even if
-    the original is unreadable or gone.
+    `patterns` is the `[driver] members` setting, and `path_cache` is a file of last known paths.
+    `in_use` returns the members that md has open. A cloned disk is never mistaken for such a
+    member, even if the original is unreadable or gone.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class DeviceRegistry:
         self._identities: dict[DeviceId, DiskIdentity] = {}
         self._owned: tuple[OwnedMember, ...] = ()
         self.reappeared: frozenset[DeviceId] = frozenset()
-        """Members that md has open, but that the latest scan found only as different devices."""
+        """Members that md has open, but that the last scan found only as other block devices."""
         self.absent: set[DeviceId] = set()
         """Devices that once had a path, but that the latest scan did not find."""
         self._hints = {} if path_cache is None else load_path_cache(path_cache)
@@ -82,16 +82,13 @@ class DeviceRegistry:
         """A hook that adds information from the cluster's state to each scan result."""
         self._scans_begun = 0
         self._last_scan: tuple[int, tuple[DeviceScan, ...]] = (0, ())
-        self._skipped: dict[
-            DeviceId, DiskIdentity
-        ] = {}  # open members that the last scan did not read
+        self._skipped: dict[DeviceId, DiskIdentity] = {}  # members in use that the last scan left
         self._scan_lock = asyncio.Lock()
-        self._wanted: set[DeviceId] = set()  # devices that callers need the next scan to cover
+        self._wanted: set[DeviceId] = set()  # devices that waiting callers want the next scan for
         self._saving = asyncio.Lock()
         self._scan_slots = asyncio.Semaphore(PARALLEL_SCANS)
 
     def path_of(self, device: DeviceId) -> str | None:
-        """Return the path at which the device was last seen, or None."""
         return self._paths.get(device)
 
     @property
@@ -111,7 +108,6 @@ class DeviceRegistry:
 
     @property
     def device_numbers(self) -> dict[DeviceId, tuple[int, int]]:
-        """The (major, minor) numbers of the known block devices."""
         return {
             device: (os.major(number), os.minor(number))
             for device, (folder, number) in self._identities.items()
@@ -139,7 +135,7 @@ class DeviceRegistry:
         self._hints[device] = path
 
     def _make_room(self) -> None:
-        """Forget devices that are not in use, up to half of the table. A scan finds them again."""
+        """Forget up to half of the paths, sparing members in use. A scan finds them again."""
         in_use = self._in_use()
         idle = (device for device in self._paths if device not in in_use)
         for device in tuple(islice(idle, REMEMBERED_MAX // 2)):
@@ -151,9 +147,8 @@ class DeviceRegistry:
         self._identities.pop(device, None)
 
     async def save_paths(self) -> None:
-        """Save the members' paths to the cache file if they have changed."""
         if not self._paths.items() <= self._cached_paths.items():
-            async with self._saving:  # A node that joins many arrays then writes the file once.
+            async with self._saving:  # Concurrent callers then find that nothing is left to write.
                 await self._write_path_cache()
 
     async def _write_path_cache(self) -> None:
@@ -190,7 +185,6 @@ class DeviceRegistry:
     async def scan_devices(
         self, paths: Iterable[str], *, probe: bool = True
     ) -> tuple[DeviceScan, ...]:
-        """Scan several devices concurrently, and return the results in the same order."""
         return tuple(await asyncio.gather(*(self.scan_device(path, probe=probe) for path in paths)))
 
     async def scan(
@@ -198,9 +192,9 @@ class DeviceRegistry:
     ) -> tuple[DeviceScan, ...]:
         """Scan all candidate devices and record their paths. Only one scan runs at a time.
 
-        Callers share a scan that started after they called, since a node joins all arrays at once.
-        `only` names the wanted devices. Other members that md has open are then skipped, because
-        they can be neither these devices nor clones of them.
+        Concurrent callers share any scan that starts after their call, since a node starts all its
+        arrays at once. `only` names the wanted devices. Other members that md has open are then
+        skipped, because they can be neither the wanted devices nor clones of them.
         """
         hints, asked = tuple(hints), self._scans_begun
         self._wanted.update(only or ())
@@ -223,7 +217,7 @@ class DeviceRegistry:
                     lambda: candidate_paths(self._patterns, named, skip),
                 )
             except IoTimeoutError:
-                paths = tuple(dict.fromkeys(named))  # A directory hangs, so scan the known paths.
+                paths = tuple(dict.fromkeys(named))  # Listing devices hung, so use the known paths.
             looks = await self.scan_devices(paths, probe=False)
             self._scanned_at_ms = _now_ms()
             self._record_scan(looks)
@@ -233,7 +227,7 @@ class DeviceRegistry:
     def _other_open_members(
         self, devices: Collection[DeviceId], paths: Collection[str]
     ) -> dict[DeviceId, DiskIdentity]:
-        """Return the open members with a known path, except the given `devices` and `paths`."""
+        """Return the members that md has open at a known path, except `devices` and `paths`."""
         return {
             device: identity
             for device, identity in self._in_use().items()
@@ -258,7 +252,7 @@ class DeviceRegistry:
             if all(one.identity != in_use[device] for one in seen[device])
         )
         for device, same in seen.items():
-            # Among clones, trust only the disk that is open or was already known, or else none.
+            # If several disks have this UUID, trust only the one that md has open or that we knew.
             if device in in_use:
                 right = [one for one in same if one.identity == in_use[device]]
             else:
@@ -288,7 +282,6 @@ class DeviceRegistry:
         return path
 
     async def refresh(self) -> None:
-        """Scan, unless the last scan ended less than `RESCAN_MIN_MS` ago."""
         last = self._scanned_at_ms
         if last is None or _now_ms() - last >= RESCAN_MIN_MS:
             await self.scan()

@@ -20,7 +20,7 @@ _FOUND_MAX: Final = 256  # ZFS alone has up to 128 signatures in each of its lab
 _TAIL_BYTES: Final = 1 << 20
 
 _QUORUM_MAGIC: Final = b"MDCLQDSK"
-_QUORUM_ID: Final = slice(48, 64)  # the witness UUID's bytes; see docs/internals/FORMAT.md
+_QUORUM_ID: Final = slice(48, 64)  # where a witness disk has its UUID (docs/internals/FORMAT.md)
 
 _NAMES: Final = {
     "LVM2_member": "an LVM physical volume",
@@ -88,7 +88,7 @@ def describe_contents(device: DeviceReader) -> str:
 
 
 def witness_id(device: DeviceReader) -> str:
-    """Return the witness ID of a quorum disk, or '' for any other device."""
+    """Return the ID of a disk that serves as a witness, or '' for any other device."""
     head = device.read(0, _QUORUM_ID.stop) if device.size_bytes >= _QUORUM_ID.stop else b""
     return str(UUID(bytes=head[_QUORUM_ID])) if head.startswith(_QUORUM_MAGIC) else ""
 
@@ -104,7 +104,7 @@ def find_signatures(path: str) -> list[Signature]:
     with ExitStack() as stack:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         stack.callback(os.close, fd)
-        # libblkid reads through the page cache, which misses other hosts' writes, so drop it.
+        # Drop the page cache, because libblkid reads through it and would miss other hosts' writes.
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
         handle = ctypes.c_void_p(blkid.blkid_new_probe())
         stack.callback(blkid.blkid_free_probe, handle)
@@ -134,7 +134,7 @@ def find_signatures(path: str) -> list[Signature]:
             place = int(value(f"{magic}_OFFSET")[0] or 0), value(magic)[1]
             words = f"a partition table ({table})" if table else words
             found.append(Signature(kind, words, *place, is_table=bool(table)))
-            # Hide this signature and repeat the same prober, to find any backup copy.
+            # Hide this signature from libblkid and probe for its format again, to find backups.
             if place[1] and not blkid.blkid_probe_hide_range(handle, *map(ctypes.c_uint64, place)):
                 blkid.blkid_probe_step_back(handle)
         return found
