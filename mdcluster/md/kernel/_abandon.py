@@ -29,7 +29,7 @@ def _gate(device: Path) -> GateDevice:
 
 
 def blocks_io(array: ArrayDir) -> bool:
-    """Return whether a request to the array might have to wait for the daemon."""
+    """Return whether I/O to the array might block until a daemon intervenes."""
     if array.state in ("clear", "inactive"):
         return False
     lo, hi = array.suspended_sectors
@@ -43,7 +43,7 @@ def blocks_io(array: ArrayDir) -> bool:
 
 
 class ForcedIoFailure:
-    """A forced failure of all I/O. The steps run in threads, since they may wait for each other."""
+    """Makes all I/O of `arrays` fail. Each sysfs write has a thread, as one may await another."""
 
     def __init__(self, arrays: tuple[ArrayDir, ...]) -> None:
         self._arrays = arrays
@@ -59,7 +59,7 @@ class ForcedIoFailure:
                     step(gate)
 
     def advance(self) -> bool:
-        """Start the steps that are due. Return True once no local write can reach a member."""
+        """Start the sysfs writes still needed. Return True once no write can reach a member."""
         done = True
         for array in self._arrays:
             with suppress(DriverError):  # The array has just been stopped.

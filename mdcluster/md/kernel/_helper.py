@@ -26,11 +26,11 @@ Ts = TypeVarTuple("Ts")
 
 IDLE_CHANNELS_MAX: Final = 8
 EXIT_S: Final = 1.0
-"""How long a stopping daemon waits for its helper to close the arrays."""
+"""How long a stopping daemon waits for the helper process to exit and close the arrays."""
 
 
 class HelperLostError(RuntimeError):
-    """The helper has died. The outcome of its calls is unknown, so the daemon must restart."""
+    """The helper process died. Its calls have unknown outcomes, so the daemon must restart."""
 
     def __init__(self) -> None:
         super().__init__("the helper process for md has ended")
@@ -51,7 +51,7 @@ class _Helper:
         threading.Thread(target=self._watch, name="md helper", daemon=True).start()
 
     def _watch(self) -> None:
-        """Raise in this thread if the helper dies. The uncaught exception ends the daemon."""
+        """Raise if the helper process dies. The uncaught exception ends the daemon."""
         with self._control:
             self._control.recv(1)
         if not self._stopping:
@@ -103,11 +103,8 @@ _helpers: list[_Helper] = []
 
 @contextmanager
 def helper_process() -> Iterator[None]:
-    """Run the helper process while this context is open.
-
-    Call this from the main thread, because the helper dies with the thread that started it. Later
-    calls fail instead of sleeping in this process, so the process should exit afterwards.
-    """
+    """Run the helper process inside this context. Use the main thread, as the helper dies with the
+    thread that started it. After the context, `call` always fails, so the daemon should exit."""
     _helpers[:] = [helper := _Helper()]
     try:
         yield
@@ -116,12 +113,11 @@ def helper_process() -> Iterator[None]:
 
 
 def call(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
-    """Run a function of `_syscalls.py`, in the helper if there is one. Its OSError propagates."""
+    """Run a function of `_syscalls.py`, in the helper process if one runs. It may raise OSError."""
     if not _helpers:
         return function(*arguments)
     return cast("T", _helpers[0].call(function.__name__, *arguments))
 
 
 def own_pids() -> set[int]:
-    """Return the IDs of the daemon and its helper, which keep arrays open."""
     return {os.getpid(), *(helper.process.pid for helper in _helpers)}

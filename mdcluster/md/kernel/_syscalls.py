@@ -32,7 +32,7 @@ class _File:
         os.close(self.fd)
 
 
-# Handles are never reused, so a call that races with a close cannot reach another array.
+# Open devices by handle. Unlike descriptors, handles are never reused for another array.
 _files: dict[int, _File] = {}
 _handles = itertools.count(1)
 
@@ -95,7 +95,6 @@ def _serve(channel: socket.socket) -> None:
 
 
 def _main(control: socket.socket, daemon_pid: int) -> None:
-    """Receive sockets from the daemon over `control`, and serve each in its own thread."""
     libc = ctypes.CDLL(None)
     # Die with the daemon, so that none of its requests runs after the next daemon has started.
     libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)

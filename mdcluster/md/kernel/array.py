@@ -62,24 +62,23 @@ NAME_MAX: Final = 31
 UNTHROTTLED_SPEED_KIB: Final = 10_000_000
 """A sync speed that disables md's throttle, which would sleep while ranges are suspended."""
 CLOSE_WAIT_S: Final = 3.0
-"""How long a stop waits for a program, such as udev, that has the array open only to probe it."""
+"""How long stopping an array waits for a program, such as udev, that has opened it briefly."""
 CLOSE_RETRY_S: Final = 0.2
 """The pause between attempts to stop an open array. The kernel logs each attempt."""
 STOP_STALL_S: Final = 1.0
-"""A stop that takes this long has found the array unused, and is waiting for a member."""
+"""If stopping an array takes this long, md has found it unused and is waiting for a disk."""
 
 
 class KernelArray:
-    """One kernel array, composed of parts. Each part uses only the parts that are created earlier.
+    """One kernel array, composed of the objects in `parts/`. Each uses only those created earlier.
 
-    `kernel_name` names an array that is already running. `notes_dir` stores the notes for the next
-    daemon. `root` is sysfs, and `dev` has the device nodes. `gates=None` disables error gates.
+    `kernel_name` names an array that is already running. `notes_dir` is the directory of the
+    takeover files, `root` is /sys and `dev` is /dev. `gates=None` disables error gates.
     """
 
-    _adds_bitmap_after_start = False
-    """Whether the bitmap must be added after the array has started (since Linux 6.18)."""
+    _adds_bitmap_after_start = False  # Linux 6.18 and newer accept a bitmap only after the start.
+    # Members that are not in sync, with their paths. They are attached after the bitmap is added.
     _deferred_members: tuple[tuple[Member, str], ...] = ()
-    """The members, with their paths, that are attached only after the bitmap has been added."""
 
     def __init__(
         self,
@@ -156,8 +155,8 @@ class KernelArray:
             )
 
     def _create(self) -> None:
-        """Create the md device under its first free name. Raise DriverError if a cluster array has
-        any of the names, because that could be this array."""
+        """Create the md device under the first free name of `kernel_names`. Raise DriverError if a
+        running cluster array has one of these names, because it could be this same array."""
         places = [ArrayDir(name, self.md.root) for name in kernel_names(self.md.name)]
         taken = [place for place in places if not _is_free(place)]
         free = [place for place in places if place not in taken]
@@ -209,7 +208,7 @@ class KernelArray:
                 )
 
     def run(self) -> None:
-        """Start the array. Suspended ranges and read pinning take effect before the first write."""
+        """Start the array. Its suspended range and read policy apply before the first write."""
         if self.md.dir.state not in ("inactive", "clear"):
             return
         start_readonly(
@@ -255,7 +254,7 @@ class KernelArray:
             )
 
     def _set_up(self) -> None:
-        """Freeze the started array, attach the remaining members, and set its size and reads."""
+        """Freeze the started array, attach the remaining members, and set size and read policy."""
         self.freezer.freeze()
         for entry, path in self._deferred_members:
             self.roles.attach(entry, path)
@@ -274,7 +273,6 @@ class KernelArray:
             opened.drop_page_cache()
 
     def close_device(self) -> None:
-        """Close the daemon's descriptor of the array. The array keeps running."""
         self.md.close()
 
     def prepare_syncs(self) -> None:
@@ -287,7 +285,7 @@ class KernelArray:
         """Make the array read-only for applications, or writable again.
 
         md refuses while the array is open, and unfreezes it on success (md.c, md_set_readonly).
-        Writes resume at once if the array was activated and no failure is pending.
+        Writes resume at once if `activate` has allowed them and no member failure is pending.
         """
         if not on:
             with self.admission.activation_lock:
@@ -335,7 +333,6 @@ class KernelArray:
                 self.table.gates.remove(member.gate)
 
     def pause_gates(self, on: bool) -> None:
-        """Make the error gates hold all I/O, including reads, or let the I/O resume."""
         for member in self.table.members.values():
             if member.gate:
                 member.gate.pause(on)
@@ -370,8 +367,8 @@ class KernelArray:
         return True
 
     def _stop_device(self) -> bool:
-        """Stop the array, and keep `ArrayWatcher` from reporting the released members as failed. Return
-        whether no member failure was pending."""
+        """Stop the array, and return whether no member failure was pending. The members are marked
+        first, so that `ArrayWatcher` does not report their disappearance as a failure."""
         clean = not self.table.pending_failure()
         members = self.table.members.values()
         for member in members:
@@ -387,8 +384,8 @@ class KernelArray:
 
     @contextmanager
     def _releasing_stalled_gates(self) -> Iterator[None]:
-        """Release closed error gates that delay a stop. md writes its bitmap as it stops, and no
-        commit may come to release them. The errors are harmless once the array has no I/O."""
+        """While the array stops, make closed error gates fail md's final bitmap writes, which could
+        otherwise wait for ever. The errors are harmless once no application I/O is in flight."""
         gates = [member.gate for member in self.table.members.values() if member.gate]
         ended = threading.Event()
 
@@ -408,11 +405,9 @@ class KernelArray:
             ended.set()
 
     def _retry_while_open(self, step: Callable[[], T], timeout_s: float) -> T:
-        """Retry `step` while the array is open, since udev probes it after each close by a writer.
-
-        Like mdadm's Manage_stop, give up at once if the array is open exclusively, as by a mount.
-        Programs can still write between two attempts.
-        """
+        """Retry `step` while the array is open, as udev opens it briefly after each write-close.
+        Programs can still write between attempts. Like mdadm's Manage_stop, give up at once if the
+        array is mounted or otherwise open exclusively."""
         end_s = time.monotonic() + timeout_s
         while True:
             try:
@@ -435,8 +430,8 @@ class KernelArray:
         return False
 
     def _clear(self) -> None:
-        """Remove the array. Newer kernels keep a named array, including its run-time state unless
-        it is made inactive first (md.c, md_clean and mddev_unlock)."""
+        """Remove the array. Newer kernels keep a removed array's device for reuse, and reset its
+        state only if it was made inactive first (md.c, md_clean and mddev_unlock)."""
         if not self.md.dir.exists():
             return
         if (self._parameters / "legacy_async_del_gendisk").exists():
@@ -471,7 +466,7 @@ class KernelArray:
             raw = self.md.dir.read("bitmap/metadata") == "external"
             self.bitmap.slot = LocalBitmapSlot(self, notes.slot_offset_sectors, has_header=not raw)
             self.record.slot_offset_sectors = notes.slot_offset_sectors
-        self.bad_blocks.unreadable = ()  # The first commit enters the ranges in md's lists.
+        self.bad_blocks.unreadable = ()  # The next commit then refills md's bad block lists.
         self.table.was_degraded = True  # The array's history is unknown, so assume the worst.
         self.record.full_sync = notes.full_sync
         self.md.rejects_writes = not self.md.read_only and self.md.dir.state == "readonly"
@@ -482,11 +477,10 @@ class KernelArray:
         self.md.keep_open()
 
     def quiesce(self) -> None:
-        """Suspend all writes of an inherited array and stop its sync. Unblock no failed write."""
+        """Suspend an inherited array's writes and stop its sync. Failed writes stay blocked."""
         if not self.md.read_only and self.md.dir.state not in WRITE_BLOCKING_STATES:
-            with suppress(
-                WritesBlockedError
-            ):  # md blocks writes until `activate`, which suspends first.
+            # If md is blocking writes, they stay blocked until `activate`, which suspends first.
+            with suppress(WritesBlockedError):
                 # Suspend before freezing, because md can enter write-pending when its sync ends.
                 self.ranges.suspend_unless_pending()
         self.freezer.freeze()
@@ -510,7 +504,7 @@ class KernelArray:
     def _inherited_member(
         self, device: DeviceId, path: str, number: tuple[int, int], place: MemberDir
     ) -> AttachedMember:
-        """Describe an inherited member. It is in sync only if md and the committed state agree."""
+        """Build a member's record. It counts as in sync only if md and the last commit agree."""
         flags, slot = place.flags, place.slot
         listed = self.md.state.member(device)
         entry = replace(
@@ -523,7 +517,8 @@ class KernelArray:
 
 
 def _is_free(place: ArrayDir) -> bool:
-    """Return whether the name is unused, or belongs to an inactive leftover of a killed daemon."""
+    """Return whether no array has this name, other than an inactive one left by a killed daemon."""
+
     if not place.exists() or place.state == "clear":
         return True
     return (

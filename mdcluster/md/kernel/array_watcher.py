@@ -1,7 +1,7 @@
 """Watching one kernel array for member failures and blocked writes.
 
-The sentinel's thread reads the array's sysfs files when they may have changed. The responses can
-block for a long time, so each of these jobs has its own thread while it has work:
+`PollThread` reads the array's sysfs files when they may have changed. Reacting can block for a long
+time, so each of these jobs has its own thread while it has work:
 
 * The watcher reads each member's `state`, `unacknowledged_bad_blocks` and `errors`, checks that the
   device exists, and reports each failure once.
@@ -38,15 +38,12 @@ _HEALTHY_PATTERNS: Final = {
     "unacknowledged_bad_blocks": re.compile(rb"\s*$"),
     "errors": re.compile(rb"0\s*$"),
 }
-"""The patterns that a healthy member's sysfs files match."""
 
 FailureCallback = Callable[[DeviceId, str, FailureKind], None]
 """The callback for a member failure. It is called again if the failure's `FailureKind` changes."""
 
 
 class ArrayWatcher:
-    """The jobs that watch one array, from `start` to `stop`."""
-
     def __init__(
         self,
         array: KernelArray,
@@ -68,7 +65,7 @@ class ArrayWatcher:
         self._refreezer = _Job(f"refreeze {array.md.dir.name}", self._refreeze)
 
     def start(self) -> None:
-        """Start watching. A second call only triggers a check."""
+        """Start watching the array. Calling this again only makes `PollThread` check it now."""
         self._array.table.on_members_changed = self._array.table.on_failure_due = self.wake
         self._sentinel.add(self)
         if self._closing.is_set():
@@ -80,11 +77,10 @@ class ArrayWatcher:
         self._sentinel.remove(self)
 
     def wake(self) -> None:
-        """Trigger a check now, because the members have changed."""
         self._sentinel.wake(self)
 
     def check(self, subscribe: Subscribe) -> bool:
-        """Start the jobs that are due. Return whether to check again without a notification."""
+        """Start the jobs that are due. Return True to be polled again, even if md is silent."""
         array = self._array
         members = array.table.members
         troubled = (
@@ -129,11 +125,10 @@ class ArrayWatcher:
             self._last_bad_blocks = marks
 
     def _refreeze(self) -> None:
-        with contextlib.suppress(DriverError):  # The next check tries again.
+        with contextlib.suppress(DriverError):  # The next `check` restarts this job.
             self._array.freezer.refreeze()
 
     def report_failures(self) -> None:
-        """Report the member failures that are new since the last call."""
         members = self._array.table.members
         self._reported = {
             device: told for device, told in self._reported.items() if device in members
@@ -146,14 +141,13 @@ class ArrayWatcher:
                 self._reported.pop(member.device, None)
             elif self._reported.get(member.device) != told:
                 self._reported[member.device] = told
-                if (
-                    kind is FailureKind.MISSED_WRITES and member.gate
-                ):  # The error gate rules out a path error.
+                # Behind an error gate, only a bad sector can make md fail a member by itself.
+                if kind is FailureKind.MISSED_WRITES and member.gate:
                     self._report_failed_reads(member)
                 self._report(member.device, why, kind)
 
     def _report_failed_reads(self, member: AttachedMember) -> None:
-        """Report the sectors of the failed read, or the sync window if `failfast` logged none."""
+        """Report the sectors of failed reads. `failfast` logs none, so use the sync window then."""
         window = self._array.bad_blocks.window
         found = failed_reads(kernel_log(), self._array.md.dir.name, member.dir.name)
         if not found and window and self._array.reads.uses_failfast:
@@ -162,7 +156,7 @@ class ArrayWatcher:
             self._report_bad_sectors(found, member.device)
 
     def _why_failed(self, member: AttachedMember) -> tuple[str, FailureKind]:
-        """Return the cause of a member's failure, or '' if it works or the failure is committed."""
+        """Return why a member has failed, or '' if it works or the driver has already failed it."""
         changes = member.transition_count
         if member.failed or member.in_transition:
             return "", FailureKind.NONE
@@ -172,9 +166,8 @@ class ArrayWatcher:
         ) and self._array.bad_blocks.clear_sync_read_errors():
             status, errors = status_of(member), _corrected_errors(member)
         gone = member.is_gone and not self._array.md.read_only  # A spectator never fails a member.
-        if (
-            member.failed or member.transition_count != changes
-        ):  # The driver may have caused this status.
+        # Ignore a status that the driver itself may have caused while it was being read.
+        if member.failed or member.transition_count != changes:
             return "", FailureKind.NONE
         if errors:
             text = f"{errors} read error(s); the kernel has rewritten the blocks"
@@ -202,7 +195,7 @@ class ArrayWatcher:
 
     def _respond(self) -> None:
         retry_ms = RETRY_MS
-        with contextlib.suppress(OSError, DriverError):  # The next check tries again.
+        with contextlib.suppress(OSError, DriverError):  # The next `check` restarts this job.
             while self._array.admission.activated and self._array.md.dir.state == "write-pending":
                 self._end_write_pending()
                 if self._closing.wait(retry_ms / 1000):
@@ -210,7 +203,7 @@ class ArrayWatcher:
                 retry_ms = min(2 * retry_ms, POLL_MS)
 
     def _end_write_pending(self) -> None:
-        """End write-pending if md is quiet. The first write skips the pause between the samples."""
+        """End write-pending unless a write may be failing. The array's first write needs no gap."""
         if not self._is_quiet_for(SAMPLE_GAP_S if self._wrote else 0.0):
             return
         self._array.admission.end_write_pending()
@@ -251,7 +244,7 @@ class _Job:
 
 
 class _HealthFiles:
-    """A cheap health test of one array, on sysfs files that stay open for md's notifications."""
+    """An array's sysfs files, kept open so that md can signal changes and checks are cheap."""
 
     def __init__(self, array: KernelArray) -> None:
         self._array = array
@@ -263,7 +256,6 @@ class _HealthFiles:
     def may_have_failed(
         self, members: Mapping[DeviceId, AttachedMember], subscribe: Subscribe
     ) -> bool:
-        """Return whether any member may have failed, other than those already marked as failed."""
         try:
             if members is not self._members:
                 self._open(members, subscribe)

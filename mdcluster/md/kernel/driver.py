@@ -61,13 +61,10 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 SYNC_DEADLINE_MS: Final = 24 * 3_600_000
-"""The deadline of one sync step. It is practically unlimited, since `stop_sync` can end a step."""
+"""The deadline of one `limit_sync` call. It is practically unlimited, as `stop_sync` can end it."""
 CALLS_MAX: Final = 8
-"""The number of calls that one array can have running at once.
-
-They are an ordinary call, a range move, a sync step, `hasten`, a member check, `settle`, and a
-pause and a release of error gates. One hanging disk can block them all, and none may be refused.
-"""
+"""The worker threads allowed per array. Sync steps, suspended ranges, error gates and member checks
+each have their own. One hanging disk can block them all, and no call may be refused."""
 POLL_S: Final = 0.02
 DRAIN_S: Final = 1.0
 """How long a node that has lost its I/O lease lets writes finish before it closes error gates."""
@@ -85,8 +82,8 @@ class _RunningArray:
     watch: ArrayWatcher
     sync: KernelSync | None = None
     paused: bool = False  # This node has no I/O lease, so the error gates must hold all I/O.
-    after_crash: bool = False  # The committed sync is the repair after a crash.
-    exclusive: bool | None = None  # from the latest commit; None if none came since the start
+    after_crash: bool = False  # The current sync operation is the repair after a node's crash.
+    exclusive: bool | None = None  # whether only one node may use the array; None before a commit
 
     def drop_shared_cache(self) -> None:
         """Drop a shared array's page cache, or fsck could see data that other nodes have changed.
@@ -98,9 +95,9 @@ class _RunningArray:
 class KernelDriver:
     """The `MdDriver` for the kernel's md. It needs root, and belongs to one event loop.
 
-    `gate_check` checks the write gate before each sync step. `hold_deadline_ms` limits a move of a
-    suspended range, and `write_deadline_ms` any other call. Both are extended, up to `DISK_TIMEOUT_S`,
-    while md waits for a disk. `gates=None` disables error gates.
+    `gate_check` checks the write gate before md may copy. `suspend_deadline_ms` limits the time to
+    change a suspended range, and `write_deadline_ms` any other call. Both are extended, up to
+    `DISK_TIMEOUT_S`, while md waits for a disk. `gates=None` disables error gates.
     """
 
     def __init__(
@@ -166,10 +163,8 @@ class KernelDriver:
         return {m.device: (0, os.makedev(*m.number)) for m in members if not m.failed}
 
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
-        """Take over the running arrays. Log those that are not in `states`, and leave them alone.
-
-        Raise DriverError for an array without notes. It could be in `states`, and seem stopped.
-        """
+        """Take over the running arrays in `states`, and only log the others. Raise DriverError if
+        an array has no takeover file in /run, as its UUID is unknown and it would seem stopped."""
         known = {state.uuid: state for state in states}
         for place in external_arrays(METADATA_TYPE, self._root):
             if place.state in ("clear", "inactive"):
@@ -193,7 +188,7 @@ class KernelDriver:
             array = self._array(state, notes.read_only, place.name)
             needs_bitmap = state.trusts_bitmap and not notes.read_only
             if needs_bitmap and not (place.path / "bitmap/metadata").exists():
-                # The last daemon was killed before adding the bitmap, so nothing has been written.
+                # The previous daemon died before adding the bitmap, so the array had no writes.
                 await self._run(array, array.stop)
                 continue
             await self._run(array, partial(array.inherit, notes))
@@ -210,8 +205,8 @@ class KernelDriver:
         return tuple(self._arrays)
 
     async def _try_quiesce(self, target: KernelArray) -> None:
-        """Suspend an inherited array's writes and stop its sync. If a disk delays that, leave it to
-        `stop_sync`, because a node that stayed silent for so long would be fenced."""
+        """Suspend an inherited array's writes and stop its sync. If a slow disk causes a timeout,
+        let `stop_sync` finish the job later, since waiting here could get this node fenced."""
         try:
             await self._workers.run(_quiesce_key(target), self._suspend_deadline_ms, target.quiesce)
         except IoTimeoutError:
@@ -254,7 +249,7 @@ class KernelDriver:
         await self._run(array, lambda: _assemble(array, paths, slot_offset_sectors, self._root))
         running = _RunningArray(array, self._watch(array))
         self._arrays[state.uuid] = running
-        # Watch at the first failure, because `run` blocks if an error gate closes during the start.
+        # A failure must start the watcher early, since `run` blocks if an error gate closes.
         array.table.on_failure_due = running.watch.start
 
     def _array(self, state: ArrayState, read_only: bool, kernel_name: str = "") -> KernelArray:
@@ -311,7 +306,7 @@ class KernelDriver:
         await self._run(target, lambda: target.set_read_only(on, self._close_wait_s))
 
     async def why_in_use(self, array: ArrayId) -> str:
-        """Return why `stop` would be refused, or ''. Like `stop`, wait for brief probes to end."""
+        """Return why `stop` would be refused, or ''. Give udev time to close the array first."""
         target = self._running_array(array).array
         end_s = time.monotonic() + self._close_wait_s
         key = f"openers of {target.md.dir.name}"
@@ -330,7 +325,7 @@ class KernelDriver:
         await self._run(target, lambda: target.shape.set_bitmap(slot_offset_sectors, chunk_sectors))
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
-        """Stop the array. `force` suspends new writes, lets the others drain, and then fails all
+        """Stop the array. `force` suspends new writes, drains those in flight, and then fails all
         I/O if this kernel allows that. The array stops once its users have closed it."""
         running = self._running_array(array)
         target = running.array
@@ -366,7 +361,7 @@ class KernelDriver:
         return clean
 
     def _stop(self, running: _RunningArray, timeout_s: float) -> bool:
-        """Stop the array. If it is unused, open paused error gates so md can write its bitmap."""
+        """Stop the array. If it is unused, first resume its error gates for md's bitmap writes."""
         target = running.array
         if running.paused and find_opener(target.md.device_path, self._root) is None:
             target.pause_gates(False)
@@ -391,7 +386,7 @@ class KernelDriver:
         for member in target.table.members.values():
             if member.gate:
                 member.gate.stop_proposing()
-        # The I/O may wait for ever, and an unused array can be stopped without draining it.
+        # I/O at a closed error gate may never drain, and an unused array can stop without that.
         if target.table.waits_at_gate:
             target.ranges.all_requested = True
             self._suspend_in_background(target)
@@ -431,7 +426,7 @@ class KernelDriver:
         target = self._running_array(array).array
         members = (target.table.members.get(device) for device in devices)
         if held := [m.device for m in members if m and m.failed and m.held_at_gate]:
-            key = f"release of {target.md.dir.name}"  # The worker of `hasten` may still be blocked.
+            key = f"release of {target.md.dir.name}"  # `hasten` may still block its own thread.
             release = partial(target.failures.fail_early, frozenset(held), applied_everywhere=True)
             await self._workers.run(key, self._deadline_ms, release, _extend_for_range_move(target))
 
@@ -458,9 +453,8 @@ class KernelDriver:
             target.blocked.add_failed(failed)
         hasten = partial(target.failures.fail_early, failed, applied_everywhere=free)
         key = f"hasten {target.md.dir.name}"
-        if self._workers.is_overdue(
-            key
-        ):  # The blocked earlier call does not know of newer failures.
+        if self._workers.is_overdue(key):
+            # The previous call is still blocked, and does not know of members that failed since.
             target.failures.release_awaited_gates(failed, applied_everywhere=free)
         else:
             await self._workers.run(key, self._suspend_deadline_ms, hasten)
@@ -470,7 +464,7 @@ class KernelDriver:
         await self._run(target, lambda: target.failures.unblock(device))
 
     async def activate(self, array: ArrayId) -> None:
-        """Admit writes, after starting any suspension that a pending failure has delayed."""
+        """Let writes proceed, after starting to suspend any range that a member failure delayed."""
         target = self._running_array(array).array
         self._suspend_in_background(target)
         await self._run(target, target.admission.activate)
@@ -513,7 +507,7 @@ class KernelDriver:
                 return LAST_COPY_GONE_MESSAGE.format(member.path)
         if target.md.is_old_md and not reshape:
             return ""
-        key = f"members of {target.md.dir.name}"  # A separate worker does not delay other calls.
+        key = f"members of {target.md.dir.name}"  # Its own thread keeps other calls from waiting.
         return await self._workers.run(key, self._deadline_ms, target.table.why_not_change)
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
@@ -538,11 +532,11 @@ class KernelDriver:
         target = self._running_array(array).array
         empty = lo_sectors >= hi_sectors
         target.ranges.requested_sectors = (0, 0) if empty else (lo_sectors, hi_sectors)
-        # Moving the range would wait for blocked writes, before Linux 6.7 under md's lock.
+        # Changing the suspended range would wait for blocked writes, before 6.7 under md's lock.
         why = target.admission.why_writes_wait
         if why and not empty:
             raise DriverError(f"array {target.md.name}: {why}")
-        if not why:  # Otherwise `activate` moves the range.
+        if not why:  # While md blocks writes, the suspended range is left for `activate` to set.
             await self._suspend(target)
 
     def write_count(self, array: ArrayId) -> int | None:
@@ -560,7 +554,7 @@ class KernelDriver:
             await self._pause_gates(running)
         if holding.done() or not running.array.table.waits_at_gate:
             await holding
-        else:  # The task ends only when a later call opens the error gates.
+        else:  # Draining the writes ends only when a later call opens the error gates.
             self._in_background(running.array, holding)
 
     async def _pause_gates(self, running: _RunningArray) -> None:
@@ -574,11 +568,11 @@ class KernelDriver:
 
     async def _suspend_all_writes(self, target: KernelArray, on: bool) -> None:
         target.ranges.all_requested = on
-        if not target.admission.why_writes_wait:  # Otherwise `activate` moves the range.
+        if not target.admission.why_writes_wait:  # If md blocks writes, `activate` suspends later.
             await self._suspend(target)
 
     async def _suspend(self, target: KernelArray) -> None:
-        """Move md's suspended range as requested. For an inactive array, `run` does so later."""
+        """Give md the requested suspended range. For an inactive array, `run` does so later."""
         if target.md.read_only or not target.md.dir.exists() or target.md.dir.state == "inactive":
             return
         key = f"suspended range of {target.md.dir.name}"
@@ -599,7 +593,7 @@ class KernelDriver:
             await self._suspend(target)
 
     async def _wait_for_late_call(self, key: str) -> bool:
-        """Wait one more deadline for the late call under `key`, and return whether it has ended."""
+        """Wait a little longer for the timed-out call under `key`. Return whether it has ended."""
         end_s = time.monotonic() + self._suspend_deadline_ms / 1000
         while self._workers.is_overdue(key):
             if time.monotonic() >= end_s:
@@ -608,8 +602,7 @@ class KernelDriver:
         return True
 
     def _suspend_in_background(self, target: KernelArray) -> None:
-        """Move the suspended range in a background task if it differs from the requested range.
-        On Linux 6.12, the move does not return until the array is active again."""
+        """Update md's suspended range in a task, as on Linux 6.12 that blocks until `activate`."""
         if target.md.read_only or target.ranges.is_as_requested:
             return
         self._in_background(target, self._suspend(target))
@@ -669,7 +662,7 @@ class KernelDriver:
         await self._run(target, mark)
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
-        """Mark the chunks that are set in these slots, and any others that md will copy."""
+        """Set the bits of these bitmap slots in ours, and those of any other chunk md will copy."""
         target = self._writable(array)
         slot = target.bitmap.slot
         assert slot is not None
@@ -779,7 +772,7 @@ class KernelDriver:
                 yield array, member.device, disk_counters(member.number, errors)
 
     def activity(self, array: ArrayId) -> ActivitySample:
-        """Return request counts. md counts no errors, so a last copy's failed reads are missing."""
+        """Return request counts. They omit failed application reads, which md does not count."""
         target = self._running_array(array).array
         place, members = target.md.dir, [*target.table.members.values()]
         counts = RequestCounts(*place.request_counts, target.failures.refused_writes, _REFUSED)
@@ -830,8 +823,8 @@ def _quiesce_key(target: KernelArray) -> str:
 
 
 def _extend_for_slow_disks(target: KernelArray) -> Callable[[], bool]:
-    """Return a test for whether to extend a deadline. A dying disk can delay md for minutes on all
-    hosts, and each host that reported md as hung would be fenced."""
+    """Return a predicate that extends a deadline while md waits for a disk. A dying disk can delay
+    md for minutes on all hosts, and each host that reported md as hung would be fenced."""
     end_s = time.monotonic() + DISK_TIMEOUT_S
     return lambda: (
         target.table.waits_at_gate or (time.monotonic() < end_s and target.table.waits_for_devices)
@@ -839,8 +832,8 @@ def _extend_for_slow_disks(target: KernelArray) -> Callable[[], bool]:
 
 
 def _extend_for_range_move(target: KernelArray) -> Callable[[], bool]:
-    """Like `_extend_for_slow_disks`, but also extend the deadline while a failed write blocks a range move.
-    Any reply would let the next node move its range, and two blocked nodes would deadlock."""
+    """Like `_extend_for_slow_disks`, but also while a failed write keeps a suspended range from
+    moving. Any reply would let the next node move its range, and two blocked nodes deadlock."""
     end_s = time.monotonic() + DISK_TIMEOUT_S
     return lambda: (
         target.table.waits_at_gate
@@ -861,8 +854,8 @@ def _assemble(array: KernelArray, paths: dict[DeviceId, str], slot: int, root: P
 
 
 def _md_is_loaded(module: Path) -> bool:
-    """Return whether md is initialized. `new_array` appears earlier, and writing it then crashes
-    the kernel. A built-in md has no `holders`, and a module gets them before its parameters."""
+    """Return whether md has finished initializing. `new_array` appears earlier, and writing it then
+    crashes the kernel. A module gets `holders` before its parameters, and a built-in md never."""
     if not (module / "parameters/new_array").exists():
         return False
     return not (module / "holders").exists() or attribute(module, "initstate") == "live"

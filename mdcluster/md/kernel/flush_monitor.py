@@ -97,7 +97,7 @@ class FlushMonitor:
             log.warning("%s has turned its write cache on; reloading its error gate", member.path)
             try:
                 await reload(array)
-            except DriverError as error:  # The next write leads to another attempt.
+            except DriverError as error:  # The reload is retried after the member's next write.
                 log.error("%s does not get the array's flushes yet: %s", member.path, error)
 
 
@@ -106,7 +106,7 @@ def _in_use(member: AttachedMember) -> bool:
 
 
 class _WriteCounters:
-    """A cache that keeps each member's `stat` file open, and parses it only after a change."""
+    """The members' counts of written sectors. Each `stat` file stays open, to save CPU time."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -141,8 +141,8 @@ class _WriteCounters:
 
 
 def _flush(member: AttachedMember) -> str:
-    """Flush the disk below the error gate, since a daemon that blocked in the gate could not exit.
-    Path errors are ignored here, because the gate holds md's own flushes."""
+    """Flush the disk directly, since a daemon that blocked in the error gate could not exit. With
+    an error gate, ignore path errors: the gate already delays md's own flushes during those."""
     return flush_disk(
         member.path, member.number, only_errnos=WRITE_REJECTED_ERRNOS if member.gate else None
     )

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 from mdcluster.md.kernel.parts.read_errors import KMSG
 
 POLL_MS: Final = 200
-"""The time between two checks of an array that needs polling."""
+"""The time between two checks of an array whose changes md may not signal."""
 ROUND_MS: Final = 1000
 ARRAYS_PER_ROUND: Final = 4
 MD_MESSAGE: Final = b";md/raid"
@@ -27,11 +27,11 @@ _KERNEL_GROUP: Final = 1
 _RECORD_BYTES: Final = 8192
 
 Subscribe = Callable[[int], bool]
-"""A function that waits for changes of an open sysfs file. It returns False if it cannot."""
+"""Registers an open sysfs file for change notifications, and returns whether that succeeded."""
 
 
 class Watched(Protocol):
-    """An array under watch. Both methods run in the sentinel's thread, and must not block."""
+    """An array that `PollThread` watches. Both methods run in that thread, and must not block."""
 
     def check(self, subscribe: Subscribe) -> bool:
         """Check the array. Return True to request another check after `POLL_MS`."""
@@ -94,10 +94,10 @@ class PollThread:
                 until_ms = min(look_ms, round_ms) if restless or sweeps else round_ms
                 notified, is_news = poller.wait(until_ms - _now_ms())
                 if is_news:
-                    sweeps = 2  # Check twice, as raid10 logs a rewritten sector before counting it.
+                    sweeps = 2  # Check all twice: raid10 logs a rewrite before counting it.
 
     def _take_changes(self, due: set[Watched]) -> set[Watched] | None:
-        """Add the woken arrays to `due`. Return all watched arrays, or None to end the thread."""
+        """Add the arrays passed to `wake` to `due`. Return all watched arrays, or None if none."""
         with self._lock:
             while self._removed:
                 self._removed.pop().close()
@@ -119,9 +119,7 @@ class _Poller:
         self._wake_fd = wake_fd
         self._epoll.register(wake_fd, select.EPOLLIN)
         self._owners: dict[int, Watched] = {}
-        self._event_streams: dict[
-            int, bytes
-        ] = {}  # the text to look for in each kernel event stream
+        self._event_streams: dict[int, bytes] = {}  # the text to match, by kmsg or uevent fd
         self.has_kernel_events = False
         with suppress(OSError):
             log_fd = os.open(KMSG, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -150,7 +148,7 @@ class _Poller:
         return one.check(subscribe)
 
     def wait(self, limit_ms: int) -> tuple[set[Watched], bool]:
-        """Return the arrays that md has signalled, and whether a kernel event may concern any."""
+        """Return the arrays that md has signalled, and whether kmsg or a uevent had a match."""
         notified, is_news = set(), False
         for fd, _ in self._epoll.poll(max(limit_ms, 0) / 1000):
             if fd == self._wake_fd:
@@ -167,7 +165,7 @@ def _has_matching_event(fd: int, text: bytes) -> bool:
         return text in os.read(fd, _RECORD_BYTES)
     except BlockingIOError:
         return False
-    except OSError:  # Records were lost, and any of them may have been relevant.
+    except OSError:  # The kernel's buffer overflowed, and a lost message may have matched.
         return True
 
 

@@ -74,7 +74,6 @@ class UnexpectedBehaviourError(DriverError):
 
 
 def self_test() -> Iterator[Outcome]:
-    """Run the checks and yield each outcome. Stop after a check that hangs."""
     if why := _missing_prerequisite():
         yield Outcome("ground", False, why)
         return
@@ -97,7 +96,6 @@ def as_json(outcomes: Iterable[Outcome]) -> str:
 
 
 def passed(outcomes: Iterable[Outcome]) -> bool:
-    """Return whether no check failed and at least one check passed."""
     results = [outcome.passed for outcome in outcomes]
     return False not in results and True in results
 
@@ -135,7 +133,8 @@ def _run_with_timeout(name: str, check: Check, *, breakable: bool) -> Outcome:
     thread.join(CHECK_LIMIT_S)
     return found[0]
 
-    # --- the test array ------------------------------------------------------------------------
+
+# --- the test array ----------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -252,7 +251,7 @@ def resolve_failures(array: KernelArray) -> None:
 
 
 def external_metadata(array: TrialArray) -> str:
-    """Check that md writes no superblock. `start` has checked that the first write waits."""
+    """Check that md writes no superblock for an array with external metadata."""
     area = array.disks.read_image(0, 0, SLOT_SECTORS * SECTOR)
     if area != bytes(len(area)):
         raise UnexpectedBehaviourError("md has written into the area of the superblock")
@@ -261,7 +260,6 @@ def external_metadata(array: TrialArray) -> str:
 
 
 def frozen_stays_frozen(array: TrialArray) -> str:
-    """Check that a frozen array copies nothing, even if its members differ and all bits are set."""
     array.mark_all()
     array.put(1, 2 * CHUNK_BYTES, b"d" * BLOCK)
     time.sleep(OBSERVE_S)
@@ -294,7 +292,6 @@ def suspended_range_blocks_writes(trial_array: TrialArray) -> str:
 
 
 def marked_chunks_are_copied(trial_array: TrialArray) -> str:
-    """Check that md copies exactly the chunks that `bitmap_set_bits` has marked."""
     array, chunks = trial_array.array, (3, 4, 17)
     for number in range(SIZE_SECTORS // BITMAP_CHUNK_SECTORS):
         trial_array.put(1, number * CHUNK_BYTES, b"d" * BLOCK)
@@ -323,12 +320,12 @@ def marked_chunks_are_copied(trial_array: TrialArray) -> str:
 
 def failed_writes_wait(array: TrialArray) -> str:
     """Check that all writes that fail on a member wait until the member is unblocked."""
-    array.mark_all()  # Without an error gate, a failing bitmap write would let the writes complete.
+    array.mark_all()  # Avoid bitmap writes, whose failure would let the data writes complete.
     disks, until = array.disks, array.array.md.wait_until
     second_chunk = DATA_OFFSET_SECTORS + BITMAP_CHUNK_SECTORS
     dead = Fault(DATA_OFFSET_SECTORS, second_chunk, dead=True)
     disks.set_faults(1, dead, Fault(second_chunk, disks.sectors, writes_fail=True))
-    # Only writes that are in flight at the first error, and fail later, could complete early.
+    # Keep writes in flight until after the first error, since only those could complete too early.
     with disks.errors_postponed():
         late = array.writes(FAILING_OFFSETS[1:], b"f")
         until(

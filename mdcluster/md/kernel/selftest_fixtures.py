@@ -31,12 +31,10 @@ PATH: Final = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
 
 
 def is_installed(tool: str) -> bool:
-    """Return whether the program is installed."""
     return shutil.which(tool, path=PATH) is not None
 
 
 def run_tool(*words: str, stdin: str | None = None) -> str:
-    """Run a command with the input `stdin` and return its output. Raise DriverError if it fails."""
     try:
         done = subprocess.run(
             words,
@@ -56,8 +54,6 @@ def run_tool(*words: str, stdin: str | None = None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """Injected errors or delays for the sectors [lo, hi) of a disk."""
-
     lo_sectors: int
     hi_sectors: int
     reads_fail: bool = False
@@ -124,7 +120,6 @@ class TrialDisks:
             run_tool("dmsetup", "resume", f"{self._prefix}-bad")
 
     def set_table(self, number: int, table: str) -> None:
-        """Replace a disk's device-mapper table."""
         name = self._name(number)
         if self._mapped[name] == table:
             return
@@ -154,7 +149,6 @@ class TrialDisks:
         return self._loops[number]
 
     def read_image(self, number: int, lo_sectors: int, length_bytes: int) -> bytes:
-        """Read directly from the disk's image file."""
         with self.image(number).open("rb") as file:
             file.seek(lo_sectors * SECTOR)
             return file.read(length_bytes)
@@ -166,7 +160,6 @@ class TrialDisks:
             file.write(data)
 
     def close(self) -> None:
-        """Remove the image files, and all devices that the kernel is willing to release."""
         for name in reversed(list(self._mapped)):
             with suppress(DriverError):
                 run_tool("dmsetup", "remove", "--retry", name)

@@ -7,8 +7,8 @@ Guarantee: md copies only where all other nodes have suspended their writes.
 * md also copies every marked chunk below the start position, so no chunk may be marked there.
 * A step is complete when md has reached its end, the data is flushed, no failure has appeared, and
   the members' I/O counters have grown by at least the planned amount.
-* md may run ahead of a step by a *lead*, which is suspended too. The lead never lets md finish,
-  because nothing watches md between two steps.
+* md may copy ahead into the next step's range (the *lead*), which is suspended too. The lead never
+  reaches the end of the sync, because nothing watches md between two steps.
 * md skips clean chunks regardless of `sync_max`, so it can finish in any step after which no chunk
   is marked. The array is then frozen at once, or md would start its next sync by itself.
 
@@ -25,7 +25,7 @@ The driver copies in user space (`userspace_copy.py`) where md would go wrong:
 * md overwrites a recovering member even if the source is unreadable (raid1.c, sync_request_write).
   A returning member may have the only copy there, so the driver first tries to read each window.
 * At the end of a replacement, md would drop the old member while other nodes still read it. The
-  driver therefore copies the last piece, and `take_in` follows the commit.
+  driver therefore copies the last sectors itself, and calls `take_in` only after the commit.
 """
 
 import os
@@ -49,9 +49,8 @@ POLL_MIN_MS: Final = 20
 """The first polling interval, in case md does not signal `sync_completed`. Later intervals grow to
 `CHECK_S`, because each poll takes CPU time from the sync."""
 CHECK_S: Final = 0.2
-"""How often to check for failed members while md copies."""
 LAST_PIECE_SECTORS: Final = 128
-"""The minimum length of a replacement's last piece, which the driver copies instead of md."""
+"""For `--replace`, the driver copies at least this much at the end, so that md never finishes."""
 _ACTIONS: Final = {
     SyncKind.RESYNC: "resync",
     SyncKind.BITMAP: "resync",
@@ -63,7 +62,7 @@ _BY_BITMAP: Final = (SyncKind.RESYNC, SyncKind.BITMAP)
 
 
 class KernelSync:
-    """One started sync. Its positions are sync positions, as `md/raid.py` defines them."""
+    """One running sync operation. Its positions are sectors of a member, not of the array."""
 
     def __init__(
         self, array: KernelArray, kind: SyncKind, position_sectors: int, gate_check: GateCheck
@@ -78,21 +77,19 @@ class KernelSync:
         self._position_array_sectors = array.md.geometry.range_to_suspend(
             position_sectors, self._end
         )[0]
-        self._read_sectors = (
-            self._position_array_sectors
-        )  # the end of the trial reads of the source
+        # The source of a recovery has been checked for unreadable sectors up to here.
+        self._read_sectors = self._position_array_sectors
         self._mismatched_sectors = 0
-        # If md may have run ahead, this is the I/O counter value from which the next step counts.
+        # The members' I/O count from which the next window is measured, if md may be copying ahead.
         self._io_baseline_sectors: int | None = None
         self._stopping = False
         self._finished = False
-        # If the driver copies instead of md, these members had a role at the start of the sync.
+        # The members in use at the start of a user-space copy. It is empty if md does the copying.
         self._userspace_members: frozenset[DeviceId] = frozenset()
-        self._copying = threading.Lock()  # held while the driver copies in user space
+        self._copying = threading.Lock()  # This is locked while the driver copies in user space.
 
     @property
     def by_bitmap(self) -> bool:
-        """Whether md copies only what its bitmap marks."""
         if self.kind is SyncKind.RECOVER:
             recovering = self._array.table.recovering
             return bool(recovering) and all(m.entry.bitmap_covered for m in recovering)
@@ -109,7 +106,7 @@ class KernelSync:
         self._set_recovery_start()
         if self.kind is SyncKind.RECOVER and array.bitmap.slot is not None and self.by_bitmap:
             with array.roles.setting_bits():
-                array.bitmap.slot.merge_own()  # Mark every write that the members have missed.
+                array.bitmap.slot.merge_own()  # Make md copy the writes that the members missed.
         here = self._needs_userspace_copy()
         if self._would_copy_below_start(by_md=not here):
             raise DriverError(
@@ -158,13 +155,14 @@ class KernelSync:
             self.position_sectors if self.kind is SyncKind.RECOVER else self._position_array_sectors
         )
         if self.kind in _BY_BITMAP:
-            put("resync_start", 0 if self.by_bitmap else at)  # Without a bitmap, md starts at `at`.
+            # A resync without a bitmap begins at `resync_start`.
+            put("resync_start", 0 if self.by_bitmap else at)
         else:
             self._array.reads.clear_resync_start()
         if self.kind in SCRUB_KINDS:
             self._cancel_scheduled_recovery()
-        # md briefly reports a running sync whenever it checks whether a sync is due (md.c,
-        # md_check_recovery). It refuses to change either limit then, so both writes are retried.
+        # md briefly refuses changes to `sync_min` and `sync_max` whenever it checks whether a sync
+        # is due (md.c, md_check_recovery), so both writes are retried.
         self._array.table.retry_while_busy(partial(put, "sync_min", 0))
         self._array.table.retry_while_busy(partial(put, "sync_max", at))
         if self.kind in SCRUB_KINDS:  # Without `sync_min`, md would start a check or repair at 0.
@@ -209,10 +207,8 @@ class KernelSync:
         )
 
     def copy_up_to(self, hi_sectors: int, lead_sectors: int = 0) -> SyncStep:
-        """Copy up to `hi_sectors`. md may go on to `lead_sectors`, where the next call must end.
-
-        Raise DriverError if the sync fails or is stopped, and GateShutError from the write gate.
-        """
+        """Copy up to `hi_sectors`. md may copy ahead to `lead_sectors`, the next call's limit.
+        Raise DriverError on a failure or a stop, and GateShutError if the write gate is closed."""
         array, lo, hi = self._array, self.position_sectors, min(hi_sectors, self._end)
         self._raise_if_failure_pending()
         self._raise_if_stopped()
@@ -238,7 +234,7 @@ class KernelSync:
             uncounted = self._finish_replacement(lo)
         else:
             self._run_to_end()
-        # Measure now, so that I/O in the lead cannot hide sectors that md skipped in this step.
+        # Subtract what md has copied ahead, or it could hide sectors skipped in this window.
         in_lead = self._copied_in_lead(hi, allowed) if slides else 0
         after, copies = self._io_sectors(), self._copies()
         self._flush()
@@ -247,7 +243,7 @@ class KernelSync:
             raise DriverError(f"array {array.md.name}: md met a bad sector in the {self.kind}")
         found = self._new_mismatched_sectors()
         moved = max((after - before) // copies + uncounted - in_lead, 0)
-        # Surplus I/O counts for the next step, up to the amount that md can have copied ahead.
+        # Extra I/O is credited to the next window, up to the amount md can have copied ahead.
         lead_max = copies * (allowed_sectors - end_sectors)
         self._io_baseline_sectors = (
             max(before + copies * planned, after - lead_max) if slides else None
@@ -260,7 +256,7 @@ class KernelSync:
         return SyncStep(hi, planned, min(moved, planned), self._next_position_to_copy(hi), found)
 
     def _verify_source_readable(self, end_sectors: int) -> None:
-        """Raise DriverError if the source of a returning member's next window is unreadable."""
+        """Before md overwrites a re-added member, raise DriverError if the source is unreadable."""
         array, slot = self._array, self._array.bitmap.slot
         returns = any(m.entry.bitmap_covered for m in array.table.recovering)
         if not returns or end_sectors <= self._read_sectors:
@@ -274,8 +270,8 @@ class KernelSync:
             raise DriverError(f"array {array.md.name}: a read failed in the {self.kind}")
 
     def _next_position_to_copy(self, position: int) -> int:
-        """Return the next position that md will copy. A degraded md also copies the chunks that
-        this host has written during the sync, and skipping them would make a window unbounded."""
+        """Return the next position that md will copy. On a degraded array that includes the chunks
+        written by this host during the sync, which must count against the window's size limit."""
         array, needed = self._array, self.next_dirty(position)
         if (
             needed == position
@@ -297,7 +293,7 @@ class KernelSync:
         extents = [(self._position_array_sectors, end_sectors)]
         if slot is not None and self.by_bitmap:
             extents = list(slot.needed_ranges(*extents[0]))
-        listed = self._array.bad_blocks.unreadable  # The copy may skip ranges that are added later.
+        listed = self._array.bad_blocks.unreadable  # A commit may add ranges during the copy.
         copied, found, unreadable = self._copy_in_userspace(extents)
         self._raise_if_stopped()
         self._raise_if_failure_pending()
@@ -319,7 +315,8 @@ class KernelSync:
         array = self._array
         try:
             with array.ranges.all_suspended(), self._copying:
-                self._raise_if_failure_pending()  # The source could lack the data of a blocked write.
+                # While a failed write is blocked, the member that is read could lack its data.
+                self._raise_if_failure_pending()
                 listed = array.bad_blocks.unreadable
                 steps = [
                     copy_range(array.table, x, self._check_may_copy, self.kind, listed)
@@ -350,8 +347,8 @@ class KernelSync:
         self._finish()
 
     def _finish_replacement(self, lo: int) -> int:
-        """Let md copy all but the last piece of a replacement, and copy that piece in user space.
-        Return the sectors that bypassed the error gates, and are missing from their counters."""
+        """Let md copy most of the last window of a `--replace`, and copy the rest in user space.
+        Return the sectors that bypassed the error gates and so are missing from the I/O counts."""
         array = self._array
         last = self._end - max(LAST_PIECE_SECTORS, array.md.geometry.chunk_sectors)
         if last > lo:
@@ -361,14 +358,13 @@ class KernelSync:
             [array.md.geometry.range_to_suspend(max(lo, last), self._end)]
         )
         if unreadable:
-            array.bad_blocks.add_to_all_members(
-                unreadable
-            )  # The repeated step then copies in user space.
+            # Known bad blocks make the next attempt at this window copy in user space.
+            array.bad_blocks.add_to_all_members(unreadable)
         self._finished = True
         return self._end - max(lo, last) if any(m.gate for m in self._measured_members()) else 0
 
     def _run_to_end(self) -> None:
-        """Let md finish the sync. It then considers the recovered members in sync."""
+        """Let md finish the sync, after which md treats the recovered members as in sync."""
         self._array.md.dir.write("sync_max", "max")
         self._finish()
 
@@ -395,11 +391,11 @@ class KernelSync:
             array.record.set_full_sync(False)
 
     def interrupt(self) -> None:
-        """Make the current step and all later steps raise. The caller must call `stop` later."""
+        """Make any running or later `copy_up_to` raise. The caller must still call `stop`."""
         self._stopping = True
         self._array.freezer.freeze()
-        # Wait for a user-space copy to end. A step that is still suspending writes is not waited
-        # for, because it may depend on the caller's next action.
+        # Wait for a user-space copy to end. One that is still draining writes has not taken the
+        # lock yet. That is deliberate, as the caller may have to unblock those writes first.
         with self._copying:
             pass
 
@@ -412,7 +408,6 @@ class KernelSync:
         self._array.reads.apply()
 
     def next_dirty(self, from_sectors: int) -> int:
-        """Return the next sync position that needs copying, or the member size if there is none."""
         if self._array.bitmap.slot is None or not self.by_bitmap:
             return min(from_sectors, self._end)
         return next_dirty(self._array, from_sectors)
@@ -420,7 +415,7 @@ class KernelSync:
     # --- waiting for md -----------------------------------------------------------------------
 
     def _wait(self, md_sectors: int | None) -> None:
-        """Wait until md has finished, or has completed all I/O below `md_sectors` if given."""
+        """Wait until md's sync has ended, or has reached `md_sectors` if that is not None."""
         place = self._array.md.dir.path / "sync_completed"
         fd = os.open(place, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -472,14 +467,13 @@ class KernelSync:
         return [m for m in members if m.entry.role >= 0 and not m.failed]
 
     def _copies(self) -> int:
-        """Return the minimum number of members that read or write each planned sector."""
+        """Return how many members at least must read or write each sector that is synced."""
         if self.kind is SyncKind.RECOVER:
             return max(1, len(self._array.table.recovering))
         geometry = self._array.md.geometry
         return len(self._active_members()) if geometry.level == 1 else geometry.copies
 
     def _new_mismatched_sectors(self) -> int:
-        """Return the number of mismatched sectors that md has found since the last call."""
         if self.kind not in SCRUB_KINDS:
             return 0
         before, self._mismatched_sectors = (
@@ -499,7 +493,7 @@ class KernelSync:
         )
 
     def _planned_sectors(self, lo: int, hi: int, end_sectors: int) -> int:
-        """Return the sectors to copy: of each device for a full recovery, else of the array."""
+        """Return the sectors to copy, counted per member in a full recovery, else in the array."""
         slot = self._array.bitmap.slot
         if slot is not None and self.by_bitmap:
             return slot.needed_sectors(self._position_array_sectors, end_sectors)
@@ -508,7 +502,6 @@ class KernelSync:
         )
 
     def _copied_in_lead(self, hi: int, allowed: int) -> int:
-        """Return how many sectors md must have copied beyond `hi`, judging by its position."""
         lo, slot = self._md_position(hi), self._array.bitmap.slot
         done = min(self._array.md.dir.sync_completed_sectors or 0, self._md_position(allowed))
         if done <= lo:

@@ -26,7 +26,7 @@ DEV: Final = Path("/dev")
 _THREADS: Final = KernelThreads()
 POLL_S: Final = 0.005
 SAMPLE_GAP_S: Final = 0.1
-"""The time between the two samples that must both show that no other member is failing."""
+"""The gap between two checks that must both show no failing member before writes are unblocked."""
 MD_TIMEOUT_S: Final = 10.0
 DISK_TIMEOUT_S: Final = 300.0
 """How long a disk may take to answer. SCSI commonly makes five retries of 30 s, plus bus resets."""
@@ -45,23 +45,22 @@ def kernel_version() -> tuple[int, int]:
 
 TESTED_KERNELS: Final = ((6, 1), (6, 12), (7, 3))
 OLD_MD: Final = (6, 1)
-"""The only series known to lack md's changes of 6.7 to 6.9. Vendors backport them, so every other
-older kernel gets the work-arounds for both behaviours."""
+"""The only kernel series known to lack the md changes of Linux 6.7 to 6.9. Vendors backport those,
+so any other kernel before 6.9 gets the work-arounds for both the old and the new behaviour."""
 
 
 class ArrayDevice:
-    """An array's md device. `kernel_name` is given if it already runs, and `root` is sysfs."""
+    """An array's md device. `kernel_name` is '' unless it already runs, and `root` is /sys."""
 
     def __init__(
         self, state: ArrayState, *, read_only: bool, kernel_name: str, root: Path, dev: Path
     ) -> None:
         self.visible_sectors = state.exposed_sectors
-        # This state follows md, which may lag behind the latest commit.
+        # The array's state as md has it now, which may lag behind the latest commit.
         self.state = replace(state, size_sectors=state.used_sectors, old_size_sectors=None)
         self.read_only = read_only  # md itself writes nothing, on a spectator or for a snapshot.
-        self.rejects_writes = (
-            state.readonly and not read_only
-        )  # The array is read-only for applications.
+        # After `--readonly`, applications cannot write, but this node can make the array writable.
+        self.rejects_writes = state.readonly and not read_only
         self.dir = ArrayDir(kernel_name or kernel_names(state.name)[0], root)
         self.root, self.dev = root, dev
         self.geometry: Geometry = geometry_of(self.state)
@@ -115,13 +114,12 @@ class ArrayDevice:
         return state is not None and state[1] in "SI"
 
     def find_thread(self) -> Path | None:
-        """Return the /proc directory of the raid thread. md_register_thread gives it this name,
-        which /proc shows in full since Linux 5.17."""
+        """Return the /proc directory of md's raid thread, whose name is uncut since Linux 5.17."""
         return _THREADS.find(f"{self.dir.name}_raid{self.state.level}")
 
     @property
     def mismatched_sectors(self) -> int:
-        """The mismatches that the current check or repair has found. md counts whole requests."""
+        """The mismatches found by the current check or repair, rounded up to whole requests."""
         return int(self.dir.read("mismatch_cnt"))
 
     @property
@@ -131,7 +129,6 @@ class ArrayDevice:
     def wait_until(
         self, condition: Callable[[], bool], problem: str, timeout_s: float = MD_TIMEOUT_S
     ) -> None:
-        """Poll `condition`, and raise DriverError with the text `problem` after `timeout_s`."""
         end_s = time.monotonic() + timeout_s
         while not condition():
             if time.monotonic() >= end_s:
@@ -139,8 +136,8 @@ class ArrayDevice:
             time.sleep(POLL_S)
 
     def set_faulty(self, number: tuple[int, int]) -> None:
-        """Fail a member, if possible by the ioctl, which needs no md lock. A running array is not
-        opened for this: open(2) would wait behind a sync(2), which may wait for this member."""
+        """Fail a member, preferably by ioctl, which needs no md lock. If the running array is not
+        open yet, use sysfs: open(2) would wait behind a sync(2) that may wait for this member."""
         try:
             if (opened := self.opened) is not None:
                 opened.set_disk_faulty(number)
@@ -152,7 +149,7 @@ class ArrayDevice:
         except (ArrayBusyError, SysfsError) as error:
             if isinstance(error, SysfsError) and error.errno != errno.EBUSY:
                 raise
-            # Once a last member has failed, md returns EBUSY for the other members too.
+            # Once md has marked the array as broken, it returns EBUSY even if it fails the member.
             if "faulty" not in self.member_dir(number).flags:
                 raise ArrayBusyError(str(error)) from None
 
@@ -191,7 +188,7 @@ class ArrayDevice:
 
 
 def run_in_thread(step: Callable[[], None], poll: Callable[[], None]) -> None:
-    """Run `step` in a thread and poll `poll`. If `poll` raises, `step` keeps running."""
+    """Run `step` in a thread, calling `poll` until it ends. If `poll` raises, `step` goes on."""
     ended, problems = threading.Event(), list[DriverError]()
 
     def work() -> None:

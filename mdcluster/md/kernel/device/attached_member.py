@@ -14,8 +14,6 @@ from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
 
 @dataclass(eq=False, slots=True)
 class AttachedMember:
-    """The driver's record of a member that is attached to md."""
-
     entry: Member
     path: str
     number: tuple[int, int]
@@ -24,16 +22,13 @@ class AttachedMember:
     failed: bool = False  # The driver has stopped using the member.
     in_transition: bool = False  # The driver is removing the member, or has briefly set it faulty.
     transition_count: int = 0  # how often `in_transition` has been set
-    # These ranges have already been copied to this member from a failed mirror.
+    # Sectors already copied to this member from a failed mirror, which must not be copied again.
     rescued_ranges: list[tuple[int, int]] = field(default_factory=list)
     # With an error gate, `dir` describes the gate, while `path` and `number` describe the disk.
     gate: ErrorGate | None = None
-    unblock_count: int = (
-        0  # Unblocks are counted because a last copy can fail again right after each.
-    )
-    blocked_as_proxy: bool = (
-        False  # The member is `blocked` only on behalf of another raid10 member.
-    )
+    unblock_count: int = 0  # This lets `ArrayWatcher` tell a repeated write error from the old one.
+    # md's `blocked` flag is set here for another member, on which raid10 would ignore the flag.
+    blocked_as_proxy: bool = False
 
     @property
     def disk(self) -> Disk:
@@ -58,7 +53,7 @@ class AttachedMember:
 
     @property
     def held_at_gate(self) -> bool:
-        """Whether the member's error gate holds I/O for a reported or committed failure."""
+        """Whether the error gate delays I/O until all nodes have applied this member's failure."""
         if self.gate is None:
             return False
         return self.gate.state.reported or (self.failed and self.phase is GatePhase.ISOLATED)
@@ -76,12 +71,12 @@ class AttachedMember:
         return place.has_no_path and place.slot >= 0 and "faulty" not in place.flags
 
     def set_in_transition(self, on: bool) -> None:
-        """Mark a deliberate state change. Observers detect one by comparing `transition_count`."""
+        """Tell `ArrayWatcher` that the driver is changing the member's state, or has finished."""
         self.transition_count += on
         self.in_transition = on
 
     def set_flag(self, written_as: str, shown_as: str, *, on: bool) -> None:
-        """Set or clear a flag in md's `state` file. md accepts `written_as` and displays `shown_as`."""
+        """Set or clear a flag in md's `state` file, which spells some flags differently on read."""
         if on != (shown_as in self.dir.flags):
             self.dir.write("state", written_as if on else f"-{written_as}")
 
@@ -112,10 +107,8 @@ def status_of(member: AttachedMember) -> MemberStatus:
 def flush_disk(
     path: str, number: tuple[int, int], only_errnos: Container[int | None] | None = None
 ) -> str:
-    """Flush the disk's write cache, and return the reason for a failure, or ''.
-
-    If `only_errnos` is given, other error numbers are ignored. A write-through device gets no flush.
-    """
+    """Flush the disk's write cache, if it has one, and return the reason for a failure, or ''.
+    If `only_errnos` is given, other error numbers are ignored."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:

@@ -39,10 +39,8 @@ def block_bytes_of(array: ArrayDir) -> int:
 
 def start_readonly(array: ArrayDir, block_bytes: int, deferred_paths: Iterable[str] = ()) -> None:
     """Start a configured array read-only, with blocks of at least `block_bytes`, or raise.
-
-    `deferred_paths` lists the paths of members that are attached after the start. Their block sizes count
-    too, because newer kernels refuse a new member with larger blocks than the array has.
-    """
+    `deferred_paths` are members that will be attached later. Their block sizes count too, because
+    newer kernels refuse a new member with larger blocks than the array has."""
     sizes = {member: _block_bytes(member.block) for member in array.members()}
     others = (_block_bytes(device) for device in map(sysfs_dir, deferred_paths) if device)
     wanted = max([block_bytes, *sizes.values(), *others])
@@ -51,7 +49,7 @@ def start_readonly(array: ArrayDir, block_bytes: int, deferred_paths: Iterable[s
         array.write("array_state", "readonly")
     elif array.read("level") == "raid10" and kernel_version() < (6, 9):
         _set_limits_by_failed_start(array, wanted, min(roles))
-        # A vendor may have backported the raid10 that takes its limits from spares instead.
+        # A vendor's kernel may have the raid10 of Linux 6.9, which needs an attached spare instead.
         with nullcontext() if kernel_version() == OLD_MD else _placeholder(array, wanted):
             array.write("array_state", "readonly")
     else:
@@ -76,10 +74,10 @@ def _set_attribute(array: ArrayDir, block_bytes: int) -> bool:
 
 
 def _set_limits_by_failed_start(array: ArrayDir, block_bytes: int, taken_role: int) -> None:
-    """Set the block size of a raid10 before Linux 6.9, which ignores the limits of spares.
+    """Set the block size of a raid10 before Linux 6.9, which ignores the queue limits of spares.
 
-    raid10_run adopts the limits of the device attached last, and keeps them if the start fails. The
-    placeholder gets a role that is taken, so the start does fail and the placeholder is never used.
+    raid10_run takes the limits of the device attached last, and keeps them if the start fails. A
+    temporary loop device is given an occupied role, so the start fails and md never uses it.
     """
     with _placeholder(array, block_bytes) as placeholder:
         placeholder.write("slot", taken_role)
@@ -90,7 +88,7 @@ def _set_limits_by_failed_start(array: ArrayDir, block_bytes: int, taken_role: i
 
 @contextmanager
 def _placeholder(array: ArrayDir, block_bytes: int) -> Iterator[MemberDir]:
-    """Attach a temporary spare with this block size. Its loop device vanishes at the last close."""
+    """Attach an empty loop device with this block size as a spare, while this context is open."""
     with ExitStack() as stack:
         try:
             name, loop = _open_loop(block_bytes)

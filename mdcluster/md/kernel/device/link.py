@@ -13,7 +13,7 @@ log = logging.getLogger(__name__)
 
 
 class NameLink:
-    """The link /dev/md/NAME. A local array that has this name keeps it, as fstab may use it."""
+    """The link /dev/md/NAME. A plain md array with that name keeps the link, for fstab's sake."""
 
     def __init__(self, md: ArrayDevice) -> None:
         self._md = md
@@ -36,8 +36,8 @@ class NameLink:
         return self._has_conflict
 
     def claim_if_free(self) -> None:
-        """Take over the link once the local array has stopped. Call this periodically, because udev
-        removes that array's link a little later, even if it points to this array by then."""
+        """Create the link once the plain md array that had it has stopped. Call this periodically,
+        as udev removes that array's link a little later, even if it points to this one by then."""
         with self._lock, suppress(OSError, SysfsError):
             if self._has_conflict and self._make():
                 self._md.dir.write("../uevent", "change")  # systemd learns the name from udev.

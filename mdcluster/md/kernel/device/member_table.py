@@ -29,13 +29,10 @@ _TRANSIENT_ERRNOS: Final = (errno.EBUSY, errno.EAGAIN)
 class MemberTable:
     md: ArrayDevice
     gates: ErrorGates | None
-    members: Mapping[DeviceId, AttachedMember] = field(
-        default_factory=dict
-    )  # replaced, never mutated
-    just_failed: tuple[
-        AttachedMember, ...
-    ] = ()  # in-sync members that failed since the last `activate`
-    was_degraded: bool = False  # md has run degraded, and marked its writes for the next sync.
+    members: Mapping[DeviceId, AttachedMember] = field(default_factory=dict)
+    # The in-sync members that have failed since writes were last unblocked.
+    just_failed: tuple[AttachedMember, ...] = ()
+    was_degraded: bool = False  # md has run degraded, so its next sync also copies those writes.
     on_members_changed: Callable[[], None] = lambda: None
     on_failure_due: Callable[[], None] = lambda: None
 
@@ -48,7 +45,6 @@ class MemberTable:
         return self.md.geometry
 
     def member_statuses(self) -> tuple[MemberStatus, ...]:
-        """Return the members' statuses in the order of their roles, with spares last."""
         found = sorted(
             self.members.values(), key=lambda m: (m.entry.role < 0, m.entry.role, m.entry.number)
         )
@@ -56,7 +52,6 @@ class MemberTable:
 
     @property
     def writes_in_flight(self) -> int:
-        """The number of writes in flight to members that have not failed."""
         members = (
             m for m in self.members.values() if not (m.gate and (m.failed or m.held_at_gate))
         )
@@ -64,7 +59,6 @@ class MemberTable:
 
     @property
     def in_outage(self) -> bool:
-        """Whether an error gate is retrying a member's I/O."""
         return any(member.in_outage for member in self.members.values())
 
     @property
@@ -122,7 +116,6 @@ class MemberTable:
 
     @property
     def vacant_roles(self) -> frozenset[int]:
-        """The roles that have no working member."""
         in_use = {m.entry.role for m in self.members.values() if not m.failed}
         return frozenset(range(self.md.geometry.raid_disks)) - in_use
 
@@ -153,14 +146,14 @@ class MemberTable:
         return [[m.disk for m in good if m.entry.role in group] for group in groups]
 
     def _is_last_copy_in_md(self, member: AttachedMember) -> bool:
-        """Return whether md sees a last copy. A failed mirror counts until md has set it faulty."""
+        """Return whether md has no other copy of some of this member's data. A mirror that only the
+        driver has failed, and md has not, still counts as a copy."""
         others = (m for m in self.members.values() if m is not member and m.committed_in_sync)
         roles = {m.entry.role for m in others if "faulty" not in m.dir.flags}
         groups = (group for group in self.geometry.mirror_sets if member.entry.role in group)
         return member.committed_in_sync and any(group.isdisjoint(roles) for group in groups)
 
     def remove(self, device: DeviceId) -> None:
-        """Forget a member that md has removed, and remove its error gate."""
         member = self.members.get(device)
         self.members = {d: m for d, m in self.members.items() if d != device}
         if member and member.gate and self.gates:
@@ -184,8 +177,8 @@ class MemberTable:
 
     @property
     def recently_failed(self) -> list[AttachedMember]:
-        """Failed members that may have taken a write which is still held. md will report success
-        for it (raid1.c, raid1_end_write_request: R1BIO_Uptodate stays set)."""
+        """Failed members that may have completed a write that is still blocked. md will report that
+        write as successful (raid1.c, raid1_end_write_request: R1BIO_Uptodate stays set)."""
         in_use = [m for m in self.members.values() if m.committed_in_sync and not m.failed]
         return [*self.just_failed, *(m for m in in_use if "faulty" in m.dir.flags)]
 
@@ -203,7 +196,6 @@ class MemberTable:
 
     @property
     def has_single_copy(self) -> bool:
-        """Whether some data has only one in-sync copy."""
         return any(self.is_last_good(member) for member in self.members.values())
 
     @property
@@ -213,19 +205,18 @@ class MemberTable:
 
     @property
     def ungated(self) -> list[AttachedMember]:
-        """The members in use that should have an error gate, but were attached without one."""
+        """The working members that should have an error gate, but were attached without one."""
         members = self.members.values()
         return [m for m in members if self.wants_gates and not m.gate and not m.failed]
 
     @property
     def unknown_devices(self) -> list[MemberDir]:
-        """The devices that are attached to md but unknown to this driver."""
         known = {member.dir.name for member in self.members.values()}
         return [place for place in self.md.dir.members() if place.name not in known]
 
     def retry_while_busy(self, step: Callable[[], None]) -> None:
-        """Repeat `step` while md is busy: for `MD_TIMEOUT_S`, or for `DISK_TIMEOUT_S` while md waits for a
-        disk. Then raise the last AttributeFault."""
+        """Repeat `step` while md is busy: for `MD_TIMEOUT_S`, or for `DISK_TIMEOUT_S` while md
+        waits for a disk. Then raise the last SysfsError."""
         now_s = time.monotonic()
         end_s, last_s = now_s + MD_TIMEOUT_S, now_s + DISK_TIMEOUT_S
         while True:

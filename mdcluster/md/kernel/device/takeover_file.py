@@ -20,9 +20,9 @@ NOTES_BYTES_MAX: Final = 64 * 1024
 
 @dataclass(frozen=True, slots=True)
 class TakeoverNotes:
-    """The notes of one array. `members` maps kernel names to (device number, UUID, path). The names
-    in `gated` are error gates, whose number and path describe the disk below. `Record`,
-    `MemberTable` and `AttachedMember` explain the other fields."""
+    """The contents of one array's takeover file. `members` maps kernel names to (device number,
+    UUID, path). For the error gates named in `gated`, the number and path describe the disk below.
+    `TakeoverState`, `MemberTable` and `AttachedMember` explain the other fields."""
 
     array: ArrayId
     slot_offset_sectors: int
@@ -35,10 +35,9 @@ class TakeoverNotes:
 
 
 def write_notes(path: Path, notes: TakeoverNotes) -> None:
-    """Replace the file atomically, or raise DriverError."""
     text = json.dumps(
         {
-            # Format 2 makes an older daemon refuse the array, as it cannot release error gates.
+            # Format 2 makes a daemon from before error gates refuse to take over the array.
             "format": 2 if notes.gated else 1,
             "array": notes.array,
             "slot_offset_sectors": notes.slot_offset_sectors,
@@ -60,7 +59,6 @@ def write_notes(path: Path, notes: TakeoverNotes) -> None:
 
 
 def read_notes(path: Path) -> TakeoverNotes | None:
-    """Return the notes, or None if the file is missing. Raise DriverError if it is invalid."""
     try:
         with path.open("rb") as file:
             raw = json.loads(file.read(NOTES_BYTES_MAX))
@@ -85,7 +83,7 @@ def _parsed(raw: Any) -> TakeoverNotes:
         int(raw["slot_offset_sectors"]),
         bool(raw["read_only"]),
         members,
-        bool(raw.get("copies_all", True)),  # Older notes lack the field, so assume the worst.
+        bool(raw.get("copies_all", True)),  # Older files lack this key, so assume a full sync.
         tuple(map(str, raw.get("gated", ()))),
         tuple(DeviceId(str(device)) for device in raw.get("just_failed", ())),
         tuple(DeviceId(str(device)) for device in raw.get("standing_in", ())),

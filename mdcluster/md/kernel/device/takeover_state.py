@@ -16,8 +16,8 @@ class TakeoverState:
     folder: Path
     slot_offset_sectors: int = -1
     full_sync: bool = False
-    """Whether md's next sync ignores the bitmap (`fullsync` in raid1.c and raid10.c). This holds
-    from the moment a device gets a new role until a sync completes."""
+    """Whether md's next sync ignores the bitmap (`fullsync` in raid1.c and raid10.c). It is True
+    from the moment a disk gets a new role until a sync completes."""
     grown: bool = False  # The array has grown, and this host has not resynced the new space.
     _write_lock: threading.Lock = field(default_factory=threading.Lock)
 
@@ -26,8 +26,8 @@ class TakeoverState:
         return self.folder / f"{self.md.dir.name}.json"
 
     def save(self) -> None:
-        """Write the notes and wake `ArrayWatcher`. Call this after any change of the saved state."""
-        with self._write_lock:  # An older snapshot must not be written after a newer one.
+        """Write the takeover file and wake `ArrayWatcher`. Call this whenever its fields change."""
+        with self._write_lock:  # The lock keeps older contents from overwriting newer ones.
             write_notes(self.path, self._snapshot())
         self.table.on_members_changed()
 

@@ -27,9 +27,9 @@ from mdcluster.md.kernel.linux.dm import DmDevice, DmError
 from mdcluster.md.kernel.linux.sysfs import SYS
 
 REMOVE_S: Final = 3.0
-"""How long a removal waits for a program that has the device open."""
+"""How long to wait for programs to close an error gate's device before it is removed."""
 SUSPEND_SETTLE_S: Final = 0.01
-"""The time that a suspend gets to block new I/O after it has turned queueing off."""
+"""How long a device-mapper suspend gets to block new I/O after turning `queue_if_no_path` off."""
 
 
 class GateDevice:
@@ -42,7 +42,7 @@ class GateDevice:
         self._gate = DmDevice(name)
         self._park = DmDevice(f"{name}-park")
         self._shim = DmDevice(f"{name}-path")
-        self._main_path = self._park_path = ""  # the main path and the park path, as MAJOR:MINOR
+        self._main_path = self._park_path = ""  # the two paths of the multipath table, MAJOR:MINOR
         self._sectors = 0
         self.number = (0, 0)
 
@@ -74,7 +74,6 @@ class GateDevice:
             raise
 
     def find(self) -> None:
-        """Look up the device numbers and size of an existing error gate."""
         self.number = self._gate.status().number
         self._sectors = int(attribute(_sysfs(_text(self.number)), "size") or 0)
         self._park_path = _text(self._park.status().number)
@@ -97,12 +96,12 @@ class GateDevice:
             if self._park.status().target == "error":
                 self._reset_park()
             return GatePosition.CLOSED
-        self.open(retry=False)  # The earlier daemon may have died while it was opening the gate.
+        self.open(retry=False)  # The earlier daemon may have died halfway through `open`.
         self.unpark()
         return GatePosition.OPEN
 
     def remove(self, *, deferred: bool = True) -> None:
-        """Remove the devices. A busy device raises DmError, or with `deferred` goes when closed."""
+        """Remove the devices. A busy one raises DmError, or with `deferred` is removed on close."""
         if self._park.exists() and self._park.status().suspended:
             self.drop_parked()
         end_s = time.monotonic() + REMOVE_S
@@ -128,7 +127,7 @@ class GateDevice:
     # --- device-mapper messages, which never wait for I/O --------------------------------------
 
     def failed_paths(self) -> tuple[bool, bool]:
-        """Return whether the main path has failed, and whether the park path has failed."""
+        """Return whether dm-multipath has failed the direct path, and the path through `_park`."""
         words = self._gate.status().fields
         main, side = (
             words[words.index(path) + 1] == "F" for path in (self._main_path, self._park_path)
@@ -136,25 +135,25 @@ class GateDevice:
         return main, side
 
     def close(self) -> None:
-        """Fail both paths, so that no new request reaches the member."""
+        """Fail both dm-multipath paths, so that new requests queue instead of reaching the disk."""
         self._gate.message(f"fail_path {self._park_path}")
         self._gate.message(f"fail_path {self._main_path}")
 
     def open(self, *, retry: bool) -> None:
-        """Let I/O reach the member again. `retry` keeps the park path active, so that an error of
-        a parked request shows as a failure of that path."""
+        """Let I/O reach the member again. `retry` keeps the path through the `_park` device active,
+        so that dm-multipath fails that path if a request that waited there gets an error."""
         self._gate.message(f"reinstate_path {self._main_path}")
         self._gate.message("switch_group 1")
         if not retry:
             self._gate.message(f"fail_path {self._park_path}")
 
     def fail_io(self) -> None:
-        """Make all I/O fail, except for the requests that wait in the park device."""
+        """Make all I/O fail, except for requests already waiting in the suspended `_park`."""
         self.close()
         self._gate.message("fail_if_no_path")
 
     def park(self) -> None:
-        """Send the queued I/O into the park device. Call `suspend_park` first."""
+        """Send queued I/O to wait in the dm-linear device `_park`. Call `suspend_park` first."""
         self._gate.message(f"reinstate_path {self._park_path}")
 
     # --- calls that may wait for the member's I/O ----------------------------------------------
@@ -167,7 +166,7 @@ class GateDevice:
         self._park.suspend()
 
     def begin_standby(self) -> None:
-        """Let an open gate move its I/O to the park device at a path error, without a daemon."""
+        """Prepare to run without a daemon: after a path error, I/O waits in `_park` at no cost."""
         self.suspend_park()
         self.park()
 
@@ -176,19 +175,16 @@ class GateDevice:
         self.unpark()
 
     def unpark(self) -> None:
-        """Resume the park device, which sends its waiting requests to the member."""
         self._park.resume()
 
     def drop_parked(self) -> None:
-        """Fail the requests that wait in the park device. Empty flushes succeed."""
+        """Fail the requests that wait in the suspended `_park` device. Empty flushes succeed."""
         if self._park.status().suspended:
             self._park.set_table(self._sectors or 1, "error")
 
     def pass_errors(self) -> None:
-        """Retry the parked requests once, give md the result of each, and open the gate.
-
-        The gate is suspended meanwhile, because new requests would fail while all paths are failed.
-        """
+        """Retry the delayed requests once, give md their results, and open the error gate. It is
+        suspended meanwhile, because new requests would fail while it has no working path."""
         with ThreadPoolExecutor(1) as pool:
             suspending = pool.submit(self._gate.suspend)
             while not suspending.done() and self._queues():
@@ -208,13 +204,13 @@ class GateDevice:
 
     @property
     def drops_flushes(self) -> bool:
-        """Whether the gate drops flushes that the disk needs. A mapped device keeps the cache mode
-        that its disk had when the table was loaded."""
+        """Whether the error gate drops flushes that the disk needs. A device-mapper device keeps
+        the cache mode that its disk had when the table was loaded."""
         modes = [write_cache(_sysfs(_text(number))) for number in (self.member, self.number)]
         return modes == ["write back", "write through"]
 
     def reload(self) -> None:
-        """Adopt the disk's current size and cache mode. The gate must be open, with no writes."""
+        """Pick up the disk's size and cache mode. The error gate must be open, with no writes."""
         self._sectors = self.member_sectors
         self._reset_park()
         if self._shim.exists():
@@ -228,7 +224,7 @@ class GateDevice:
         self._park.set_table(self._sectors, "linear", f"{_text(self.member)} 0")
 
     def load_table(self) -> None:
-        """Load a new multipath table, with the main path open."""
+        """Load a new dm-multipath table, which sends I/O straight to the member."""
         if self._park.status().target == "error":
             self._reset_park()
         # dm-multipath would apply a SCSI device handler (ALUA) to both paths, and refuse the table.

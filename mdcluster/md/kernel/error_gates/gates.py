@@ -34,9 +34,9 @@ from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
 log = logging.getLogger(__name__)
 
 TICK_S: Final = 0.25
-"""The time between two probes, and between two retries."""
+"""While an error gate is closed, the time between test reads of its disk, and between retries."""
 _TOTAL_OUTAGE_TICK_S: Final = 1.0
-"""The slower tick once no disk has answered for `_TOTAL_OUTAGE_AFTER_S`. Failing reads cost CPU time."""
+"""Replaces `TICK_S` once no disk has answered for `_TOTAL_OUTAGE_AFTER_S`, to save CPU time."""
 _TOTAL_OUTAGE_AFTER_S: Final = 2.0
 MODULES: Final = ("dm_multipath", "dm_round_robin")
 
@@ -71,7 +71,7 @@ def is_reachable(disk: Disk) -> bool:
         return False
     try:
         with mmap.mmap(-1, BLOCK) as buffer:
-            for offset in (SUPER_OFFSET_BYTES, 0):  # A single bad sector is not an outage.
+            for offset in (SUPER_OFFSET_BYTES, 0):  # One bad sector must not count as a lost path.
                 with suppress(OSError):
                     os.preadv(fd, [buffer], offset)
                     return os.fstat(fd).st_rdev == os.makedev(*disk.number)
@@ -118,7 +118,7 @@ class ErrorGate:
         self._position = position
         self._parked = False
         self._probe = _Probe(disk, policy.retry_ms)
-        self._lock = threading.Lock()  # This guards state and messages, and is never held over I/O.
+        self._lock = threading.Lock()  # It guards state and dm messages. No I/O waits under it.
         self._moving = threading.Lock()
         self._wake = threading.Event()
         self._has_thread = False
@@ -136,7 +136,7 @@ class ErrorGate:
     # --- calls that never wait for I/O ---------------------------------------------------------
 
     def handle(self, event: GateEvent) -> None:
-        """Apply `event`. If the gate must close or fail its I/O, it does so before this returns."""
+        """Apply `event`. If the error gate must close or fail I/O, it does before this returns."""
         with self._lock:
             if self._ended or not self.state.apply(event, _now_ms()):
                 return
@@ -145,7 +145,7 @@ class ErrorGate:
         self.wake_thread()
 
     def check(self) -> None:
-        """Begin an outage if device-mapper has failed a path that is in use."""
+        """Close the error gate and start retrying if dm-multipath has failed a path in use."""
         with self._lock:
             if self._ended or self._position not in (GatePosition.OPEN, GatePosition.RETRY):
                 return
@@ -172,7 +172,6 @@ class ErrorGate:
         self._position, self._parked = position, False
 
     def wake_thread(self) -> None:
-        """Start or wake this gate's thread, which ends when nothing is left to do."""
         with self._lock:
             idle, self._has_thread = not self._has_thread, True
         self._wake.set()
@@ -180,12 +179,12 @@ class ErrorGate:
             threading.Thread(target=self._run, name="gate", daemon=True).start()
 
     def stop_proposing(self) -> None:
-        """Keep retrying, but propose no failure, because this node is leaving the array."""
+        """Keep retrying I/O, but never ask to fail the member, as this node leaves the array."""
         with self._lock:
             self.state.reported, self.state.leaving = False, True
 
     def stop_managing(self) -> None:
-        """Stop managing the gate, and leave its devices as they are."""
+        """Ignore all further events, and leave the device-mapper devices as they are."""
         with self._lock:
             self._ended = True
             self.state = GateState(self.state.policy, GatePhase.RELEASED)
@@ -193,7 +192,7 @@ class ErrorGate:
     # --- calls that may wait for the member's I/O ----------------------------------------------
 
     def pause(self, on: bool) -> None:
-        """Hold all I/O, including reads, or let the I/O resume."""
+        """Make all I/O wait, including reads, or let it resume."""
         with self._lock:
             if self._ended or self.state.paused == on:
                 return
@@ -206,7 +205,7 @@ class ErrorGate:
                 self.wake_thread()
 
     def reload(self) -> None:
-        """Follow an enlarged disk. Suspend all writes first, since an error may reach md."""
+        """Pick up the disk's new size. Suspend all writes first, since an error may reach md."""
         with self._moving:
             if self.phase is not GatePhase.IN_USE or self._position is not GatePosition.OPEN:
                 raise DriverError(f"{self.disk.path}: its error gate is closed, and cannot grow")
@@ -214,17 +213,16 @@ class ErrorGate:
         self.check()
 
     def release(self) -> None:
-        """Give md errors for the I/O that the gate holds. `state.py` says when that is safe."""
+        """Fail all waiting and future I/O of the member. `state.py` says when that is safe."""
         self.handle(GateEvent.COMMITTED_FAULTY)
         self.handle(GateEvent.DROPPED_EVERYWHERE)
 
     def proposal_refused(self) -> None:
-        """Record that the cluster keeps the member, because it has the last copy."""
         with self._lock:
             self.state.proposal_refused(_now_ms())
 
     def _apply_position(self) -> None:
-        """Bring the devices to the position that the state machine wants."""
+        """Make the device-mapper devices pass, delay or fail I/O, as `state.position` requires."""
         with self._moving:
             position = self.state.position
             if self._ended:
@@ -244,8 +242,8 @@ class ErrorGate:
                 self._open(position)
 
     def _replace_table(self, load_table: Callable[[], None]) -> None:
-        """Replace the gate's table. The gate cannot be closed meanwhile, so this is safe only while
-        writes are suspended, or for a last copy, which no commit drops."""
+        """Replace the dm table. Errors can reach md meanwhile, so this is safe only while writes
+        are suspended, or if the member has the only copy and therefore cannot be failed."""
         with self._lock:
             self._position = GatePosition.PASS
         try:
@@ -302,7 +300,7 @@ class ErrorGate:
             self._wake.wait(_TOTAL_OUTAGE_TICK_S if self._in_total_outage else TICK_S)
 
     def _probed(self) -> None:
-        """Wake the gate's thread early if a long outage has ended or errors may pass to md."""
+        """Retry early if the disk answers after all disks were down, or if md may get errors."""
         passes = _now_ms() < self.state.passing_until_ms and self.is_last_copy()
         if (
             (passes or self._in_total_outage)
@@ -334,7 +332,7 @@ class ErrorGate:
                 log.info("%s: I/O works again", self.disk.path)
                 self.handle(GateEvent.RETRY_SUCCEEDED)
         else:
-            self.check()  # A path error may have gone unnoticed while the table was replaced.
+            self.check()  # A path error may have gone unnoticed while the dm table was replaced.
 
     def _report_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
         retry_ms = self.state.policy.retry_ms
@@ -376,14 +374,13 @@ class ErrorGates:
         return gate
 
     def remove(self, gate: ErrorGate) -> None:
-        """Remove an error gate that md no longer uses."""
         gate.stop_managing()
         with self._lock:
             self._gates.pop(gate.disk.number, None)
         gate.device.remove()
 
     def close(self) -> None:
-        """Stop managing all error gates. Open gates stay open, and closed gates stay closed."""
+        """Stop managing all error gates. Each stays open or closed, as it is now."""
         with self._lock:
             gates, self._gates = self._gates, {}
             if self._stop_fd is not None:
@@ -416,7 +413,7 @@ class ErrorGates:
             with self._lock:
                 gates = list(self._gates.values())
             for gate in gates:
-                with suppress(DriverError):  # The gate is being removed.
+                with suppress(DriverError):  # The error gate is being removed.
                     gate.check()
             poller.poll()
         os.close(control)

@@ -6,8 +6,8 @@ Otherwise md would acknowledge writes that miss a disk from which other nodes st
 * A path error closes the gate (`OUTAGE`), which retries the I/O whenever the disk answers a probe.
 * A committed failure keeps the gate closed (`ISOLATED`). md gets the errors only after the other
   nodes have closed their gates too (`RELEASED`). No transition leads back from these two phases.
-* Only a last copy passes errors without a commit (`PASSING_ERRORS`, `FAILING`). It has no mirror on which
-  the write could succeed, so the application gets the error.
+* Only a last copy passes errors without a commit (`PASSING_ERRORS`, `FAILING`). It has no mirror on
+  which the write could succeed, so the application gets the error.
 * A node that is leaving the array releases its gates without a commit, but only while no
   application write is in flight.
 """
@@ -18,21 +18,19 @@ from enum import Enum, auto
 from typing import Final
 
 SLOW_PROBE_MS: Final = 2000
-"""A successful probe still counts as an outage if it exceeds both this and the retry time."""
+"""A test read that takes longer than both this and `path_retry_ms` counts as an interruption."""
 PASS_ERRORS_WINDOW_MS: Final = 30_000
-"""For this long after an error of the last copy has reached md, further errors skip the retry time.
-md retries a failed request sector by sector, and each sector would otherwise wait."""
+"""Once an error of the only remaining copy has reached md, further errors are not delayed for this
+long. md retries a failed request sector by sector, and each would wait for `path_retry_ms`."""
 
 
 class GatePhase(Enum):
     IN_USE = auto()
     OUTAGE = auto()
     RETRYING = auto()
-    PASSING_ERRORS = (
-        auto()
-    )  # The last copy answers but refuses some requests, and those requests fail.
-    FAILING = auto()  # The last copy is unreachable, and the policy is to fail its I/O.
-    INHERITED = auto()  # An earlier daemon left the gate closed. The next commit shows why.
+    PASSING_ERRORS = auto()  # The only copy is reachable, and the requests that it rejects fail.
+    FAILING = auto()  # The only copy is unreachable, and the policy is to fail its I/O.
+    INHERITED = auto()  # An earlier daemon left the error gate closed. The next commit decides.
     ISOLATED = auto()  # The member's failure is committed, but other nodes may still read it.
     RELEASED = auto()  # No node uses the member, so md may see errors.
 
@@ -50,8 +48,6 @@ class GateEvent(Enum):
 
 
 class GatePosition(Enum):
-    """The way in which an error gate treats I/O."""
-
     OPEN = auto()
     CLOSED = auto()
     RETRY = auto()
@@ -102,7 +98,7 @@ class GatePolicy:
 
 @dataclass(slots=True)
 class Reachability:
-    """The latest unbroken series of probes that a disk has answered."""
+    """The start and end of the latest unbroken series of successful test reads of a disk."""
 
     first_ms: int | None = None
     last_ms: int = 0
@@ -122,12 +118,12 @@ class Reachability:
 class GateState:
     policy: GatePolicy
     phase: GatePhase = GatePhase.IN_USE
-    phase_start_ms: int = 0  # when the current phase began
-    outage_start_ms: int = 0  # when the retry time began to run
-    retried: bool = False  # A retry has already failed in this outage.
+    phase_start_ms: int = 0
+    outage_start_ms: int = 0  # `path_retry_ms` is counted from this time.
+    retried: bool = False  # The delayed I/O has been retried since the path error, and failed.
     reported: bool = False  # The member's failure has been proposed to the cluster.
     passing_until_ms: int = 0
-    leaving: bool = False  # This node is leaving the array, and proposes no failure.
+    leaving: bool = False  # This node is leaving the array, so it must not ask to fail the member.
     paused: bool = False  # This node has no I/O lease.
 
     @property
@@ -155,14 +151,14 @@ class GateState:
     def after_probe(
         self, now_ms: int, own: Reachability, *, is_last: bool, gone: bool = False
     ) -> GateEvent | None:
-        """Return the event that follows from the member's latest probe, if any. `is_last` means
-        that some of its data has no other copy, and `gone` that the host has deleted the device."""
+        """Return the event that the member's latest test read causes, if any. `is_last` means that
+        some of its data has no other copy, and `gone` that the host has deleted the device."""
         if self.paused or (own.last_ms <= self.phase_start_ms and not gone):
             return None
         retry_ms, answers = self.policy.retry_ms, own.has_answered_for(0) and not gone
         is_over = now_ms >= self.outage_start_ms + retry_ms
         if self.phase is GatePhase.OUTAGE and is_last:
-            # If the disk answers probes but still refuses a request, waiting longer cannot help.
+            # If test reads succeed but the disk still rejects a request, waiting cannot help.
             refuses = is_over and self.retried and own.has_answered_for(retry_ms)
             if answers and (refuses or now_ms < self.passing_until_ms):
                 self.passing_until_ms = now_ms + PASS_ERRORS_WINDOW_MS
@@ -174,11 +170,9 @@ class GateState:
     def should_propose_failure(
         self, now_ms: int, own: Reachability, mirrors: Sequence[Sequence[Reachability]]
     ) -> bool:
-        """Return whether to propose the member's failure now.
-
-        `mirrors` lists the other copies of each part of its data. A copy of each part must have
-        answered for the whole retry time, or a total outage would fail the last member to return.
-        """
+        """Return whether to ask the cluster to fail the member. `mirrors` has the other copies of
+        each part of its data. One per part must have been readable for all of `path_retry_ms`, or
+        after a loss of all paths the slowest member to return would be failed."""
         retry_ms = self.policy.retry_ms
         if (
             self.phase is not GatePhase.OUTAGE
@@ -192,6 +186,6 @@ class GateState:
         return answered or not self.policy.queue
 
     def proposal_refused(self, now_ms: int) -> None:
-        """Restart the retry time. The cluster keeps the member, which has become the last copy."""
+        """Wait `path_retry_ms` again, as the cluster has refused to fail the only copy."""
         if self.reported:
             self.reported, self.outage_start_ms = False, now_ms

@@ -32,7 +32,7 @@ class CloseWatch:
         self._workers = Workers(ARRAYS_MAX)
 
     def watch(self, path: str, callback: Callable[[], None]) -> None:
-        """Run `callback` now and after each close of `path`. It must not open the device."""
+        """Run `callback` now and after each close of `path`. The callback must not open `path`."""
         if self._fd < 0:
             self._fd = _libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
             if self._fd >= 0:
@@ -72,7 +72,7 @@ class CloseWatch:
         try:
             while number in self._due and (callback := self._callbacks.get(number)):
                 self._due.discard(number)
-                with suppress(IoTimeoutError, OSError):  # A late callback still finishes.
+                with suppress(IoTimeoutError, OSError):  # A timed-out callback keeps running.
                     await self._workers.run(f"close {number}", DEADLINE_MS, callback)
         finally:
             del self._tasks[number]

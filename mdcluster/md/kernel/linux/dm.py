@@ -12,7 +12,7 @@ from mdcluster.md.driver import DriverError
 CONTROL: Final = "/dev/mapper/control"
 
 _BUFFER_BYTES: Final = 1024
-"""With a larger buffer Python would hold its interpreter lock during the call."""
+"""`fcntl.ioctl` releases Python's global interpreter lock only for buffers up to this size."""
 _HEADER: Final = struct.Struct("=3IIIIiIIIQ128s129s7x")
 _TARGET: Final = struct.Struct("=QQiI16s")
 _REQUEST: Final = 3 << 30 | _HEADER.size << 16 | 0xFD << 8
@@ -23,8 +23,6 @@ _UDEV_COOKIE: Final = 0x4F << 16
 
 
 class DmError(DriverError):
-    """A device-mapper call failed."""
-
     def __init__(self, name: str, error: OSError) -> None:
         super().__init__(f"device-mapper: {name}: {error.strerror}; see the kernel log")
         self.errno = error.errno
@@ -83,7 +81,7 @@ class DmDevice:
         return True
 
     def remove(self, *, deferred: bool = False) -> None:
-        """Remove the device. An open device gives EBUSY, or with `deferred` goes when closed."""
+        """Remove the device. If it is open, raise EBUSY, or with `deferred` remove it on close."""
         try:
             _call(_REMOVE, self.name, flags=_DEFERRED if deferred else 0, cookie=_UDEV_COOKIE)
         except DmError as error:

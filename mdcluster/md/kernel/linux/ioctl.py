@@ -79,7 +79,7 @@ class ArrayInfo:
 
 @dataclass(frozen=True, slots=True)
 class DiskInfo:
-    """The kernel's mdu_disk_info_t. `role` is -1 for none. An unused number has `device` (0, 0)."""
+    """The kernel's mdu_disk_info_t. `role` is -1 for none, and `device` (0, 0) for no such disk."""
 
     number: int
     device: tuple[int, int]
@@ -115,7 +115,6 @@ class MdDevice:
         self.close()
 
     def version(self) -> tuple[int, int, int]:
-        """Return md's major version, minor version and patch level."""
         major, minor, patch = _VERSION.unpack(self._call(RAID_VERSION, bytes(_VERSION.size)))
         return major, minor, patch
 
@@ -132,7 +131,7 @@ class MdDevice:
     def set_version(self, major: int, minor: int) -> None:
         """Set the superblock version of an unconfigured array. md still writes no superblocks."""
         words = [major, minor, *[0] * 16]
-        words[9] = 1  # the field `not_persistent`
+        words[9] = 1  # mdu_array_info_t.not_persistent
         self._call(SET_ARRAY_INFO, _ARRAY_INFO.pack(*words))
 
     def set_disk_faulty(self, device: tuple[int, int]) -> None:

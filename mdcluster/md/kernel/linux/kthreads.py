@@ -11,7 +11,7 @@ class KernelThreads:
         self._by_name: dict[str, Path] = {}
 
     def find(self, name: str) -> Path | None:
-        """Return the /proc directory of the thread called `name`. This method is thread-safe."""
+        """Return the /proc directory of the thread called `name`. Any thread may call this."""
         place = self._by_name.get(name)
         if place is not None and _name_of(place) == name:
             return place

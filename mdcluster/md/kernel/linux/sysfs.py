@@ -42,8 +42,6 @@ _ADVICE: Final = {
 
 
 class SysfsError(DriverError):
-    """A sysfs attribute could not be read or written. The message names the path and the cause."""
-
     def __init__(self, path: Path, value: str | None, error: OSError) -> None:
         self.errno = error.errno or 0
         self.attribute = path.name
@@ -63,7 +61,6 @@ def _cached_join(folder: Path, name: str) -> Path:
 
 
 def read_attribute(path: Path) -> str:
-    """Return an attribute's text without surrounding white space, or raise AttributeFault."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -83,7 +80,7 @@ def set_writable(path: Path, on: bool) -> None:
 
 
 def write_attribute(path: Path, value: str | int) -> None:
-    """Write `value` in a single write(2), as sysfs requires, or raise AttributeFault."""
+    """Write `value` in a single write(2), as sysfs requires, or raise SysfsError."""
     text = str(value)
     try:
         _helper.call(_syscalls.write, str(path), text.encode("ascii"))
@@ -99,7 +96,6 @@ class MemberDir:
 
     @property
     def name(self) -> str:
-        """The block device's name in the kernel."""
         return self.path.name.removeprefix("dev-")
 
     def read(self, attribute: str) -> str:
@@ -110,7 +106,6 @@ class MemberDir:
 
     @property
     def flags(self) -> frozenset[str]:
-        """The flags in the member's `state` file, such as `in_sync`, `faulty` and `blocked`."""
         return frozenset(self.read("state").split(",")) - {""}
 
     @property
@@ -176,7 +171,6 @@ class MemberDir:
 
     @property
     def completed_requests(self) -> int:
-        """The number of requests that the device has completed since boot."""
         counted = self._read_counters("stat")
         return sum(counted[n] for n in (0, 4, 11, 15) if n < len(counted))
 
@@ -188,17 +182,14 @@ class MemberDir:
 
     @property
     def sectors_written(self) -> int:
-        """The sectors written since boot, by all users on this host."""
         counted = self._read_counters("stat")
         return counted[6] if len(counted) > 6 else 0
 
     @property
     def has_iostats(self) -> bool:
-        """Whether the kernel keeps I/O statistics for the device.
-
-        It keeps none for multipath NVMe on Linux 6.1, or for partitions of it on any version. Every
-        disk is read before it is attached, so zero means no statistics, except for an error gate.
-        """
+        """Whether the kernel keeps I/O statistics for the device. It keeps none for multipath NVMe
+        on Linux 6.1, or for its partitions on any version. A count of 0 shows that, because every
+        disk is read before it is attached. Error gates start at 0, but always have statistics."""
         return self.sectors_transferred > 0 or (self.block / "dm").exists()
 
     def _read_counters(self, attribute: str) -> list[int]:
@@ -227,7 +218,6 @@ class ArrayDir:
 
     @property
     def state(self) -> str:
-        """md's `array_state`, such as "inactive", "readonly", "active" or "write-pending"."""
         return self.read("array_state")
 
     @property
@@ -249,7 +239,6 @@ class ArrayDir:
 
     @property
     def has_io_in_flight(self) -> bool:
-        """Whether the array has application reads or writes in flight."""
         return any(_numbers(self.path.parent / "inflight"))
 
     @property
@@ -278,7 +267,6 @@ class ArrayDir:
         return MemberDir(self.path / f"dev-{name}")
 
     def members(self) -> Iterator[MemberDir]:
-        """Yield all attached devices, sorted by name."""
         try:
             names = sorted(n for n in os.listdir(self.path) if n.startswith("dev-"))
         except OSError as error:
@@ -288,7 +276,6 @@ class ArrayDir:
 
 
 def block_name(number: tuple[int, int], root: Path = SYS) -> str:
-    """Return the kernel's name of the block device with this major and minor number."""
     link = root / "dev" / "block" / f"{number[0]}:{number[1]}"
     try:
         return os.path.basename(os.readlink(link))

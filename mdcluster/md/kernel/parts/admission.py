@@ -1,7 +1,7 @@
 """Admission of writes to a kernel array while md is in the state write-pending.
 
 Writing "active" to `array_state` unblocks every blocked write, including failed writes. The driver
-therefore does so under the lock `answering`, and only while `activated` is set. `MemberFailures.fail`
+therefore does so under `activation_lock`, and only while `activated` is set. `MemberFailures.fail`
 clears that flag under the same lock before it fails a member.
 """
 
@@ -16,7 +16,7 @@ from mdcluster.md.kernel.device.takeover_state import TakeoverState
 
 
 class WritesBlockedError(DriverError):
-    """The step would make md wait for writes that a failure or a missing activation blocks."""
+    """The operation would make md wait for writes that stay blocked until `activate` is called."""
 
 
 @dataclass(eq=False)
@@ -27,7 +27,7 @@ class WriteAdmission:
     activated: bool = False
     activation_lock: threading.Lock = field(default_factory=threading.Lock)
     early_release_lock: threading.Lock = field(default_factory=threading.Lock)
-    """Locked while an error gate is released ahead of `fail`, as md briefly blocks the member."""
+    """Locked in `MemberFailures._release_early`, whose brief `blocked` flag is no new failure."""
     _postponed: dict[str, Callable[[], None]] = field(default_factory=dict)
 
     @property
@@ -42,7 +42,8 @@ class WriteAdmission:
             if self.md.read_only or self.table.pending_failure():
                 return
             self.activated = True
-            # During an outage only the failed mirror may have a write. `ArrayWatcher` admits writes later.
+            # If a mirror is unreachable, a blocked write may exist only on the failed member.
+            # `ArrayWatcher` then unblocks writes once the mirror is back.
             if not (self.table.just_failed and self.table.in_outage):
                 self._admit()
         for name, step in list(self._postponed.items()):
@@ -59,21 +60,21 @@ class WriteAdmission:
             self.md.dir.write("array_state", "active")
 
     def end_write_pending(self) -> None:
-        """End a write-pending state that md entered by itself, if the array was activated."""
+        """End a write-pending state that md entered by itself, if `activate` has allowed writes."""
         with self.activation_lock:
             waits = self.activated and not self.md.rejects_writes and self.md.write_pending
             if waits and not self.table.pending_failure():
                 self._admit()
 
     def end_write_pending_while_suspended(self) -> None:
-        """End write-pending while all writes are suspended and drained, which unblocks no write."""
+        """End write-pending. This is safe, as the caller has suspended and drained all writes."""
         with self.activation_lock:
             if self.md.write_pending and not self.table.pending_failure():
                 self.md.dir.write("array_state", "active")
 
     def run_or_postpone(self, name: str, step: Callable[[], None]) -> None:
-        """Run `step` now. If it raises PendingError, `activate` runs it again later. A newer step
-        with the same `name` replaces a postponed step."""
+        """Run `step` now. If it raises WritesBlockedError, `activate` runs it again later, unless a
+        newer call with the same `name` has replaced it."""
         try:
             step()
         except WritesBlockedError:

@@ -19,7 +19,7 @@ from mdcluster.md.kernel.device.member_table import MemberTable
 class BadBlocks:
     md: ArrayDevice
     table: MemberTable
-    unreadable: Ranges = ()  # the committed unreadable ranges, in array sectors
+    unreadable: Ranges = ()  # the array sectors that no member can supply, as of the last commit
     window: Range | None = None  # the range that md may copy now; None once the sync is stopped
     repair_pending: bool = False  # The committed state lists sectors that need a repair.
     source_failed: bool = False  # A trial read of a recovery's source has failed.
@@ -33,7 +33,7 @@ class BadBlocks:
             self._acknowledge(member, self._to_device_sectors(member, spans))
 
     def add_to_member(self, member: AttachedMember) -> None:
-        """Enter the unreadable ranges in a new member's list. Call this before md can read it."""
+        """Add the unreadable ranges to a new member's bad blocks, before md can read the member."""
         self._acknowledge(member, self._to_device_sectors(member, self.unreadable))
 
     @property
@@ -56,7 +56,6 @@ class BadBlocks:
         ]
 
     def rewritten_ranges(self) -> Ranges:
-        """Return the unreadable ranges that this host has written to."""
         listed = [(m, _ranges(m.dir.bad_blocks)) for m in self._in_use() if m.committed_in_sync]
         return tuple(
             span
@@ -65,7 +64,7 @@ class BadBlocks:
         )
 
     def clear_sync_read_errors(self) -> bool:
-        """Clear the traces of bad sectors in the sync window, so that they fail no member.
+        """Reset md's error records for bad sectors in the sync window, so that they fail no member.
 
         md repairs such a sector from a mirror and counts it in `errors`. If the repair fails, md
         blocks the members concerned (raid1.c, fix_sync_read_error), and the driver copies the

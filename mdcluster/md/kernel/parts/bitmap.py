@@ -18,11 +18,9 @@ class Bitmap:
     slot: LocalBitmapSlot | None = None
 
     def mark_implicit_chunks(self) -> None:
-        """Before a bitmap sync, mark the extra chunks that md copies, so that they get suspended.
-
-        While a role is vacant, other nodes suspend every range anyway (`core/leader/sync/job.py`).
-        While a new member recovers, md does not use the bitmap.
-        """
+        """Set the bits of chunks that md will copy although the bitmap does not ask for it, so that
+        other nodes suspend writes there. While a role is vacant, they suspend every window anyway
+        (`core/leader/sync/job.py`). While a new member recovers, md does not use the bitmap."""
         assert self.slot is not None
         if not all(m.entry.bitmap_covered for m in self.table.recovering):
             return
@@ -42,7 +40,7 @@ class Bitmap:
             put("bitmap/metadata", "external")
             put("bitmap/chunksize", self.md.state.bitmap_chunk_sectors * 512)
             put("bitmap/time_base", BIT_CLEAR_DELAY_S)
-            put("bitmap/space", self.slot.size_sectors)  # This keeps the chunk size on a resize.
+            put("bitmap/space", self.slot.size_sectors)  # Otherwise a resize may enlarge chunks.
         self.slot.load()
         self.set_slot(self.slot)
 

@@ -22,9 +22,9 @@ from mdcluster.md.kernel.parts.userspace_copy import (
 )
 
 REPORT_AGAIN_S: Final = 1.0
-"""The pause before a member is reported again when it still refuses the writes that it missed."""
+"""The pause before a member's failure is reported again, if rewriting its failed writes fails."""
 EXTENTS_PER_PAGE: Final = 128
-"""The number of bad extents that always fit into the one page that a sysfs read returns."""
+"""The number of entries of md's bad block list that always fit into one sysfs read (a page)."""
 
 
 @dataclass(eq=False)
@@ -32,7 +32,7 @@ class BlockedWrites:
     md: ArrayDevice
     table: MemberTable
     _md_wait_count: int = 0  # the number of md operations that may be waiting for failed writes
-    # Writes that failed on these members may be unblocked.
+    # The cluster has failed these members, so writes that failed only on them may be unblocked.
     _unblockable_members: set[DeviceId] = field(default_factory=set)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
@@ -54,7 +54,7 @@ class BlockedWrites:
         return self._md_wait_count > 0
 
     def unblock(self, failed: Iterable[DeviceId]) -> None:
-        """End md's wait for writes that failed only on these members or on last good members.
+        """End md's wait for writes that failed only on the `failed` members or on an only copy.
 
         Only writing "active" works without md's lock. md then acknowledges each write that any
         in-sync member has, so a member that stays in use first gets the writes that it missed.
@@ -72,7 +72,7 @@ class BlockedWrites:
             time.sleep(POLL_S)
 
     def add_failed(self, failed: Iterable[DeviceId]) -> bool:
-        """Return whether md is waiting. If so, let a running `unblock` cover these members too."""
+        """Add members to a running `unblock`. Return whether md may be awaiting failed writes."""
         with self._lock:
             if self._md_wait_count:
                 self._unblockable_members.update(failed)
@@ -82,7 +82,7 @@ class BlockedWrites:
         others = [
             m for m in self.table.members.values() if m.device not in self._unblockable_members
         ]
-        # `unblock` of a last good member may be queued behind the step that waits for its writes.
+        # Ignore errors of an only copy. The call that handles them may be queued behind md's wait.
         others = [
             m for m in others if not (self.table.is_last_good(m) or self._failed_on_every_copy(m))
         ]
@@ -93,15 +93,13 @@ class BlockedWrites:
         )
 
     def _failed_on_every_copy(self, member: AttachedMember) -> bool:
-        """Return whether all mirrors of `member` are failed, and refused the same writes as it did.
-
-        Such writes end in an error. `unblock_last_copy` misses them while the commit that fails
-        the last mirror is queued behind the step that waits for them.
-        """
+        """Return whether the writes that failed on `member` also failed on all its mirrors, which
+        the cluster has dropped. Such writes end in an error. `unblock_last_copy` misses them while
+        the commit that drops the last mirror is queued behind an operation that waits for them."""
         groups = [group for group in self.md.geometry.mirror_sets if member.entry.role in group]
         refused = failed_write_ranges(member)
         if len(groups) != 1 or not 0 < len(refused) < EXTENTS_PER_PAGE:
-            return False  # The copies lie at different offsets, or md's list is empty or truncated.
+            return False  # Copies at other offsets, or a cut or empty list, cannot be compared.
         mirrors = [
             m
             for m in self.table.members.values()
@@ -116,8 +114,7 @@ class BlockedWrites:
         )
 
     def unblock_last_copy(self) -> None:
-        """End md's wait for writes that failed on last good members. Those members stay in use, so
-        no commit is needed."""
+        """End md's wait for writes that failed on an only copy. No commit is needed for that."""
         if refusing := self._last_copies_with_errors():
             self.unblock([member.device for member in refusing])
 
@@ -130,7 +127,7 @@ class BlockedWrites:
         for member in filter(self._shares_data, members):
             extents = member.dir.unacknowledged_bad_blocks
             if len(extents) >= EXTENTS_PER_PAGE:
-                return False  # md's list of extents may be truncated.
+                return False  # sysfs may have truncated md's bad block list.
             self.copy_missed_writes(member, extents)
         return True
 
@@ -145,7 +142,7 @@ class BlockedWrites:
     def copy_missed_writes(
         self, member: AttachedMember, refused: Iterable[tuple[int, int]]
     ) -> None:
-        """Copy the `refused` extents to `member`. If that fails, make `ArrayWatcher` report it again."""
+        """Rewrite the `refused` extents from a mirror. On an error, report the failure again."""
         try:
             copy_missed_writes(self.table, member, refused)
         except MemberIoError:

@@ -35,11 +35,9 @@ class Freezer:
     _refreeze_lock: threading.Lock = field(default_factory=threading.Lock)
 
     def freeze(self) -> None:
-        """Stop any sync, and keep md from starting another.
-
-        md's sync thread may be waiting for a failed write (raid10.c, raise_barrier). This method
-        unblocks the writes that a last copy has refused, and `hasten` unblocks the others.
-        """
+        """Stop any sync, and keep md from starting another. md's sync thread may be waiting for a
+        failed write (raid10.c, raise_barrier). This method unblocks writes that failed on an only
+        copy, and `KernelDriver.hasten` unblocks other failed writes."""
         run_in_thread(self._freeze, self.blocked.unblock_last_copy)
 
     def _freeze(self) -> None:
@@ -56,7 +54,6 @@ class Freezer:
 
     @property
     def was_unfrozen(self) -> bool:
-        """Whether another program has unfrozen the array."""
         at_rest = self._frozen and not (self.md.read_only or self.md.rejects_writes)
         return at_rest and self.md.dir.read("sync_action") != "frozen"
 
@@ -72,7 +69,7 @@ class Freezer:
 
     @contextmanager
     def expecting_unfreeze(self) -> Iterator[None]:
-        """Enclose a stop or a change to read-only, during which md itself unfreezes the array."""
+        """Keep `refreeze` idle during a stop or a switch to read-only, as md unfreezes then."""
         frozen, self._frozen = self._frozen, False
         try:
             yield
@@ -81,7 +78,7 @@ class Freezer:
             raise
 
     def announce_sync(self) -> None:
-        """Announce a sync of this driver, so that `refreeze` leaves md alone until `freeze`."""
+        """Keep `refreeze` from stopping the sync that the driver is about to start."""
         self.refreeze()
         with self._refreeze_lock:
             self._frozen = False

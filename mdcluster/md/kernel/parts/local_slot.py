@@ -1,9 +1,9 @@
 """This node's bitmap slot in a kernel array.
 
 md keeps the bits in memory and in the slot on each member. They are raw before Linux 6.18 (external
-bitmap metadata), and follow md's own header since then (`metadata/bitmap_slot.py`). A sync copies only the
-chunks that md has marked as *needed*: chunks that were set when the array started, or were set
-through `bitmap_set_bits`. An application's write sets a bit without marking it as needed.
+bitmap metadata), and follow md's own header since then (`metadata/bitmap_slot.py`). A sync copies
+only the chunks that md has marked as *needed*: chunks that were set when the array started, or were
+set through `bitmap_set_bits`. An application's write sets a bit without marking it as needed.
 `LocalBitmapSlot._needed` tracks the chunks that md is known to have marked.
 """
 
@@ -38,7 +38,7 @@ class _Parts(Protocol):
 
 
 class LocalBitmapSlot:
-    """This node's bitmap, at `offset_sectors` on each member. `has_header` adds md's header."""
+    """This node's bitmap, at `offset_sectors` on each member. Linux 6.18 and up need a header."""
 
     def __init__(self, array: _Parts, offset_sectors: int, *, has_header: bool) -> None:
         self.offset_sectors = offset_sectors
@@ -60,7 +60,7 @@ class LocalBitmapSlot:
         return raw.slot_bytes(geometry.array_sectors, self._chunk_sectors) <= self._bytes
 
     def resize(self) -> None:
-        """Follow a resize of the array. On every host md marks the new space as needed, in memory
+        """Follow a resize of the array. On every host md flags the new space for resync, in memory
         only (md-bitmap.c, md_bitmap_resize)."""
         before, self._array_sectors = self._chunk_count, self._array.md.geometry.array_sectors
         self._chunk_count = raw.chunk_count(self._array_sectors, self._chunk_sectors)
@@ -72,10 +72,7 @@ class LocalBitmapSlot:
         return self._bytes // _SECTOR
 
     def write_layout(self, path: str, *, fresh: bool = False) -> None:
-        """Write the slot on one member in the format that this kernel expects.
-
-        `fresh` discards the existing bits.
-        """
+        """Convert one member's bitmap slot to this kernel's format. `fresh` clears all its bits."""
         at_bytes = self.offset_sectors * _SECTOR
         if self._header and self._chunk_count > 8 * (self._bytes - len(self._header)):
             raise DriverError(
@@ -88,18 +85,19 @@ class LocalBitmapSlot:
                 found = reader.read(at_bytes, self._bytes)
             empty = self._header.ljust(self._bytes, b"\0")
             for data in (empty,) if fresh else bitmap_slot.conversion_writes(found, self._header):
-                with DeviceWriter(path, lambda: None) as writer:  # Own slots skip the write gate.
+                # A node may write its own bitmap slot without passing the write gate.
+                with DeviceWriter(path, lambda: None) as writer:
                     writer.write(at_bytes, data)
         except MetadataError as error:
             raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
 
     def load(self) -> None:
-        """Read the slot before md starts. md will mark every bit that it finds set as needed."""
+        """Read the bitmap slot before md starts. md will resync every chunk that it finds set."""
         self._mark(self._read_union(self.offset_sectors))
-        self.write_union_to_members()  # md reads only one member's copy, and never rewrites a bit that is set.
+        self.write_union_to_members()  # md reads just one copy, and never rewrites a set bit.
 
     def write_union_to_members(self) -> None:
-        """Write the union of the slot's copies to all members. md must set no bit meanwhile."""
+        """Write the union of our bitmap's copies to all members. md must set no bit meanwhile."""
         found = self._read(self.offset_sectors)
         wanted = raw.union(filter(None, found.values()))
         at_bytes = self.offset_sectors * _SECTOR
@@ -107,51 +105,46 @@ class LocalBitmapSlot:
             for path in (path for path, bits in found.items() if bits not in (None, wanted)):
                 with DeviceReader(path) as reader:
                     head = reader.read(at_bytes, self._bytes)[: len(self._header)]
-                with DeviceWriter(path, lambda: None) as writer:  # Own slots skip the write gate.
+                with DeviceWriter(path, lambda: None) as writer:  # Our slot needs no write gate.
                     writer.write(at_bytes, (head + wanted)[: self._bytes])
         except MetadataError as error:
             raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
 
     def mark_needed_again(self) -> None:
-        """Mark the needed chunks again. md marks none when it loads a bitmap after the start."""
+        """Flag the dirty chunks for resync, which md omits if it loads a bitmap after the start."""
         self._set_bits_in_md(list(raw.extents(bytes(self._needed), self._chunk_count)))
 
     def set(self, lo_sectors: int, hi_sectors: int) -> None:
-        """Mark every chunk that overlaps these array sectors. The bits are durable on return."""
+        """Durably set the bits of these array sectors, so that the next sync copies them."""
         chunks = raw.chunks_covering(lo_sectors, hi_sectors, self._chunk_sectors)
         if chunks:
             self._set_bits_in_md([(chunks.start, chunks.stop)])
 
     def merge(self, offsets_sectors: Iterable[int]) -> None:
-        """Mark every chunk that is set in the given slots on any member with a role.
-
-        The caller erases those slots next, so wait until the bits are on disk. md does not wait for
-        a bitmap page that is already being written (md-bitmap.c, __bitmap_unplug).
-        """
+        """Set the bits of the given bitmap slots, from any member, in this node's slot. The caller
+        erases those slots next, so wait until the bits are on disk. md itself does not wait for a
+        bitmap page that is already being written (md-bitmap.c, __bitmap_unplug)."""
         bits = raw.union(self._read_union(offset) for offset in offsets_sectors)
-        # Mark `_needed` again too, because md has unmarked the chunks it copied in a failed step.
+        # Set the bits in `_needed` again, as md has cleared those of a window that later failed.
         self._set_bits_in_md(raw.extents(raw.union((bits, self._needed)), self._chunk_count))
         self._array.md.wait_until(
             lambda: self._is_on_disk(bits), "md did not write the requested bitmap bits"
         )
 
     def _is_on_disk(self, bits: bytes) -> bool:
-        """Return whether all of `bits` are set in this node's slot on disk."""
         found = raw.union(filter(None, self._read(self.offset_sectors).values()))
         return raw.count(raw.union((found, bits)), self._chunk_count) == raw.count(
             found, self._chunk_count
         )
 
     def merge_own(self) -> None:
-        """Mark all bits of this node's slot as needed. They cover the writes a member missed."""
+        """Flag all dirty chunks of our bitmap for resync. They cover the writes a member missed."""
         self.merge([self.offset_sectors])
 
     def merge_from_member(self, path: str) -> None:
-        """Set the bits that a returning member has, before md overwrites its copy of the slot.
-
-        md clears a bit on the other members even if the accompanying flush never reaches this
-        member, which may since have lost its write cache.
-        """
+        """Set the bits found on a returning member, before md overwrites its bitmap slot. md clears
+        a bit on the other members even if the preceding flush never reached this member, which may
+        since have lost its write cache."""
         try:
             theirs = self._bits_on(path, self.offset_sectors)
         except MetadataError as error:
@@ -162,7 +155,7 @@ class LocalBitmapSlot:
             self._set_bits_in_md(raw.extents(theirs, self._chunk_count))
 
     def mark_copied(self, lo_sectors: int, hi_sectors: int) -> None:
-        """Record that md has copied [lo, hi). Chunks that end in the range are no longer needed."""
+        """Record that md has copied [lo, hi). A chunk counts as copied once its end is reached."""
         first = lo_sectors // self._chunk_sectors
         end = (
             self._chunk_count
@@ -173,7 +166,6 @@ class LocalBitmapSlot:
             raw.clear_range(self._needed, first, end)
 
     def needed_sectors(self, lo_sectors: int, hi_sectors: int) -> int:
-        """Return how many sectors of [lo, hi) md has to copy."""
         return sum(hi - lo for lo, hi in self.needed_ranges(lo_sectors, hi_sectors))
 
     def needed_ranges(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
@@ -184,11 +176,9 @@ class LocalBitmapSlot:
         )
 
     def next_needed(self, from_sectors: int) -> int | None:
-        """Return the first sector at or after `from_sectors` that md has to copy."""
         return next((lo for lo, _ in self.needed_ranges(from_sectors, self._array_sectors)), None)
 
     def next_dirty_sector(self, from_sectors: int) -> int | None:
-        """Return the first sector at or after `from_sectors` whose bit is set on disk."""
         return next((lo for lo, _ in self.dirty_ranges(from_sectors, self._array_sectors)), None)
 
     def dirty_ranges(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
@@ -202,7 +192,7 @@ class LocalBitmapSlot:
             raw.set_range(self._needed, first, end)
 
     def _set_bits_in_md(self, extents: Iterable[tuple[int, int]]) -> None:
-        """Make md mark these chunk ranges, in memory and on disk. md also lowers `resync_start`."""
+        """Set these chunks' bits and flag them for resync. md also lowers `resync_start`."""
         text = ""
         for first, end in extents:
             word = f"{first}-{end - 1} " if end - first > 1 else f"{first} "
@@ -224,8 +214,8 @@ class LocalBitmapSlot:
         return raw.union(filter(None, found.values()))
 
     def _read(self, offset_sectors: int) -> dict[str, bytes | None]:
-        """Return each member's copy of a slot, by path. Recovering members count too: if a host
-        lost its in-sync members, its last writes and their bits may have reached no other disk."""
+        """Return each member's copy of a bitmap slot, by path. Recovering members count too: if a
+        host lost its in-sync members, its last writes and their bits may be on no other disk."""
         members = self._array.table.members.values()
         paths = [m.path for m in members if m.entry.role >= 0 and not m.failed]
         try:

@@ -2,8 +2,8 @@
 
 No node may read a member that has missed an acknowledged write, and md acknowledges writes that
 miss a faulty member. A member with an error gate is therefore set faulty only once no node uses it.
-Until then the closed gate holds its I/O (`state.py`). A member without a gate is set faulty when
-its I/O has returned, or when all other nodes are about to do the same.
+Until then the closed gate holds its I/O (`error_gates/state.py`). A member without a gate is set
+faulty when its I/O has returned, or when all other nodes are about to do the same.
 """
 
 import threading
@@ -30,7 +30,7 @@ from mdcluster.md.kernel.parts.read_policy import READ_ERRORS_MAX, ReadPolicy
 BAD_BLOCKS_MAX = 512
 """The capacity of md's bad block list (MAX_BADBLOCKS of include/linux/badblocks.h)."""
 EARLY_RELEASE_S = 1.0
-"""How long a closed error gate waits for other nodes that are still applying the failure."""
+"""How long a closed error gate delays errors for nodes that are still applying a member failure."""
 
 
 @dataclass(eq=False)
@@ -43,14 +43,12 @@ class MemberFailures:
     freezer: Freezer
     reads: ReadPolicy
     bitmap: Bitmap  # unused; kept so that the constructor stays compatible
-    refused_writes: int = 0  # how often writes that failed on a last copy were unblocked
+    refused_writes: int = 0  # how often writes failed for good because the only copy rejected them
 
     def close_dropped_gates(self, state: ArrayState) -> None:
-        """Close the error gates of members that `state` has dropped. This method never waits.
-
-        Two kinds of member are left to `fail`: a member that md needs until its successor is in
-        sync, and a member that is split off, which must still get the writes in flight.
-        """
+        """Close the error gates of members that `state` has dropped, without waiting. Two kinds of
+        member are left to `fail`: one that md needs until its replacement is in sync, and one that
+        `--split` removes, which must still get the writes in flight."""
         in_use = {m.device for m in state.writable}
         replaced = {m.entry.role for m in self.table.members.values() if m.entry.replacement}
         for member in self.table.members.values():
@@ -67,10 +65,9 @@ class MemberFailures:
                 member.gate.handle(GateEvent.COMMITTED_FAULTY)
 
     def fail(self, device: DeviceId, drain_s: float) -> None:
-        """Stop using a member. Its error gate closes, and `unblock` later sets it faulty in md.
-
-        A member without a gate is set faulty here, after its I/O, `fail_early` or at most `drain_s`.
-        """
+        """Stop using a member. Its error gate closes, and `unblock` later sets it faulty in md. A
+        member without an error gate is set faulty here, once its writes have drained, `drain_s` has
+        passed, or `fail_early` has ended the wait."""
         member = self.table.attached(device)
         if member.failed and "faulty" in member.dir.flags:
             return
@@ -90,7 +87,7 @@ class MemberFailures:
         self.record.save()
         member.set_in_transition(False)
         # Stop the sync even if md has already failed the member. The sync thread may be waiting for
-        # a failed write, and `fail_early` can end that wait only while this commit is being applied.
+        # a failed write, and `fail_early` can end that wait only while this method is running.
         if self.freezer.syncing:
             self.freezer.freeze()
         if "faulty" in member.dir.flags:
@@ -109,8 +106,8 @@ class MemberFailures:
         self.reads.set_read_error_policy()
 
     def _block_writes(self, member: AttachedMember) -> None:
-        """Set `blocked` on the member. raid10 checks that flag only on its first roles, for any
-        write (raid10.c, wait_blocked_dev), so one of those members is blocked as a stand-in."""
+        """Set `blocked` on the member. For any write, raid10 checks that flag only on its lowest
+        roles (raid10.c, wait_blocked_dev), so a member in one of those roles is blocked too."""
         member.dir.write("state", "blocked")
         copies = self.md.geometry.copies
         if self.md.state.level == 10 and member.entry.role >= copies:
@@ -133,8 +130,8 @@ class MemberFailures:
                 self.record.save()
 
     def report(self, member: AttachedMember) -> None:
-        """Begin the failure of a member on which the driver's own I/O has failed. md has not seen
-        the error, so this closes the error gate or blocks writes, and `ArrayWatcher` reports that."""
+        """Report that user-space I/O to a member has failed. md has not seen the error, so close
+        the error gate or set `blocked`. `ArrayWatcher` then tells the cluster."""
         if member.gate and not is_reachable(member.disk):
             member.gate.begin_outage()
         elif not self.table.is_last_good(member):
@@ -151,14 +148,14 @@ class MemberFailures:
         return waits and "faulty" not in place.flags
 
     def fail_early(self, failed: frozenset[DeviceId], *, applied_everywhere: bool) -> None:
-        """Stop waiting for the failed members' I/O. `applied_everywhere` means that no other node uses them."""
+        """Stop waiting for failed members' I/O. With `applied_everywhere`, no node uses them."""
         members = [m for m in self.table.members.values() if m.device in failed]
         gated = [
             m
             for m in members
             if m.gate and _may_release(m.gate, applied_everywhere=applied_everywhere)
         ]
-        if self.blocked.md_waits:  # Setting `faulty` would block writes until md's lock is free.
+        if self.blocked.md_waits:  # md holds its lock, so a new `faulty` flag would block writes.
             self.release_awaited_gates(failed, applied_everywhere=applied_everywhere)
             if applied_everywhere or gated:
                 self.blocked.unblock(failed)
@@ -176,7 +173,7 @@ class MemberFailures:
     def release_awaited_gates(
         self, failed: frozenset[DeviceId], *, applied_everywhere: bool
     ) -> None:
-        """Release these members' error gates if md waits for their I/O under its lock."""
+        """Make these members' error gates fail their I/O, if md waits for it under its lock."""
         for member in list(self.table.members.values()) if self.blocked.md_waits else ():
             gate = member.gate
             if (
@@ -187,7 +184,7 @@ class MemberFailures:
                 gate.release()
 
     def _release_early(self, member: AttachedMember) -> None:
-        """Release an error gate before `unblock`, because an earlier step waits for its I/O."""
+        """Fail an error gate's I/O ahead of `unblock`, since an earlier call is waiting for it."""
         with self.admission.early_release_lock:
             if not self.table.is_last_good(member):
                 self.table.mark_failed(member)
@@ -198,11 +195,9 @@ class MemberFailures:
                 member.dir.write("state", "-blocked")
 
     def _release_gate(self, member: AttachedMember) -> None:
-        """Set the member faulty and release its error gate.
-
-        `faulty` comes first, so that md does not retry the held writes sector by sector. If a
-        mirror is failing too, the release comes first, so that md records the missed writes.
-        """
+        """Set the member faulty, then make its error gate fail the waiting writes. In this order md
+        does not retry them sector by sector. If a mirror is failing too, the order is reversed, so
+        that md records the missed writes."""
         assert member.gate is not None
         if any(m.in_outage for m in self.table.members.values() if m is not member):
             member.gate.release()
@@ -218,11 +213,9 @@ class MemberFailures:
             member.gate.release()
 
     def unblock(self, device: DeviceId) -> None:
-        """Clear md's `blocked` flag of a member. Writes that a last good member refused now fail.
-
-        md's record of write errors is cleared first, for a faulty member too. Otherwise a raid10
-        would wait in each later write to those blocks (raid10.c, wait_blocked_dev).
-        """
+        """Clear md's `blocked` flag of a member. Writes that the only copy rejected now fail. md's
+        record of write errors is cleared first, even for a faulty member, or a raid10 would wait in
+        each later write to those blocks (raid10.c, wait_blocked_dev)."""
         member = self.table.members.get(device)
         if member is None:
             return
@@ -244,7 +237,8 @@ class MemberFailures:
             self.refused_writes += status.unacknowledged_errors > 0
             if member.gate:
                 member.gate.proposal_refused()
-            self.blocked.unblock_last_copy()  # Before Linux 6.7, the next steps need md's lock.
+            # Before Linux 6.7, the sysfs writes below need md's lock, so end md's wait first.
+            self.blocked.unblock_last_copy()
             self._fail_diverged_mirrors(member)
             self._acknowledge(member)
         # With `write_error` set, md would leave the member out of later writes to its bad blocks.
@@ -254,7 +248,7 @@ class MemberFailures:
         self._unblock_proxies()
 
     def _fail_diverged_mirrors(self, last: AttachedMember) -> None:
-        """Fail the recovering mirrors of `last`, which may have taken a write that it refused. A
+        """Fail the recovering mirrors of `last`, which may have a write that `last` rejected. A
         bitmap bit would not help, since it is lost when this node stops the array cleanly."""
         if "write_error" not in last.dir.flags:
             return
@@ -266,8 +260,8 @@ class MemberFailures:
                 self.report(member)
 
     def _acknowledge(self, member: AttachedMember) -> None:
-        """Acknowledge all bad blocks of the member, each after copying the missed writes to it. One
-        read shows only a page of md's list, and new entries may appear meanwhile."""
+        """Rewrite each bad block of the member from a mirror, and acknowledge it. This loops, since
+        one sysfs read shows only a page of md's list, and new entries may appear meanwhile."""
         for _ in range(BAD_BLOCKS_MAX):
             extents = member.dir.unacknowledged_bad_blocks
             self.blocked.copy_missed_writes(member, extents)
@@ -278,11 +272,9 @@ class MemberFailures:
 
 
 def _forbid_rewrites(faulty: AttachedMember) -> None:
-    """Set `failfast`, so that md does not rewrite the reads that fail at the error gate.
-
-    md would write them to a recovering mirror (handle_read_error), which could undo another host's
-    write. The flag is set in a thread: it needs md's lock, whose holder may wait for this gate.
-    """
+    """Set `failfast`, or md would answer a read error at the error gate by writing to a recovering
+    mirror (handle_read_error), which could undo another host's write. Use a thread, because setting
+    the flag needs md's lock, whose holder may be waiting at this error gate."""
 
     def set_failfast() -> None:
         with suppress(DriverError):  # The member has been removed meanwhile.
@@ -294,8 +286,8 @@ def _forbid_rewrites(faulty: AttachedMember) -> None:
 
 
 def _may_release(gate: ErrorGate, *, applied_everywhere: bool) -> bool:
-    """Return whether md may see the errors of a member whose failure is committed. All other nodes
-    have closed their error gates, and `applied_everywhere` means that they have also applied the commit."""
+    """Return whether md may see the errors of a member that the cluster has failed. Other nodes
+    have closed their error gates, and with `applied_everywhere` have also applied the commit."""
     if gate.phase is GatePhase.ISOLATED:
         return applied_everywhere or gate.phase_age_s >= EARLY_RELEASE_S
     return gate.state.in_outage and (applied_everywhere or gate.state.reported)

@@ -18,7 +18,7 @@ RECENT_US: Final = 60_000_000
 """Kernel log records that are this much older than the newest record are ignored."""
 REQUEST_SECTORS: Final = 8 * 2048
 """The assumed length of a failed read, since md logs only its first sector."""
-_RECORD: Final = re.compile(r"[0-7],\d+,(\d+),[^;]*;(.*)")  # facility 0: written by the kernel
+_RECORD: Final = re.compile(r"[0-7],\d+,(\d+),[^;]*;(.*)")  # 0 to 7: the kernel's own messages
 
 
 def failed_reads(records: Iterable[str], array: str, member: str) -> Ranges:
@@ -36,7 +36,7 @@ def kernel_log() -> Iterator[str]:
         fd = os.open(KMSG, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         try:
             while True:
-                with suppress(BrokenPipeError):  # The next record was overwritten.
+                with suppress(BrokenPipeError):  # The log has wrapped past the read position.
                     if not (record := os.read(fd, 8192)):
                         return
                     yield record.decode(errors="replace")

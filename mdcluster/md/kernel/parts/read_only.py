@@ -26,7 +26,7 @@ def block_reads(table: MemberTable) -> None:
 
 
 def fail_member(array: ArrayDevice, member: AttachedMember) -> None:
-    """Fail a member, even if it has the last copy."""
+    """Fail a member, even if no other member has its data."""
     member.failed = True
     set_faulty(array, member.dir, member.md_number)
 
@@ -48,7 +48,7 @@ def set_faulty(array: ArrayDevice, place: MemberDir, number: tuple[int, int]) ->
 
 
 def make_readable(reads: ReadPolicy, member: AttachedMember) -> None:
-    """Mark an attached member as in sync, in place of any other member that has its role."""
+    """Make md read from an attached member, and drop any other member that has the same role."""
     array, role, place = reads.md, member.entry.role, member.dir
     for other in reads.table.members.values():
         if other is not member and other.dir.slot == role and not other.entry.replacement:
@@ -76,7 +76,7 @@ def make_readable(reads: ReadPolicy, member: AttachedMember) -> None:
 
 
 def _set_role(array: ArrayDevice, place: MemberDir, role: int) -> None:
-    """Give a device `role`, or none for -1. Retry, because md's own thread changes roles too."""
+    """Give a device `role`, or no role if it is -1. Retry, as md's thread changes roles too."""
 
     def moved() -> bool:
         with suppress(SysfsError):

@@ -24,7 +24,7 @@ class ReadPolicy:
     ranges: SuspendedRanges
     freezer: Freezer
     pinned: bool = True
-    avoided: frozenset[DeviceId] = frozenset()  # the members that a raid1's balanced reads avoid
+    avoided: frozenset[DeviceId] = frozenset()  # A raid1 reads these members only as a last resort.
     blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
 
     def apply(self) -> None:
@@ -65,7 +65,7 @@ class ReadPolicy:
 
     @property
     def uses_failfast(self) -> bool:
-        """Whether members have `failfast`, with which even a sync's read error fails a member."""
+        """Whether members have md's `failfast` flag, so that even a sync's read error fails one."""
         return self._ignores_max_read_errors and not self.table.has_single_copy
 
     @property
@@ -75,11 +75,9 @@ class ReadPolicy:
         return self.md.state.level == 1 and kernel_version() < (6, 8)
 
     def set_read_error_policy(self) -> None:
-        """Make a read error fail the member, unless some data has only one copy.
-
-        Otherwise md would rewrite the block from a mirror (raid1.c, fix_read_error), which could
-        undo another host's write. Failing a last copy would make md refuse all writes.
-        """
+        """Make a read error fail the member. Otherwise md would rewrite the block from a mirror
+        (raid1.c, fix_read_error), which could undo another host's write. Do not if some data has
+        only one copy, because failing that copy would make md refuse all writes."""
         alone = self.table.has_single_copy
         self.md.dir.write("max_read_errors", READ_ERRORS_MAX if alone else 0)
         for member in self.table.members.values():
@@ -90,13 +88,12 @@ class ReadPolicy:
                 )
 
     def clear_resync_start(self) -> None:
-        """Clear `resync_start`. Otherwise md would resync as soon as it is unfrozen, since Linux
-        6.11 ahead of any recovery, and a raid10 would accept no member (raid10_add_disk)."""
+        """Clear `resync_start`, or md would resync as soon as it is unfrozen (since Linux 6.11,
+        before any recovery), and a raid10 would accept no new member (raid10_add_disk)."""
         self.md.dir.write("resync_start", "none")
 
     @contextmanager
     def resync_start_cleared(self) -> Iterator[None]:
-        """Clear `resync_start` while this context is open, and then restore the read policy."""
         self.clear_resync_start()
         try:
             yield

@@ -48,7 +48,7 @@ class MemberRoles:
     bad_blocks: BadBlocks
 
     def attach(self, entry: Member, path: str) -> AttachedMember:
-        """Attach a disk. An in-sync member gets its role now, and any other from `give_role`."""
+        """Attach a disk. An in-sync member gets its role now, and others later by `give_role`."""
         number = _device_number(path)
         place = self.md.member_dir(number)
         # Without mdcluster's udev rule, stock `mdadm -I` may already have added the disk.
@@ -85,7 +85,7 @@ class MemberRoles:
         return member
 
     def reattach(self, member: AttachedMember) -> None:
-        """Attach a member again, to give it an error gate or an empty bad block list. All writes
+        """Detach and attach a member, to give it an error gate or an empty bad block list. Writes
         are suspended meanwhile. If this daemon dies in between, the next daemon adds the member."""
         if self.table.is_last_good(member) or not is_reachable(member.disk):
             return
@@ -93,7 +93,7 @@ class MemberRoles:
             self.md.wait_until(lambda: self.table.is_quiet, "md did not finish its writes")
             member.set_in_transition(True)
             problem = ""
-            while not self._is_replaced(member):  # Giving up would let writes miss the member.
+            while not self._is_replaced(member):  # Never give up, or writes would miss the member.
                 try:
                     self._attach_again(member)
                 except DriverError as error:
@@ -128,7 +128,7 @@ class MemberRoles:
             )
 
     def remove(self, device: DeviceId) -> None:
-        """Remove a faulty member or a spare. A pending failure can postpone this to `activate`."""
+        """Remove a faulty member or a spare. While writes are blocked, `activate` does it later."""
         member = self.table.attached(device)
         if member.entry.role >= 0 and not member.failed and "faulty" not in member.dir.flags:
             raise DriverError(f"array {self.md.name}: {member.path} is in use, fail it first")
@@ -140,9 +140,7 @@ class MemberRoles:
         if member.held_at_gate and member.entry.role >= 0:
             self.admission.raise_if_writes_blocked()
         with self.ranges.drained():
-            member.set_in_transition(
-                member.entry.role < 0
-            )  # Do not report a removed spare as failed.
+            member.set_in_transition(member.entry.role < 0)  # A removed spare has not failed.
             self._detach(member.dir, member.md_number)
         self.table.remove(member.device)
         self.record.save()
@@ -191,7 +189,7 @@ class MemberRoles:
             self.reads.apply()
         except DriverError:
             if spare is not None and member.dir.slot < 0:
-                member.entry = before  # Keep the spare, as removing it waits for blocked writes.
+                member.entry = before  # Keep it as a spare. Removal would wait for blocked writes.
             elif member.dir.slot < 0:
                 self._detach(member.dir, member.md_number)
                 self.table.remove(entry.device)
@@ -199,7 +197,7 @@ class MemberRoles:
             raise
 
     def _check_role(self, entry: Member) -> None:
-        """Raise DriverError if the role is taken, unless `entry` replaces its in-sync member."""
+        """Raise DriverError if another member has the role, unless `entry` is its replacement."""
         same = [m for m in self.table.members.values() if m.entry.role == entry.role >= 0]
         others = [m for m in same if not (m.failed or "faulty" in m.dir.flags)]
         if others and not (entry.replacement and [m.committed_in_sync for m in others] == [True]):
@@ -227,7 +225,7 @@ class MemberRoles:
 
     def mark_in_sync(self, devices: Iterable[DeviceId]) -> None:
         """Mark recovered members as in sync, so that reads may use them. All writes are suspended
-        meanwhile. A pending failure postpones this until `activate`."""
+        meanwhile. If a member failure is blocking writes, `activate` does this later."""
         members = [self.table.attached(device) for device in devices]
         for member in members:
             if member.failed or member.entry.role < 0:
@@ -254,7 +252,7 @@ class MemberRoles:
 
     @contextmanager
     def _replaced_by(self, fresh: Iterable[AttachedMember]) -> Iterator[None]:
-        """Keep `ArrayWatcher` from reporting the members that md sets faulty as `fresh` replace them."""
+        """Keep `ArrayWatcher` from reporting the old members that md fails after a `--replace`."""
         roles = {m.entry.role for m in fresh if m.entry.replacement}
         in_use = [m for m in self.table.members.values() if m.committed_in_sync and not m.failed]
         replaced = [m for m in in_use if m.entry.role in roles]
@@ -312,10 +310,10 @@ class MemberRoles:
     def setting_bits(self) -> Iterator[None]:
         """Enclose the setting of bitmap bits, and protect recovering members meanwhile.
 
-        Setting bits lowers `resync_start`. Above it, a raid1 reads its first member, since Linux
-        6.9 even a recovering member (raid1.c, choose_first_rdev), so those leave their roles.
-        While a role is vacant, recovering members also get the whole slot, because one of them may
-        be the only member left when the absent member returns.
+        Setting bits lowers `resync_start`, above which a raid1 reads its first member. Since Linux
+        6.9 that may be a recovering member (raid1.c, choose_first_rdev), so such members briefly
+        lose their roles. In a degraded array they also get a full copy of the bitmap, because one
+        of them may be the only member left when the missing member returns.
         """
         exposed = [m for m in self.table.recovering if not m.entry.replacement]
         if self.md.state.level != 1 or self.md.is_old_md:
@@ -336,8 +334,8 @@ class MemberRoles:
                     self.reads.clear_resync_start()
 
     def prevent_auto_recovery(self) -> None:
-        """Keep md from starting its own recovery. It would replace a member whose replacement has
-        failed by any spare (raid1.c, raid1_add_disk), and give a vacant role to a foreign disk."""
+        """Keep md from starting its own recovery. After a failed `--replace` it would use any spare
+        instead (raid1.c, raid1_add_disk), and it would give a vacant role to a non-member disk."""
         for place in self.table.unknown_devices:
             self._remove_unknown_device(place)
         replaced = {m.entry.role for m in self.table.members.values() if m.entry.replacement}
@@ -350,14 +348,14 @@ class MemberRoles:
         offset, so a recovery would overwrite the superblock (md.c, md_add_new_disk)."""
         log.warning("array %s: removed %s, which is not a member", self.md.name, place.name)
         with self.ranges.drained():
-            if "faulty" not in place.flags:  # Otherwise "remove" would first give it a role.
+            if "faulty" not in place.flags:  # md would give a working spare a role on "remove".
                 place.write("state", "faulty")
             self.table.retry_while_busy(partial(place.write, "state", "remove"))
 
     @contextmanager
     def _spares_detached(self) -> Iterator[None]:
         """Detach the spares while this context is open. Otherwise md would recover a spare, on this
-        host alone, into the role that a split keeps vacant."""
+        host alone, into a role that `--split` keeps vacant."""
         spares = [m for m in self.table.members.values() if m.entry.role < 0 and not m.failed]
         if not spares or not self.table.vacant_roles:
             yield

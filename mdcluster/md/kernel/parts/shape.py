@@ -32,8 +32,8 @@ class ArrayShape:
     roles: MemberRoles
 
     def set_raid_disks(self, raid_disks: int) -> None:
-        """Change a raid1's number of roles, and compact them (raid1.c, raid1_reshape). If the array
-        is clean, md enters write-pending and waits for the driver (md.c, md_allow_write)."""
+        """Change a raid1's number of roles, and close gaps between them (raid1.c, raid1_reshape). A
+        clean array enters write-pending meanwhile, which the driver must end (md_allow_write)."""
         if self.md.state.level != 1:
             raise DriverError(
                 f"array {self.md.name}: cannot change the number of devices of a raid10"
@@ -48,7 +48,7 @@ class ArrayShape:
             )
         if raid_disks == self.md.state.raid_disks and any(m.failed for m in held):
             raise DriverError(f"array {self.md.name}: a faulty member still has its role")
-        # md compacts the roles only if their number changes, so an unchanged number is raised by
+        # md renumbers the roles only if `raid_disks` changes, so an unchanged value is raised by
         # one and lowered again. Lowering it first would let md clear bitmap bits.
         same = self.md.state.raid_disks == raid_disks
         with self.ranges.all_suspended():
@@ -81,14 +81,13 @@ class ArrayShape:
             self.md.visible_sectors = self.md.state.size_sectors
 
     def set_visible_size(self, size_sectors: int) -> None:
-        """Set `array_size` so that applications see `size_sectors` of each member."""
         shown = self.md.geometry.array_sectors_of(size_sectors)
         self.md.dir.write("array_size", shown // 2)
         self.md.visible_sectors = size_sectors
 
     def _set_component_size(self, size_sectors: int) -> None:
-        """Set `component_size`. md drains all I/O and keeps only the bits that are marked as needed
-        (md-bitmap.c, md_bitmap_resize), so a degraded array marks all its bits before a shrink."""
+        """Set `component_size`. md drains all I/O and keeps only the bits flagged for resync
+        (md-bitmap.c, md_bitmap_resize), so a degraded array flags all its bits before a shrink."""
         if size_sectors > self.md.state.size_sectors:
             self.reload_gates()
             for member in self.table.members.values():
@@ -141,7 +140,7 @@ class ArrayShape:
         if self.freezer.syncing:
             raise DriverError(f"array {self.md.name}: cannot change its bitmap during a sync")
         with self.ranges.all_suspended():
-            # A raid1 counts a failed write as drained, and that write would get no bit.
+            # A raid1 counts a failed write as drained, and the new bitmap would not record it.
             for gap_s in (0, SAMPLE_GAP_S):
                 time.sleep(gap_s)
                 self.md.wait_until(lambda: self.md.thread_idle, "md did not finish its writes")

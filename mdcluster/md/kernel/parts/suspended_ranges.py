@@ -32,35 +32,32 @@ class SuspendedRanges:
     table: MemberTable
     admission: WriteAdmission
     blocked: BlockedWrites
-    requested_sectors: tuple[int, int] = (
-        0,
-        0,
-    )  # the range that the writer wants suspended for a sync
+    requested_sectors: tuple[int, int] = (0, 0)  # the range that the writer wants suspended
     all_requested: bool = False  # This node has no I/O lease, or is leaving the array.
-    _suspend_all_count: int = 0  # the number of steps that need all writes suspended
+    _suspend_all_count: int = 0  # the number of open `all_suspended` contexts
     _suspending: threading.Lock = field(default_factory=threading.Lock)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def suspend(self, timeout_s: float = MD_TIMEOUT_S) -> None:
         """Move md's suspended range as requested, and return when its writes have drained.
 
-        The overlap of the old and new range stays suspended. Wait for the end of an outage, and
-        raise DriverError if a member failure is still pending after `timeout_s`. Requests that
-        arrive meanwhile are applied too, because their callers may have timed out.
+        The overlap of the old and new range stays suspended. Wait while an error gate retries I/O,
+        and raise DriverError if a member failure still blocks writes after `timeout_s`. Ranges that
+        are requested meanwhile are applied too, because their callers may have timed out.
         """
         with self._suspending:
             self._wait_for_unblock(timeout_s)
             done: tuple[int, int] | None = None
             while (wanted := self._target_range()) != done:
                 for attribute, value in range_move_writes(self.md.dir.suspended_sectors, wanted):
-                    self._wait_for_unblock(timeout_s)  # A write may fail between two steps.
+                    self._wait_for_unblock(timeout_s)  # A member may fail between sysfs writes.
                     with self.blocked.md_waiting() if kernel_version() < (6, 7) else nullcontext():
                         self.md.dir.write(attribute, value)
                 done = wanted
 
     def _wait_for_unblock(self, timeout_s: float) -> None:
         while self.table.in_outage and not self.table.pending_failure():
-            time.sleep(10 * POLL_S)  # Wait here, because Linux 6.1 would wait under md's lock.
+            time.sleep(10 * POLL_S)  # On Linux 6.1, md would wait for this I/O under its lock.
         problem = "failure pending: not every node has applied it"
         self.md.wait_until(lambda: not self.table.pending_failure(), problem, timeout_s)
 
@@ -77,8 +74,7 @@ class SuspendedRanges:
 
     @contextmanager
     def all_suspended(self) -> Iterator[None]:
-        """Suspend and drain all writes while this context is open. Raise PendingError if a member
-        failure is pending."""
+        """Suspend and drain all writes, or raise WritesBlockedError if md is blocking some."""
         if self.md.read_only:
             yield
             return
@@ -89,12 +85,12 @@ class SuspendedRanges:
             yield
         finally:
             self._count_suspend_all(-1)
-            with suppress(WritesBlockedError):  # `activate` moves the range later.
+            with suppress(WritesBlockedError):  # `activate` lifts the suspension later.
                 self.suspend_unless_pending()
 
     def is_all_suspended(self) -> bool:
-        """Return whether md has the requested range, with no move under way and no failure pending.
-        If that range is the whole array, no write is inside md, even in the state write-pending."""
+        """Return whether md has finished suspending the requested range, and no member failure is
+        pending. If that is the whole array, no write is inside md, even in write-pending."""
         if self.table.pending_failure() or not self._suspending.acquire(blocking=False):
             return False
         try:
@@ -103,8 +99,8 @@ class SuspendedRanges:
             self._suspending.release()
 
     def drained(self) -> AbstractContextManager[None]:
-        """Return a context for a step in which md, since Linux 6.7, waits for all I/O (md.c,
-        mddev_suspend). The context suspends all writes, except on Linux 6.1."""
+        """Return a context for an operation in which md waits for all I/O, as it does since Linux
+        6.7 (md.c, mddev_suspend). The context suspends all writes, except on Linux 6.1."""
         return nullcontext() if self.md.is_old_md else self.all_suspended()
 
     def _count_suspend_all(self, more: int) -> None:
@@ -118,11 +114,9 @@ class SuspendedRanges:
 
 
 def range_move_writes(old: tuple[int, int], new: tuple[int, int]) -> list[tuple[str, int]]:
-    """Return the sysfs writes that move the suspended range, keeping the overlap suspended.
-
-    Each write stalls all I/O for an RCU grace period, so a range is emptied with one write, at the
-    position where the next window begins. A write returns after the range has drained.
-    """
+    """Return the sysfs writes that move the suspended range, keeping the overlap suspended. Each
+    drains the range and stalls all I/O for an RCU grace period, so a range is emptied with a single
+    write, at the position where the next window begins."""
     (old_lo, old_hi), (lo, hi) = old, new
     if lo >= hi:
         return [("suspend_lo", old_hi) if old_lo else ("suspend_hi", 0)] * (old_lo < old_hi)

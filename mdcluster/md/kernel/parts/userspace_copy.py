@@ -31,8 +31,6 @@ _CopyLocation = tuple[AttachedMember, int]
 
 
 class MemberIoError(DriverError):
-    """A read from or a write to `member` has failed."""
-
     def __init__(self, text: str, member: AttachedMember) -> None:
         super().__init__(text)
         self.member = member
@@ -49,7 +47,7 @@ def copy(
     check: Callable[[], None],
     kind: SyncKind,
 ) -> tuple[int, int]:
-    """Return the first two results of `copy_range`. Raise DriverError for an unreadable sector."""
+    """Like `copy_range`, but raise DriverError for unreadable sectors instead of returning them."""
     copied, different, unreadable = copy_range(array, (lo_sectors, hi_sectors), check, kind, ())
     if unreadable:
         raise DriverError(f"array {array.name}: no member can supply sector {unreadable[0][0]}")
@@ -67,10 +65,10 @@ def copy_range(
 
     RECOVER writes only to recovering members, REPAIR only differences, and CHECK nothing, but all
     kinds fix bad sectors. Every node must have suspended the range. `check` is called before each
-    step and write, and raises to abort. `known_unreadable` are the committed unreadable ranges.
+    MiB and each write, and raises to abort. `known_unreadable` are the committed unreadable ranges.
 
-    Return the number of sectors that had a target, the number that REPAIR or CHECK found different,
-    and the ranges that no member could supply. Raise RefusedError if a member's I/O fails.
+    Return the number of sectors processed, the number that REPAIR or CHECK found different, and the
+    ranges that no member could supply. Raise MemberIoError if a member's I/O fails.
     """
     written = [m for m in array.members.values() if m.entry.role >= 0 and not m.failed]
     targets = array.recovering if kind is SyncKind.RECOVER else written
@@ -82,7 +80,7 @@ def copy_range(
         ]
         source = next((place for place in places if place[0].committed_in_sync), None)
         others = [place for place in places if place is not source and place[0] in targets]
-        if not others and kind is not SyncKind.REPAIR:  # REPAIR scans a last copy for bad sectors.
+        if not others and kind is not SyncKind.REPAIR:  # REPAIR also reads data with one copy.
             continue
         if source is None:
             raise DriverError(
@@ -143,7 +141,7 @@ def _salvage_piece(
     kind: SyncKind,
     listed: Ranges,
 ) -> SalvageResult:
-    """Copy a piece that has bad sectors, taking each sector from a mirror that can supply it."""
+    """Copy a range that has bad sectors, taking each sector from a mirror that can read it."""
     lo, sources = piece.lo_sectors, [place for place in places if place[0].committed_in_sync]
     copies = [_read_pages(*place, piece, check) for place in sources]
     found = salvage(lo, copies, kind, PAGE_SECTORS, listed)
@@ -162,7 +160,7 @@ def _salvage_piece(
 
 
 def _read_pages(member: AttachedMember, at: int, piece: Piece, check: Callable[[], None]) -> bytes:
-    """Read a piece. Unreadable pages are filled with the poison pattern of `salvage.py`."""
+    """Read `piece` from one member, and fill unreadable pages with poison (`md/salvage.py`)."""
     with suppress(BadSectorError):
         return _read(member, at, piece.length_sectors)
     pages = []
@@ -179,14 +177,12 @@ def _read_pages(member: AttachedMember, at: int, piece: Piece, check: Callable[[
 def copy_missed_writes(
     array: MemberTable, member: AttachedMember, refused: Iterable[tuple[int, int]]
 ) -> None:
-    """Copy the writes that `member` has refused from its mirrors, so that they may succeed.
+    """Copy the writes that failed on `member` from its mirrors, so that md may acknowledge them.
 
-    If a raid10's disks are no multiple of its copies, a member can have the last copy of some data
-    and share other data. It stays in use, and md would acknowledge writes that it lacks. `refused`
-    lists (first, length) in device sectors. Raise RefusedError while the member still refuses them.
-
-    The source may also be a mirror that was failed after it took the write. Such a range is copied
-    only once (`rescued`), because the failed mirror misses all later writes.
+    If a raid10's disk count is no multiple of its copies, a member can have the only copy of some
+    data and share other data. It stays in use, and md would acknowledge writes that it lacks.
+    `refused` lists (first, length) in device sectors. Raise MemberIoError if they still fail. A
+    range from a failed mirror is copied only once (`rescued_ranges`), as it misses later writes.
     """
     start = member.entry.data_offset_sectors
     for first, length in refused:
@@ -219,8 +215,8 @@ def _copy_from_failed_mirror(
     span: tuple[int, int],
     shift: int,
 ) -> None:
-    """Copy `span` from a failed mirror, except for the parts that the mirror refused too. `shift`
-    is the offset of the mirror's copy relative to the member's, in sectors."""
+    """Copy `span` from a failed mirror to `member`, except where the mirror's write failed too.
+    `shift` is the offset of the mirror's copy relative to the member's, in sectors."""
     if mirror not in array.members.values():
         raise MemberIoError(f"{mirror.path} was removed, and may have a write that waits", member)
     refused = [(lo - shift, hi - shift) for lo, hi in failed_write_ranges(mirror)]
@@ -229,8 +225,8 @@ def _copy_from_failed_mirror(
         try:
             _write(member, lo, data, lambda: None)
         except MemberIoError:
-            # The mirror may have refused the write too, which newer kernels do not record for a
-            # faulty member. The error is then harmless if both copies are equal.
+            # The original write may have failed on the mirror too, which newer kernels do not
+            # record for a faulty member. This error is then harmless if both copies are equal.
             if _read(member, lo, hi - lo) != data or flush_disk(member.path, member.number):
                 raise
         member.rescued_ranges.append((lo, hi))
