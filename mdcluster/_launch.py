@@ -1,4 +1,4 @@
-"""The three executables. They need no names of earlier releases, and run faster without them."""
+"""Entry points of the executables. They start faster by removing the `compat` import hook."""
 
 import sys
 from importlib import import_module

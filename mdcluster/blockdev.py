@@ -6,7 +6,6 @@ from pathlib import Path
 
 SYS = Path("/sys")
 ERROR_GATE_PREFIX = "mdcluster-gate-"
-"""The name prefix of error gates, the device-mapper devices between md and its members."""
 
 
 def sysfs_dir(path: str) -> Path | None:
@@ -18,14 +17,13 @@ def sysfs_dir(path: str) -> Path | None:
     if not stat.S_ISBLK(status.st_mode):
         return None
     link = f"{SYS}/dev/block/{os.major(status.st_rdev)}:{os.minor(status.st_rdev)}"
-    try:  # One readlink costs a tenth of `resolve`, and polls call this for every member.
+    try:  # This is called often, and one readlink costs a tenth of `Path.resolve`.
         return Path(os.path.normpath(os.path.join(link, "..", os.readlink(link))))
     except OSError:
         return Path(link)
 
 
 def attribute(device: Path, name: str) -> str:
-    """Return the text of a sysfs attribute, or '' if the device lacks it."""
     try:
         return (device / name).read_text(errors="replace").strip()
     except OSError:
@@ -44,7 +42,7 @@ def write_cache(device: Path) -> str:
 
 
 def stacked_on(device: Path) -> set[str]:
-    """Return the names of a device's partitions, and of all devices stacked on any of them."""
+    """Return the names of all partitions and holders above a device, recursively."""
     above = [*device.glob("holders/*"), *(one.parent for one in device.glob("*/partition"))]
     return {name for one in above for name in (one.name, *stacked_on(one))}
 
@@ -77,7 +75,7 @@ def wwid(path: str) -> str:
 
 
 def command_timeout_ms(path: str) -> int:
-    """Return the longest command timeout of the disks below the device, or 0 if none has one."""
+    """Return the longest command timeout of the disks below `path`, or 0 if none has one."""
     device = sysfs_dir(path)
     return max(map(_timeout_ms, disks_below(device) if device else ()), default=0)
 
@@ -92,7 +90,7 @@ def _timeout_ms(disk: Path) -> int:
 
 
 def duplicate_advice(one: str, other: str) -> str:
-    """Return advice for two paths with the same metadata, which may be one disk or a clone."""
+    """Tell the user what to do about two devices with equal metadata: one disk, or a clone."""
     first, second = wwid(one), wwid(other)
     if first and first == second:
         return (

@@ -23,7 +23,7 @@ def kernel_names(name: str) -> tuple[str, ...]:
 
 
 def array_name_of(text: str) -> str:
-    """Extract an array's name from `/dev/md/NAME`, `/dev/md_NAME`, `/dev/mdN` or NAME."""
+    """Return NAME from `/dev/md/NAME` or `/dev/md_NAME`, N from `/dev/mdN`, or else `text`."""
     for prefix in ("/dev/md/", "/dev/md_"):
         if text.startswith(prefix):
             return text[len(prefix) :]

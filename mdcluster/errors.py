@@ -17,7 +17,7 @@ class MdclusterError(Exception):
 
     @property
     def refusal(self) -> Reason:
-        """The `Reason` that the error was raised with, or else its text with `default_code`."""
+        """This error as a `Reason` (code, text and cures). Plain text gets `default_code`."""
         given = self.args[0] if self.args else ""
         if isinstance(given, Reason):
             return given

@@ -12,8 +12,8 @@ READ_TIMEOUT_S: Final = 5.0
 def read_bounded(path: Path | str, bytes_max: int, *, follow: bool = True) -> bytes:
     """Read at most `bytes_max` + 1 bytes. The extra byte shows that the file is too long.
 
-    A pipe, such as a shell's `<(...)`, times out after `READ_TIMEOUT_S` without data. `follow=False`
-    refuses a symbolic link. Raise OSError, or ValueError if `path` is malformed.
+    A pipe, such as a shell's `<(...)`, times out after `READ_TIMEOUT_S` without data. A symbolic
+    link is refused unless `follow`. Raise OSError, or ValueError if `path` is malformed.
     """
     flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | (0 if follow else os.O_NOFOLLOW)
     fd = os.open(path, flags)
@@ -38,7 +38,6 @@ def _read(fd: int, most: int) -> bytes:
 
 
 def sync_dir(path: Path) -> None:
-    """Make the directory's entries durable, or raise OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)

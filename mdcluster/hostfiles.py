@@ -40,7 +40,7 @@ def files(root: Path) -> Iterator[tuple[Path, Path]]:
 
 
 def links(root: Path) -> Iterator[tuple[Path, Path]]:
-    """Yield (command, link) pairs for commands that lie outside systemd's fixed search path."""
+    """Yield (executable, symlink to create) for our commands outside systemd's search path."""
     scripts = Path(sysconfig.get_path("scripts"))
     if scripts not in (Path("/usr/bin"), Path("/usr/local/bin")):
         for name in COMMANDS:

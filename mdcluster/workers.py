@@ -27,30 +27,27 @@ THREADS_MAX = 128
 IDLE_THREADS_MAX = 8
 """The number of idle threads to keep. Starting a thread takes longer than a write of 4 KiB."""
 START_INTERVAL_S = 0.02
-"""Calls start at most `IDLE_THREADS_MAX` at a time. After this long, a call lets the next call start."""
+"""At most `IDLE_THREADS_MAX` new calls start within this time, unless they return sooner."""
 BUSY_START_INTERVAL_S = 2.0
-"""While this process is short of CPU time, a starting call delays the next for up to this long,
-instead of `START_INTERVAL_S`. More threads would starve the event loop."""
+"""Under CPU load, `START_INTERVAL_S` grows up to this, or threads would starve the event loop."""
 T = TypeVar("T")
 _Jobs = queue.SimpleQueue[Callable[[], None] | None]
 
 
 @dataclass(slots=True, eq=False)
 class _DeviceQueue:
-    """One device's lock, its number of callers, and whether its current call is overdue."""
-
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     users: int = 0
     overdue: bool = False
 
 
 class Workers:
-    """A thread pool for one event loop. Calls with the same key, often a path, run in turn."""
+    """A thread pool for one event loop. Calls with the same key (a device path) never overlap."""
 
     def __init__(self, threads_max: int = THREADS_MAX) -> None:
         self._turns: dict[str, _DeviceQueue] = {}
         self._threads = 0
-        self._started_s = 0.0  # when the newest call started
+        self._started_s = 0.0  # when a thread last began a call
         self._threads_max = threads_max
         self._idle_threads = 0
         self._starting = asyncio.Semaphore(IDLE_THREADS_MAX)
@@ -61,15 +58,14 @@ class Workers:
 
     @property
     def outstanding(self) -> int:
-        """The number of calls that have not returned, including overdue calls."""
+        """The number of calls still running in threads, even if their deadline has passed."""
         return self._threads
 
     async def idle(self) -> None:
-        """Wait until every call has returned, including overdue calls."""
+        """Wait until no call is running in a thread, not even a call past its deadline."""
         await self._idle.wait()
 
     def is_overdue(self, key: str) -> bool:
-        """Return whether a call under `key` has passed its deadline and is still running."""
         queue = self._turns.get(key)
         return queue is not None and queue.overdue
 
@@ -80,7 +76,7 @@ class Workers:
         call: Callable[[], T],
         keep_waiting: Callable[[], bool] = lambda: False,
     ) -> T:
-        """Run `call` in a thread and return its result. At the deadline, raise AccessLateError,
+        """Run `call` in a thread and return its result. At the deadline, raise `IoTimeoutError`,
         unless `keep_waiting` returns True, which extends the wait by another `deadline_ms`."""
         queue = self._turns.setdefault(key, _DeviceQueue())
         if queue.overdue:
@@ -104,7 +100,7 @@ class Workers:
         try:
             async with self._starting:
                 await self._wait_for_thread(key, deadline_ms)
-                end_s += loop.time() - queued_s  # Time in this pool's queue does not count.
+                end_s += loop.time() - queued_s  # The wait for a thread extends the deadline.
                 future = self._start(key, queue, call)
                 await _wait_until_blocked(future, min(loop.time() + BUSY_START_INTERVAL_S, end_s))
         finally:
@@ -120,7 +116,7 @@ class Workers:
         return future.result()
 
     async def _wait_for_thread(self, key: str, deadline_ms: int) -> None:
-        """Wait for a free thread. Raising at once could get a healthy member failed."""
+        """Wait for a free thread, since an immediate error could fail a healthy member."""
         while self._threads >= self._threads_max:
             if (time.monotonic() - self._started_s) * 1000 >= deadline_ms:
                 raise IoTimeoutError(f"{key}: {self._threads} device I/O requests are hung")
@@ -166,7 +162,6 @@ class Workers:
         return future
 
     def _dispatch(self, work: Callable[[], None]) -> None:
-        """Queue `work`, and start a thread for it unless an idle thread is available."""
         self._jobs.put(work)
         if self._idle_threads:
             self._idle_threads -= 1
@@ -191,7 +186,6 @@ async def _wait_until_blocked(access: "asyncio.Future[T]", end_s: float) -> None
 
 
 async def _try_acquire(lock: asyncio.Lock, end_s: float) -> bool:
-    """Try to acquire `lock` before the loop time `end_s`, and return whether that succeeded."""
     try:
         async with asyncio.timeout_at(end_s):
             return await lock.acquire()

@@ -1,13 +1,12 @@
 """The write gate: the lease check before each superblock, ring, bitmap and resync write.
 
-Guarantee: at most one node's write gate is open. The gate is shut by default. The core opens it
+Guarantee: at most one node's write gate is open. The gate is closed by default. The core opens it
 only on the writer and only until its lease ends, and no other node is elected before then. `check`
-reads the clock right before each write, so the gate shuts in time even if the event loop stalls.
+reads the clock right before each write, so the gate closes in time even if the event loop stalls.
 That clock is CLOCK_BOOTTIME, which keeps running while the machine sleeps. A write that has already
 passed the check can still land late (`core/leader/former_writers.py`).
 
-A node may always write its own bitmap slot and its own ring. Those writes bypass the gate: their
-`DeviceWriter` gets a check that never raises.
+A node may always write its own bitmap slot and its own commit ring, so those writes skip the gate.
 """
 
 import time
@@ -26,7 +25,7 @@ def boottime_ms() -> int:
 
 
 class WriteGate:
-    """The write gate. Only the core's effects open and shut it. Any thread may call `check`."""
+    """The write gate. Only the core's effects open and close it. Any thread may call `check`."""
 
     def __init__(self, clock_ms: Callable[[], int] = boottime_ms) -> None:
         self._clock_ms = clock_ms
@@ -35,7 +34,7 @@ class WriteGate:
         self._refused = 0
 
     def open(self, term: int, until_ms: int) -> None:
-        """Open the gate until `until_ms`. Raise GateShutError if a newer term has opened it."""
+        """Allow writes until `until_ms`. Raise `WriteGateClosedError` for an outdated `term`."""
         if term < self._grant[0]:
             raise WriteGateClosedError(
                 f"write gate: cannot open term {term} after term {self._grant[0]}"
@@ -46,7 +45,7 @@ class WriteGate:
         self._grant = (self._grant[0], 0)
 
     def check(self) -> None:
-        """Raise GateShutError unless the gate is open now."""
+        """Raise `WriteGateClosedError` unless the write gate is open now."""
         term, until_ms = self._grant
         now_ms = self._clock_ms()
         if now_ms < until_ms:
@@ -68,5 +67,4 @@ class WriteGate:
 
     @property
     def refused_count(self) -> int:
-        """The number of writes that the gate has refused."""
         return self._refused

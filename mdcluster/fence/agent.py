@@ -9,10 +9,10 @@ A fence is confirmed only when the right host is off and its last writes have la
 * Only a host with its own section in the settings is powered off. With missing or borrowed options,
   the agent could power off another host and confirm the fence of a host that still runs.
 * `action=off` must succeed and, with `verify`, `action=status` must then report "off".
-* The provider then waits `settle_ms` for writes in flight. If the incarnation may have been heard
-  after the power-off, the agent was wrong, and its result is discarded.
-* The provider waits out the agent's `delay` option itself, so that a returning node is spared. A
-  started run cannot be taken back, so the core keeps the node out until the run ends.
+* `AgentFence` then waits `settle_ms` for writes in flight. If a message from the incarnation may
+  have arrived after the power-off, the agent was wrong, and its result is discarded.
+* `AgentFence` waits out the agent's `delay` option itself, so that a returning node is spared. A
+  running agent cannot be called back, so the core does not readmit the node until the agent exits.
 
 A failed agent is retried with exponential backoff.
 """
@@ -49,11 +49,11 @@ PAUSE_MIN_MS = 2_000
 PAUSE_MAX_MS = 60_000
 INCARNATIONS_MAX = 256
 RUN_DEADLINES_MAX = 3
-"""An attempt lasts at most this many run deadlines: power-off, status polling and a last poll."""
+"""A fence attempt can last this many agent time limits: to power off, to poll, for a last poll."""
 KILL_TIMEOUT_S = 5.0
-"""The time allowed after an attempt's deadlines for killing the agent and its child processes."""
+"""The extra time that a fence attempt gets for killing a hung agent and its child processes."""
 SETTLE_AFTER_ANSWER_MS = 2_000
-"""The minimum settle time for a node that answered during the agent's run, to see it go silent."""
+"""If a node answered while its fence agent ran, wait at least this long to see it go silent."""
 
 
 @dataclass(slots=True)
@@ -70,10 +70,10 @@ class _PowerOff:
 
 
 class AgentFence:
-    """The fence provider that powers hosts off with a fence agent.
+    """Fences a node by running a fence agent, such as `fence_ipmilan`, to power its host off.
 
     `settle_ms` is how long a host's writes can still land after its power-off, or a function that
-    returns this time. With `inspect`, the agent's metadata is checked before its first use.
+    returns this time. `read_agent_metadata` checks the agent's `action=metadata` before any fence.
     """
 
     name = "agent"
@@ -107,13 +107,13 @@ class AgentFence:
         return (self._metadata or AgentMetadata()).deadline_ms(self._agent, name) / 1000
 
     async def metadata(self) -> AgentMetadata | None:
-        """Return the agent's cached metadata, or None while the agent cannot be run."""
+        """Return the agent's cached `action=metadata` answer, or None while it cannot be run."""
         if self._metadata is None:
             self._metadata = await read_metadata(self._agent.command) or self._metadata
         return self._metadata
 
     def inherit(self, old: "AgentFence") -> None:
-        """After a reload, take over the metadata and status results that are still valid."""
+        """After the settings were reloaded, copy the agent's answers that still hold from `old`."""
         before, now = old._agent, self._agent
         same = {
             x for x in now.nodes.keys() & before.nodes if now.options_of(x) == before.options_of(x)
@@ -127,7 +127,7 @@ class AgentFence:
     async def monitor(
         self, connected: Callable[[], Collection[str]], term: Callable[[], int]
     ) -> None:
-        """Run an `AgentMonitor`, which checks the agent against running nodes, until cancelled."""
+        """Until cancelled, verify that the fence agent reports the `connected` nodes as on."""
         metadata = await self.metadata() or AgentMetadata()
         if self._agent.verify and not metadata.why_unusable(self._agent):
             inherited = self._monitor
@@ -139,7 +139,6 @@ class AgentFence:
             await self._monitor.run()
 
     async def status(self, name: str) -> RunResult:
-        """Ask the agent for a host's power state, without changing that state."""
         return await self._run(name, "status")
 
     async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
@@ -160,9 +159,9 @@ class AgentFence:
         return self._confirm_when_settled(ask)
 
     def _heard_since_power_off(self, ask: Fence) -> bool:
-        """Return whether the incarnation may have been heard after its reported power-off.
+        """Return whether the fenced incarnation may have sent a message after its power-off.
 
-        A restart or a closed daemon does not count, since the sender may be the next incarnation.
+        After a restart or a daemon's exit, the sender may be the next incarnation, so return False.
         """
         off = self._power_offs.get(ask.incarnation)
         heard = off is not None and ask.last_request_ms > off.at_ms
@@ -200,8 +199,8 @@ class AgentFence:
     async def _check_agent_trusted(self, ask: Fence) -> NotConfirmed | None:
         """Return `NotConfirmed` unless the agent can be trusted to fence this node right now.
 
-        Even a successful check returns `NotConfirmed` if it ran the agent, since the node may have
-        returned in the meantime and the core must decide again.
+        If this check had to run the agent, it returns `NotConfirmed` even on success, since the
+        node may have come back in the meantime and the core must decide again.
         """
         command = self._agent.command
         if self._metadata is None:
@@ -252,7 +251,6 @@ class AgentFence:
         return f"{command.name} does not report {name} as off: status: {status.summary}"
 
     async def _poll_until_off(self, name: str) -> RunResult:
-        """Poll the status until it is "off" or the deadline passes. A power-off takes time."""
         asking = AsyncRetrying(
             retry=retry_if_result(lambda status: status.code != STATUS_OFF),
             wait=wait_exponential(multiplier=0.1, max=2),

@@ -18,7 +18,7 @@ _FALSE_WORDS = ("0", "no", "off", "false")
 
 @dataclass(frozen=True, slots=True)
 class AgentMetadata:
-    """The properties that a fence agent reports about itself.
+    """A fence agent's answer to `action=metadata`.
 
     A `fabric` agent cuts a host's path to the storage instead of its power. With a `self_unfencing`
     agent, each node must enable its own access, and is reported as off until it does so.
@@ -43,7 +43,7 @@ class AgentMetadata:
         return {n: v for n, v in options.items() if not is_unset(n.replace("-", "_"), v)}
 
     def why_unusable(self, agent: AgentSettings) -> str:
-        """Return the reason why the agent cannot be used as configured, or "" if it can."""
+        """Return why the fence agent cannot be used as configured, or "" if it can."""
         if self.self_unfencing:
             return (
                 f"{agent.command.name} is not used: it needs unfencing, and without that reports "
@@ -57,7 +57,7 @@ class AgentMetadata:
         return ""
 
     def deadline_ms(self, agent: AgentSettings, node: str) -> int:
-        """Return the deadline of one agent run. The default covers the agent's own timeouts."""
+        """Return the time limit for one run of the agent, by default above its own timeouts."""
         return agent.deadline_ms or self.timeouts_ms(agent, node) + MARGIN_MS
 
     def timeouts_ms(self, agent: AgentSettings, node: str) -> int:
@@ -71,7 +71,7 @@ def seconds_as_ms(options: Mapping[str, str], name: str, default_s: int = 0) -> 
 
 
 async def read_metadata(command: Path) -> AgentMetadata | None:
-    """Query the agent. Return None if it did not finish, and defaults if it printed no metadata."""
+    """Run `action=metadata`. Return None if that did not finish, and defaults if it gave no XML."""
     try:
         result = await run_bounded(command, b"action=metadata\n", READ_DEADLINE_S)
     except OSError:

@@ -1,4 +1,4 @@
-"""Construction, validation and description of the configured fence providers."""
+"""Construction, validation and description of the configured fencing methods (`FenceProvider`)."""
 
 import os
 import subprocess
@@ -18,7 +18,7 @@ def build_providers(
     observer: FenceObserver | None = None,
     reservation: FenceProvider | None = None,
 ) -> list[FenceProvider]:
-    """Return the configured providers in order. Only a running daemon can supply `reservation`."""
+    """Return the fencing methods in the order to try. Only a running daemon has a `reservation`."""
     makers: dict[str, Callable[[], FenceProvider | None]] = {
         "reservation": lambda: reservation,
         "reboot": lambda: RebootFence(settings.timing),
@@ -41,9 +41,9 @@ def _agent(settings: Settings, observer: FenceObserver | None) -> AgentFence:
 
 
 def settle_ms(settings: Settings) -> int:
-    """Return how long a host's writes can still land after the agent has powered the host off.
+    """Return how long a host's writes can still land after a fence agent has powered it off.
 
-    The default is `Timing.write_settle_ms`, because a power-off does not empty a device's command queue.
+    A power-off does not empty a disk's command queue, so the default is `Timing.write_settle_ms`.
     """
     agent = settings.fence.agent
     if agent is None or agent.settle_ms is None:
@@ -52,7 +52,6 @@ def settle_ms(settings: Settings) -> int:
 
 
 def check_names(settings: Settings, names: Iterable[str]) -> None:
-    """Raise `ConfigError` if `[fence.agent.nodes]` lists a node that is not among `names`."""
     known = sorted(names)
     for name in settings.fence.agent.nodes if settings.fence.agent is not None else ():
         if name not in known:
@@ -72,7 +71,7 @@ def host_fencing_problems(settings: Settings) -> Iterator[str]:
 
 
 def _systemd_watchdog_warnings() -> Iterator[str]:
-    """Yield a warning for each systemd setting that lets the host outlive its watchdog timeout."""
+    """Warn about systemd settings that keep the watchdog from resetting this host in time."""
     # By default, systemd takes over the watchdog during a reboot.
     if systemd_property("RebootWatchdogUSec") not in ("", "0"):
         yield (

@@ -1,4 +1,4 @@
-"""The chain that tries the configured fence providers in order, each with its own deadline."""
+"""The chain that tries the configured fencing methods in order, each with its own deadline."""
 
 import asyncio
 from collections.abc import Sequence
@@ -15,18 +15,18 @@ POLL_S = 0.25
 
 
 class FenceChain:
-    """Tries each provider until one confirms the fence, or reports why every provider must wait."""
+    """Tries each fencing method until one confirms the fence, or reports why none can yet."""
 
     def __init__(self, providers: Sequence[FenceProvider]) -> None:
         self.set_providers(providers)
 
     def set_providers(self, providers: Sequence[FenceProvider]) -> None:
-        """Replace the providers. A running attempt keeps the providers with which it started."""
+        """Replace the fencing methods. An attempt in progress keeps using the old methods."""
         self._providers = tuple(providers)
         self._watchdogs = tuple(p for p in providers if isinstance(p, WatchdogFence))
 
     async def fence(self, ask: Fence) -> Fenced | FencePending:
-        """Try the providers in order. Poll the watchdog meanwhile, in case another one hangs."""
+        """Try each fencing method in order. Poll `WatchdogFence` meanwhile, as others can hang."""
         in_order = asyncio.create_task(_try_providers(self._providers, ask))
         try:
             while not (await asyncio.wait([in_order], timeout=POLL_S))[0]:

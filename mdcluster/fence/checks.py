@@ -1,4 +1,4 @@
-"""Blocking checks for fencing misconfigurations that would otherwise show only when a host dies."""
+"""Checks for fencing mistakes that would otherwise show only when a host dies. The calls block."""
 
 import asyncio
 import re

@@ -46,7 +46,7 @@ def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[s
 
 
 def _tie_warnings(decides_ms: int, off_ms: int | None) -> Iterator[str]:
-    """Warn if corosync, which ignores the witness, can break a tie before the loser is off."""
+    """Warn if corosync, which ignores the witness, picks a side before mdcluster fences one."""
     risk = "if the network splits evenly, each side can fence the other"
     if off_ms is None:
         yield f"corosync has its own tie-breaker: {risk}; add a [fence] agent or watchdog"
@@ -60,7 +60,6 @@ def _tie_warnings(decides_ms: int, off_ms: int | None) -> Iterator[str]:
 
 
 def _read(root: Path, *files: str) -> str:
-    """Return the concatenated text of the readable files, with comments removed."""
     text = ""
     for file in files:
         with suppress(OSError):

@@ -18,7 +18,7 @@ STATUS_ON = 0
 STATUS_OFF = 2
 POLL_S = 1.0
 RECHECK_MS = 30_000
-"""The wait before rechecking an "off" status. It outlasts the connection of a powered-off host."""
+"""The wait before rechecking an "off" status. By then, a host that is off has disconnected."""
 RETRY_MS = 600_000
 
 
@@ -31,7 +31,7 @@ class _StatusResult:
 
 
 class AgentMonitor:
-    """Polls the power state of the `connected` peers. `term` returns this node's election term."""
+    """Asks the fence agent whether the `connected` peers are on. `term` gives the current term."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class AgentMonitor:
             await self.check()
 
     async def check(self) -> None:
-        """Check the nodes that are due, one at a time, since power switches allow few sessions."""
+        """Query each node whose check is due, in turn, since power switches allow few logins."""
         for name in sorted(self._connected()):
             last = self._results.get(name)
             if name in self._connected() and (last is None or self._is_due(last)):
@@ -83,7 +83,7 @@ class AgentMonitor:
         last = self._results.get(ask.name)
         if last is None:
             return False
-        # In a later term, `heard_ms` may be the time of the election rather than of a message.
+        # In a later term, `last_request_ms` may be the time of the election, not of a message.
         heard_since = last.term == self._term() and ask.last_request_ms > last.at_ms
         return last.proven_wrong or (last.code == STATUS_OFF and heard_since)
 

@@ -1,4 +1,4 @@
-"""Passive fence providers, which wait until a host has certainly stopped and its writes landed.
+"""Fencing methods that only wait until a host has certainly stopped and its writes have landed.
 
 * Watchdog: a node feeds its watchdog only while it has an I/O lease, so a node that gets no lease
   is reset within a known time (docs/reference/TIMEOUTS.md has the proof). This requires a watchdog
@@ -6,7 +6,7 @@
 * Reboot: a host that presents a new boot ID has ended its previous boot. This requires the kernel
   driver, whose incarnations are boots, and that no two hosts have copies of one state directory.
 
-Both providers use the clock of `Fence.last_request_ms`, which is this node's CLOCK_BOOTTIME.
+Both methods use the clock of `Fence.last_request_ms`, which is this node's CLOCK_BOOTTIME.
 """
 
 from collections.abc import Callable
@@ -34,7 +34,7 @@ class WatchdogFence:
 
 
 class RebootFence:
-    """Confirms the fence of an incarnation `landed_ms` after its host was seen to have rebooted."""
+    """Confirms the fence of an incarnation `write_settle_ms` after its host is seen rebooted."""
 
     name = "reboot"
     deadline_s = DEADLINE_S
@@ -48,7 +48,6 @@ class RebootFence:
 
 
 def confirm_by_watchdog(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | NotConfirmed:
-    """Confirm the fence if the host's watchdog must have reset it and its writes have landed."""
     fence_ms = timing.watchdog_fence_ms
     if fence_ms is None:
         return NotConfirmed("watchdog_ms is 0: there are no watchdogs")
@@ -68,14 +67,13 @@ def confirm_by_watchdog(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | 
 
 
 def confirm_by_reboot(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | NotConfirmed:
-    """Confirm the fence if the host has rebooted and the writes of its old boot have landed."""
     if ask.successor_seen_ms == NEVER:
         return NotConfirmed(f"no reboot of {ask.name} was seen")
     since_ms = now_ms - ask.successor_seen_ms
     if since_ms < timing.write_settle_ms:
         return NotConfirmed(
-            f"{ask.name} has rebooted; waiting {timing.write_settle_ms - since_ms} ms more for writes "
-            "of its previous boot (device_timeout_ms)",
+            f"{ask.name} has rebooted; waiting {timing.write_settle_ms - since_ms} ms more for "
+            "writes of its previous boot (device_timeout_ms)",
             timing.write_settle_ms - since_ms,
             stopped=True,
         )

@@ -1,4 +1,4 @@
-"""Blocking persistent reservation commands for one block device, via the ioctls of <linux/pr.h>.
+"""Persistent reservation commands for one block device, via the blocking ioctls of <linux/pr.h>.
 
 The reservation type is Exclusive Access, All Registrants: only registered hosts can read or
 write, and the reservation lasts as long as any of them is registered.
@@ -40,7 +40,7 @@ EXCLUSIVE_ACCESS_ALL_REGS = 6
 ONE_KEY_ARGUMENT = struct.Struct("=QII")
 TWO_KEY_ARGUMENT = struct.Struct("=QQII")
 CONFLICT_STATUSES = (0x18, 0x83)
-"""The low status bytes that mean a reservation conflict. NVMe used 0x83 before Linux 6.2."""
+"""SCSI's and NVMe's status for a reservation conflict. NVMe's 0x83 appears before Linux 6.2."""
 _RELOAD_S = 30
 LIO_VENDOR = "LIO-ORG"
 UNSUPPORTED = "it does not support persistent reservations"
@@ -63,7 +63,7 @@ def _is_multipath(device: Path) -> bool:
 
 
 def _disks_with_hidden_cache(device: Path) -> list[str]:
-    """Return the underlying write-back disks if the stacked device assumes write-through."""
+    """Return the write-back disks below `device` if `device` itself claims to be write-through."""
     disks = blockdev.disks_below(device) if blockdev.write_cache(device) == "write through" else ()
     return [disk.name for disk in disks if blockdev.write_cache(disk) == "write back"]
 
@@ -83,13 +83,13 @@ class Lun:
 
     @property
     def can_abort(self) -> bool:
-        """Whether aborts are safe. Linux's SCSI target can deadlock on a dead host's commands."""
+        """Whether PREEMPT AND ABORT is safe. It can deadlock Linux's own SCSI target (LIO)."""
         device = blockdev.sysfs_dir(self.path)
         disks = blockdev.disks_below(device) if device else []
         return all(blockdev.attribute(disk, "device/vendor") != LIO_VENDOR for disk in disks)
 
     def paths(self) -> list["Lun"]:
-        """Return the paths that are up, or all paths if none is up. NVMe counts as one path."""
+        """Return the I/O paths that are up, or all if none is. An NVMe disk counts as one path."""
         device = blockdev.sysfs_dir(self.path)
         if device is None:
             return [self]
@@ -102,7 +102,7 @@ class Lun:
         return [self] if disks == [device] else [Lun(f"/dev/{one.name}") for one in up or disks]
 
     def _is_whole_disk(self, device: Path, disks: list[Path]) -> bool:
-        """Return whether this is a whole disk. A failed rescan can resize one multipath path."""
+        """Rule out partitions and volumes. Multipath may have unequal paths after a bad rescan."""
         if disks == [device]:
             return True
         if _is_multipath(device):
@@ -143,7 +143,7 @@ class Lun:
     def check_support(self) -> None:
         """Raise `ReservationError` unless the device supports the required reservation type.
 
-        The test changes nothing, because it uses an unregistered key, which can only conflict.
+        The test changes nothing, because it uses an unregistered key, which the device rejects.
         """
         unused = key_of(NodeId("probe"))
         path = self.paths()[0]
@@ -185,7 +185,7 @@ class Lun:
                     raise ReservationError(f"{self.path}: rescan: {error.strerror}") from None
 
     def update_map_cache_mode(self) -> None:
-        """Reload a multipath map that still has an outdated cache mode from its last table load."""
+        """Reload a multipath map that is write-through although its paths are now write-back."""
         device = blockdev.sysfs_dir(self.path)
         if device is None or not _disks_with_hidden_cache(device):
             return

@@ -1,7 +1,7 @@
-"""Blocking queries for the registered keys and the reservation of a SCSI or NVMe disk.
+"""Queries for the registered keys and the reservation of a SCSI or NVMe disk. The calls block.
 
 Linux has ioctls for these queries only since 6.19, so this module uses passthrough commands. A host
-may send them even while it is locked out.
+may send them even while a reservation denies it reads and writes.
 """
 
 import ctypes
@@ -26,11 +26,11 @@ _NVME_IDENTIFY = 0x06
 NVME_REPORT = 0x0E
 NVME_ALL_REGISTRANTS = 6
 ATTEMPTS = 4
-"""How often a command is tried, because each pending unit attention fails one command."""
+"""How often a command is tried, because each pending SCSI UNIT ATTENTION fails one command."""
 
 
 class ReservationStatus(NamedTuple):
-    """A disk's keys and reservation. `all_registrants` means the type Exclusive Access, All Registrants."""
+    """`all_registrants` means that the reservation's type is Exclusive Access, All Registrants."""
 
     keys: frozenset[int]
     reserved: bool
@@ -82,7 +82,7 @@ def _reserve_in_with_header(fd: int, action: int) -> bytes:
 
 
 def nvme_status(fd: int) -> ReservationStatus:
-    """Read the reservation report. Fabrics use its extended form, and PCIe may use either form."""
+    """Send Reservation Report in its extended form (needed by NVMe-oF), then in its short form."""
     namespace = fcntl.ioctl(fd, NVME_IOCTL_ID)
     data = ctypes.create_string_buffer(DATA_BYTES)
     for extended, size, key_at in ((1, 64, 8), (0, 24, 16)):

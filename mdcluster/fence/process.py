@@ -4,11 +4,11 @@ An embedded array runs in its daemon's process, so none of its writes can land o
 gone. Each daemon holds flock(2) on `<lock_dir>/<node uuid>.lock`, which the kernel releases however
 the process ends. After taking the lock, the daemon appends its incarnation to the file. Therefore:
 
-* an incarnation that is listed before the last one has ended;
+* every incarnation in the file except the last has ended;
 * the last incarnation has ended if the lock is free;
 * an unlisted incarnation may run with another `lock_dir` or on another host, and is not confirmed.
 
-This provider works only among daemons that share a kernel and a lock directory.
+This method works only among daemons that share a kernel and a lock directory.
 """
 
 import asyncio
@@ -33,18 +33,18 @@ _NODE = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 class LockError(MdclusterError):
-    """The process lock is held by another process, or its directory is unusable."""
+    """Another process holds this node's lock file, or the lock directory is unusable."""
 
 
 class ProcessLock:
-    """The lock that shows this incarnation to be alive, until `release` or the process's exit."""
+    """A file lock that shows this incarnation to be alive, until `release` or the process exits."""
 
     def __init__(self, path: Path, fd: int, mapping: mmap.mmap | None = None) -> None:
         self.path = path
         self._fd = fd
-        # A dying process's AIO is awaited only when the last user of its address space is gone,
-        # and that user can be another process, such as ps. This mapping of the lock file keeps the
-        # lock until after that wait (kernel/fork.c, `__mmput`).
+        # The kernel waits for a dead process's AIO only when the last user of its address space,
+        # which can be another process such as ps, is gone. Mapping the lock file keeps the lock
+        # held until after that wait (kernel/fork.c, `__mmput`).
         self._mapping = mapping
 
     @classmethod
@@ -70,12 +70,13 @@ class ProcessLock:
             os.close(fd)
             if error.errno in (errno.EWOULDBLOCK, errno.EACCES):
                 raise LockError(
-                    f"the process lock {path} is held: another daemon runs as node {incarnation.node}"
+                    f"the process lock {path} is held: "
+                    f"another daemon runs as node {incarnation.node}"
                 ) from None
             raise LockError(f"the process lock {path}: {error.strerror}") from None
 
     def release(self) -> None:
-        """Release the lock once no I/O is in flight. The file stays, for other nodes to test."""
+        """Unlock. Call this only when no I/O is in flight. The file stays, for others to read."""
         if self._mapping is not None:
             self._mapping.close()
         if self._fd >= 0:
@@ -84,7 +85,7 @@ class ProcessLock:
 
 
 class ProcessFence:
-    """A passive fence provider that confirms an incarnation's end by testing its process lock."""
+    """Confirms that an incarnation has ended by testing its `ProcessLock`. It kills nothing."""
 
     name = "process"
     deadline_s = DEADLINE_S
@@ -97,7 +98,6 @@ class ProcessFence:
 
 
 def confirm_by_lock(lock_dir: Path, incarnation: Incarnation) -> Confirmed | NotConfirmed:
-    """Confirm the fence if the lock file shows that the process of `incarnation` has exited."""
     try:
         path = _lock_path(lock_dir, incarnation)
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
@@ -113,11 +113,11 @@ def confirm_by_lock(lock_dir: Path, incarnation: Incarnation) -> Confirmed | Not
     except OSError as error:
         return NotConfirmed(f"the process lock {path} cannot be read: {error.strerror}")
     finally:
-        os.close(fd)  # This also releases the shared lock, if the test has taken it.
+        os.close(fd)  # This also releases any shared lock that `_evaluate_lock_file` took.
 
 
 def is_only_daemon(lock_dir: Path, me: NodeId) -> bool:
-    """Return whether this machine runs no other node's daemon, as it would in a trial cluster."""
+    """Return whether no other node's daemon runs on this machine. Test clusters share one."""
     for path in lock_dir.glob("*.lock"):
         if path.stem != me and _NODE.fullmatch(path.stem):
             try:
@@ -135,7 +135,7 @@ def is_only_daemon(lock_dir: Path, me: NodeId) -> bool:
 def _evaluate_lock_file(fd: int, path: Path, incarnation: Incarnation) -> Confirmed | NotConfirmed:
     if not stat.S_ISREG(os.fstat(fd).st_mode):
         return NotConfirmed(f"{path} is not a regular file")
-    # Test the lock before reading: while the test holds it, no daemon can add itself to the file.
+    # Try the lock before reading: while this process holds it, no daemon can append to the file.
     free = _try_shared(fd)
     incarnations = [Incarnation(NodeId(node), boot_id) for node, boot_id in _incarnations(fd)]
     if incarnation not in incarnations:
@@ -153,7 +153,7 @@ def _incarnations(fd: int) -> list[tuple[str, str]]:
 
 
 def _append_incarnation(fd: int, incarnation: Incarnation) -> None:
-    """Append `incarnation` to the lock file. Old entries are trimmed once per `INCARNATIONS_MAX` starts."""
+    """Append to the lock file, and drop its oldest lines once per `INCARNATIONS_MAX` calls."""
     line = f"mdcluster-life 1 {incarnation.node} {incarnation.boot_id}\n".encode()
     incarnations = _incarnations(fd)
     if len(incarnations) < 2 * INCARNATIONS_MAX:
@@ -177,7 +177,7 @@ def _try_shared(fd: int) -> bool:
 
 
 def _lock_with_retries(fd: int) -> None:
-    """Take the exclusive lock. Retry briefly, because a fence test holds it shared for a moment."""
+    """Take the exclusive lock. Retry briefly, as `confirm_by_lock` may hold it for a moment."""
     for attempt in range(20):
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -189,7 +189,7 @@ def _lock_with_retries(fd: int) -> None:
 
 
 def _lock_path(lock_dir: Path, incarnation: Incarnation) -> Path:
-    """Return the lock file's path. The UUID comes from the network, so it is validated first."""
+    """Return the lock file's path. The node UUID comes from the network, so validate it first."""
     if not _NODE.fullmatch(incarnation.node):
         raise LockError(f"{incarnation.node[:60]!r} is not a node UUID")
     return lock_dir / f"{incarnation.node}.lock"

@@ -20,7 +20,7 @@ ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
 
 @dataclass(frozen=True, slots=True)
 class RunResult:
-    """The result of a run. `code` is the exit code, or None if killed. `summary` is a summary line."""
+    """How a program ended. `code` is its exit code or None if killed. `summary` is for the log."""
 
     code: int | None
     summary: str
@@ -33,7 +33,7 @@ async def run_bounded(
     """Run a program with `stdin` (at most `INPUT_MAX` bytes) on its standard input.
 
     The program's process group is killed if the output exceeds `OUTPUT_MAX`, the deadline passes or
-    the caller is cancelled. `redact` filters the output line that the outcome quotes. Raise
+    the caller is cancelled. `redact` filters the output quoted in `RunResult.summary`. Raise
     `OSError` if the program cannot be started.
     """
     source, (output, sink) = _filled_pipe(stdin), os.pipe()
@@ -74,7 +74,7 @@ async def run_bounded(
 
 
 def _at_normal_priority(command: Path) -> list[str | Path]:
-    """Return a command line that drops real-time priority, so that heartbeats are not delayed.
+    """Return a command line that drops real-time priority, so the program cannot delay heartbeats.
 
     SCHED_RESET_ON_FORK is unsuitable, because it would also demote the daemon's own threads.
     """
@@ -111,8 +111,6 @@ def _signal(group: int, number: signal.Signals) -> None:
 
 
 class _OutputReader:
-    """Collects a program's output, and calls `kill` if the output exceeds `OUTPUT_MAX`."""
-
     def __init__(self, fd: int, kill: Callable[[], None]) -> None:
         self._fd = fd
         self._kill = kill
@@ -141,7 +139,6 @@ class _OutputReader:
         os.close(self._fd)
 
     def last_line(self, redact: Callable[[str], str]) -> str:
-        """Return the last line of output in parentheses, redacted, truncated and printable."""
         lines = self.data.decode("utf-8", "replace").split("\n")
         text = next((line.strip() for line in reversed(lines) if line.strip()), "")
         shown = "".join(c if c.isprintable() else "?" for c in redact(text)[:QUOTED_CHARS_MAX])

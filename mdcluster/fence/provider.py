@@ -1,7 +1,7 @@
-"""The interface of fence providers, and their results.
+"""The interface of fence providers, each of which implements one fencing method.
 
 An incarnation is *fenced* when it has certainly stopped and none of its writes can still land. A
-provider that is not certain returns `NotConfirmed`, because a timeout alone never proves a node dead.
+provider in doubt returns `NotConfirmed`, because a timeout alone never proves a node dead.
 """
 
 from dataclasses import dataclass, field
@@ -11,19 +11,19 @@ from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model.ids import DeviceId
 
 RESTART_GRACE_MS = 15_000
-"""The time that an exited daemon gets to restart, which covers systemd's delay and the start-up."""
+"""How long fencing waits for an exited daemon to return: systemd's restart delay plus start-up."""
 
 
 @dataclass(frozen=True, slots=True)
 class Confirmed:
-    """A provider's result when the incarnation is fenced. `evidence` gives the evidence for the log."""
+    """The incarnation is fenced. `evidence` is a sentence for the log that says how."""
 
     evidence: str
 
 
 @dataclass(frozen=True, slots=True)
 class NotConfirmed:
-    """A provider's result when the fence is not confirmed yet. `why` gives the reason.
+    """The incarnation is not known to be fenced yet.
 
     `retry_ms` is the time until the result may change, or 0 if unknown. The other fields report
     partial progress, and have the same meaning as in `FencePending`.
@@ -45,24 +45,24 @@ class FenceProvider(Protocol):
 
     @property
     def deadline_s(self) -> float:
-        """The time that `fence` may take before the chain moves on to the next provider."""
+        """The time that `fence` may take before `FenceChain` tries the next fencing method."""
 
     async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
-        """Make one attempt. The core repeats its request until the fence is confirmed."""
+        """Try once to fence the incarnation. The core asks again until the fence is confirmed."""
 
 
 class FenceObserver:
-    """Receives notifications of the providers' actions. This base class ignores them."""
+    """Receives reports of fencing actions. This base class ignores them."""
 
     def action_started(self, ask: Fence, what: str) -> None:
-        """Report that a provider is starting an irreversible action against the host."""
+        """Report the start of an irreversible action against a host, such as a power-off."""
 
     def command_finished(self, name: str, provider: str, action: str, result: str) -> None:
-        """Report the result of one command that a provider ran against node `name`."""
+        """Report the result of one fencing command against node `name`."""
 
 
 def reason_to_spare(ask: Fence, now_ms: int) -> NotConfirmed | None:
-    """Return `NotConfirmed` if the host must be spared for now, or None if providers may act on it."""
+    """Return why the node must not be powered off or preempted yet, or None if it may be."""
     if ask.successor_seen_ms != NEVER:
         return NotConfirmed(f"{ask.name} has restarted since, and is left alone")
     if ask.restart_ms and (left_ms := ask.last_request_ms + ask.restart_ms - now_ms) > 0:

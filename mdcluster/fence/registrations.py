@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 LOCKOUT_CHECK_S = 1.0
-"""How long `lockout` waits for a member. A slower member has some problem other than a conflict."""
+"""How long `preempted_member` waits. A member that takes longer has a different problem."""
 
 
 def listed_devices(patterns: Iterable[str]) -> dict[str, str]:
@@ -39,11 +39,10 @@ def listed_devices(patterns: Iterable[str]) -> dict[str, str]:
 
 
 class Registrations:
-    """Registers this host's key on devices, reserves them, and preempts other hosts' keys.
+    """Registers this host's reservation key on devices, reserves them, and preempts other keys.
 
-    `marks` is a directory of marker files that record this boot's registrations across daemon
-    restarts. It is None for a spectator, which is never fenced. `in_use` returns the paths of the
-    members that md has open on this host. `admitted` returns whether this node knows a writer.
+    Files in `marker_dir` record this boot's registrations across daemon restarts. It is None for a
+    spectator, which is never fenced. `in_use` returns the paths of the members that md has open.
     """
 
     def __init__(
@@ -68,9 +67,7 @@ class Registrations:
         self._workers = Workers()
         self._listed: dict[str, str] = {}
         self._listed_patterns: tuple[str, ...] = ()
-        self._registered: dict[
-            str, set[str]
-        ] = {}  # each device's registered `Lun.instance_id` values
+        self._registered: dict[str, set[str]] = {}  # device -> `instance_id` of registered paths
         self.reserved_since_ms: dict[str, int] = {}
         """For each device path, the time since which its reservation is known to exist."""
 
@@ -101,7 +98,7 @@ class Registrations:
     async def _is_preempted(self, path: str) -> bool:
         """Return whether the device is reserved and lacks this host's key.
 
-        A conflict would not prove a preemption, because a new path may not be registered yet.
+        A reservation conflict would not prove that, since a new I/O path may not be registered yet.
         """
 
         def preempted(lun: Lun) -> bool:
@@ -134,13 +131,13 @@ class Registrations:
             raise ReservationError(f"{path} is reserved, and this node has no writer to admit it")
         in_use = os.path.realpath(path) in map(os.path.realpath, self._in_use())
         unlock = locked and not in_use and not await self.preempted_member()
-        # Until the writer knows of this boot, it may still preempt the key to fence the previous
-        # boot. Such an early registration gets no marker file, so that it can be repeated.
+        # Until the writer knows of this boot, it may preempt this host's key to fence the previous
+        # boot. Such an early registration is not recorded as done, so that it can be repeated.
         final = verify or in_use or self._knows_writer()
         await self._run(path, partial(self._register, unlock=unlock, write_marker=final))
 
     async def refresh(self, path: str) -> None:
-        """Register new paths, and register again if the target has forgotten its keys."""
+        """Register the key on new I/O paths, and again if the storage has lost all its keys."""
 
         def refresh(lun: Lun) -> None:
             paths = {one.instance_id for one in lun.paths()}
@@ -150,7 +147,7 @@ class Registrations:
         await self._run(path, refresh)
 
     def _register_paths(self, lun: Lun, *, unlock: bool) -> list[Lun]:
-        """Register the key on every path of the device, and return the paths that answered."""
+        """Register this host's key on every I/O path, and return the paths that answered."""
         key, fenced = self._key, f"{lun.path}: this host has been fenced; reboot it"
         known = _on_each_path(lun, lambda one: one.register(key, key))
         if new := [one for one, registered in known if not registered]:
@@ -158,7 +155,7 @@ class Registrations:
             if before.reserved and key not in before.keys and not unlock:
                 raise ReservationError(fenced)
             # Never replace another key, or its node could keep access that no preemption revokes.
-            # The second call covers storage that shares one registration among a port's paths.
+            # `register(key, key)` succeeds where all paths of a port share one registration.
             if not all([x.register(0, key) or x.register(key, key) for x in new]):  # noqa: C419
                 raise ReservationError(
                     f"{lun.path}: this initiator is registered with another key; give each node "
@@ -177,7 +174,7 @@ class Registrations:
         mark = self._marker_path(lun.path)
         paths = self._register_paths(lun, unlock=unlock and not (mark and mark.exists()))
         for path in paths:
-            # Rescan each path only once: a rescan while a controller is down sets its size to 0.
+            # Rescan each I/O path only once: a rescan while its controller is down zeroes its size.
             rescanned = mark and mark.with_name(f"{self._me.boot_id}-{path.instance_id}.rescanned")
             if not (rescanned and rescanned.exists()):
                 path.reread_cache_mode()
@@ -202,11 +199,11 @@ class Registrations:
             if _on_any_path(lun, lambda one: one.reserve(self._key)):
                 return True
             status = _status(lun)
-        # Linux's NVMe target lets only the first holder repeat a reservation, so check the status.
+        # Linux's NVMe target refuses RESERVE from all but the first holder, so go by the status.
         return status.all_registrants and self._key in status.keys
 
     async def keep_reserved(self, path: str, users: Collection[NodeId]) -> None:
-        """Keep the device reserved. Renew a lost reservation only once all `users` have keys."""
+        """Keep the device reserved, but reserve it anew only once all `users` have registered."""
         await self.register(path)
         status = await self._run(path, _status)
         if status.reserved and path in self.reserved_since_ms:
@@ -227,22 +224,22 @@ class Registrations:
         abort: bool = True,
         rebooted: Callable[[Incarnation], bool] = lambda _: False,
     ) -> bool:
-        """Lock `victim` out. Return False if it had no key, in which case nothing was aborted."""
+        """Remove `victim`'s key. Return False if it had none, so no commands were aborted."""
         await self.reserve(path)
-        # Check this as late as possible. The victim's next boot uses the same key, and could not
-        # register a second time.
+        # Check for a reboot as late as possible. The victim's next boot uses the same key, and
+        # would not register again if that key were preempted.
         if rebooted(victim):
             raise ReservationError(f"{path}: the node has rebooted, so its key stays")
         keys = self._key, key_of(victim.node)
         preempt = partial(_on_any_path, call=lambda one: one.preempt(*keys, abort=abort))
         removed = await self._run(path, preempt)
-        await self.reserve(path)  # A conflict may also mean that this host has lost its own key.
+        await self.reserve(path)  # `removed` is also False if this host has lost its own key.
         if keys[1] in (await self._run(path, _status)).keys:
             raise ReservationError(f"{path}: the key of the node is still there")
         return removed
 
     async def clear(self, path: str) -> None:
-        """Remove the device's reservation and all its keys. Log a failure instead of raising it."""
+        """Remove the device's reservation and all its keys. A failure is only logged."""
         try:
             await self.register(path, verify=True)
             if not await self._run(path, partial(_on_any_path, call=lambda x: x.clear(self._key))):
@@ -252,7 +249,6 @@ class Registrations:
             log.error("cannot clear a reservation: %s; use sg_persist --out --clear", error)
 
     def forget(self, path: str) -> None:
-        """Forget the registration and reservation of a device that has left the cluster."""
         self.reserved_since_ms.pop(path, None)
         if mark := self._marker_path(path):
             mark.unlink(missing_ok=True)

@@ -1,9 +1,9 @@
 """Fencing by persistent reservations, which preempts a node's key on every member it may use.
 
 A reserved member accepts I/O only from registered hosts, and a preempted host does not register
-again (see `registrations.py`). The fence is confirmed when the node is locked out of all required
-members, and its earlier writes were aborted or have had `landed_ms` to land. A lockout counts only
-while its reservation has existed without a gap. `PreemptionTargets.stages` gives the order of preemption.
+again (see `registrations.py`). The fence is confirmed when the node is locked out of all members
+that it may use, and its earlier writes were aborted or have had `write_settle_ms` to land. A
+lockout counts only while the member has stayed reserved. `PreemptionTargets.stages` sets the order.
 """
 
 import asyncio
@@ -22,12 +22,12 @@ from mdcluster.fence.registrations import Registrations
 from mdcluster.write_gate import boottime_ms
 
 COMMANDS_MAX = 16
-"""The most sequential device commands in one attempt. Each command gets `probe_deadline_ms`."""
+"""A fence attempt may last as long as this many device commands of `probe_deadline_ms` each."""
 
 
 @dataclass(frozen=True, slots=True)
 class Preemption:
-    """The fencing state of one member. `problem` says why the node's writes can still reach it."""
+    """How far a node is fenced from one member. `problem` says why its writes can still land."""
 
     locked_out: bool
     problem: str = ""
@@ -37,11 +37,11 @@ class Preemption:
 
 @dataclass(frozen=True, slots=True)
 class _Lockout:
-    """A completed preemption. It is valid while the reservation dated `reserved_since_ms` lasts."""
+    """A completed preemption, which counts only while the member stays reserved without a gap."""
 
     path: str
     reserved_since_ms: int | None
-    settled_at_ms: int  # the time from which no write of the node can be in flight
+    settled_at_ms: int  # from this time on, no write of the preempted node can be in flight
 
 
 async def _assume_up(_name: str) -> bool:
@@ -49,11 +49,11 @@ async def _assume_up(_name: str) -> bool:
 
 
 class ReservationFence:
-    """The fence provider that locks a node out of the members.
+    """Fences a node by preempting its reservation key on the members.
 
-    `find` returns a member's path on this host. `host_up` returns whether a node's kernel answers,
-    and `rebooted` whether its next boot has been seen. `abort` says whether to abort the node's
-    commands or to wait for them; None decides by device.
+    `host_up` returns whether a node's kernel answers on the network, and `rebooted` whether its
+    next boot has been seen. `abort` chooses between aborting the node's pending commands and
+    waiting for them. None decides by device.
     """
 
     name = "reservation"
@@ -103,7 +103,7 @@ class ReservationFence:
             self._observer.action_started(ask, "its reservation keys are being preempted")
         checked = await asyncio.gather(*map(self._ensure_reserved, targets.required))
         results = {d: one for d, one in zip(targets.required, checked, strict=True) if one.problem}
-        # During the checks, the writer's lease may have expired or another node may have come up.
+        # During that await, the writer's lease may have expired or another node may have come up.
         if obstacle := self._targets(ask.incarnation).obstacle:
             return NotConfirmed(obstacle)
         for device in () if results else targets.optional:
@@ -127,7 +127,7 @@ class ReservationFence:
         return Confirmed(f"{ask.name} is locked out of {len(targets.required)} members")
 
     def _after_reboot(self, ask: Fence) -> Confirmed | NotConfirmed | None:
-        """Use only earlier preemptions, because the key now belongs to the host's next boot."""
+        """Judge a rebooted host by earlier preemptions only, as its new boot uses the same key."""
         targets = self._targets(ask.incarnation)
         devices = targets.deferred if ask.deferred else targets.required
         if not self._is_locked_out(ask.incarnation, devices):
@@ -148,7 +148,6 @@ class ReservationFence:
         )
 
     async def _ensure_reserved(self, device: DeviceId) -> Preemption:
-        """Make sure that the member is reserved, so that a preemption can succeed on it."""
         path = ""
         try:
             path = await self._find_path(device)
@@ -159,7 +158,7 @@ class ReservationFence:
         return Preemption(locked_out=False)
 
     async def _lock_out(self, ask: Fence, targets: PreemptionTargets) -> dict[DeviceId, Preemption]:
-        """Preempt the node stage by stage, and stop after a stage in which a preemption fails."""
+        """Preempt the node's key on each group in `targets.stages`, until a group has a failure."""
         results: dict[DeviceId, Preemption] = {}
         for stage in targets.stages:
             if all(result.locked_out for result in results.values()):
@@ -179,7 +178,7 @@ class ReservationFence:
             except ReservationError:
                 if not abort:
                     raise
-                # Some targets support PREEMPT, but not PREEMPT AND ABORT.
+                # Some storage supports PREEMPT, but not PREEMPT AND ABORT.
                 abort, removed = False, await preempt(abort=False)
         except MdclusterError as error:
             return Preemption(locked_out=False, problem=str(error))
@@ -188,7 +187,7 @@ class ReservationFence:
                 ask.name, self.name, "preempt", f"removed its key from {path}"
             )
         if removed or not self._is_locked_out(ask.incarnation, (device,)):
-            # A key that was already gone may have just been removed without an abort, so wait.
+            # If the key was already gone, its commands may not have been aborted, so wait for them.
             wait_ms = 0 if removed and abort else self._timing.write_settle_ms
             reserved_ms = self._registrations.reserved_since_ms.get(path)
             self._lockouts[ask.incarnation, device] = _Lockout(

@@ -12,25 +12,24 @@ from mdcluster.fence.build import settle_ms
 from mdcluster.fence.provider import RESTART_GRACE_MS
 
 TAKEOVER_MS = 2_000
-"""The time allowed from a confirmed fence until writes to the suspended range resume."""
+"""The assumed time from a dead writer's fence until writes to its suspended range resume."""
 POWER_OFF_MS = 5_000
-"""The time allowed for a fence agent to log in and cut the power."""
+"""The assumed time for a fence agent to log in and cut the power."""
 O2CB_HEARTBEAT_MS = 2_000
 O2CB_THRESHOLD = 31
-"""o2cb's default dead threshold. o2cb resets a host (threshold - 1) intervals after its last
-complete heartbeat, and a stall begins one interval after it (fs/ocfs2/cluster/heartbeat.h)."""
+"""The default O2CB_HEARTBEAT_THRESHOLD. OCFS2 resets a host (threshold - 1) intervals after its
+last disk heartbeat, so it tolerates a stall one interval shorter (fs/ocfs2/cluster/heartbeat.h)."""
 SANLOCK_IO_TIMEOUT_S = 10
 SANLOCK_STALL_MS = 6_000
-"""The stall that sanlock tolerates per second of `io_timeout`. Its leases expire after 8 timeouts
-and are renewed every 2."""
+"""Tolerated stall per second of sanlock's `io_timeout`: leases last 8 timeouts, renewed every 2."""
 
 
 def stall_ms_by_provider(settings: Settings, metadata: AgentMetadata) -> dict[str, int]:
-    """Return the worst-case write stall of each provider, if its first attempt succeeds.
+    """Return the worst-case write stall with each fencing method, if its first attempt succeeds.
 
     In the worst case the writer dies, the first election fails, and the writer's connection closes
-    as if only its daemon had exited. A host that reboots just before it would be fenced is spared,
-    which costs a wait of `landed_ms`.
+    as if only its daemon had exited. A host that reboots just before it would be fenced is left
+    alone, which costs a wait of `write_settle_ms`.
     """
     timing, agent = settings.timing, settings.fence.agent
     start_ms = _fence_start_ms(timing)
@@ -71,7 +70,7 @@ def _elections_ms(timing: Timing) -> int:
 def longest_stall_ms(settings: Settings, metadata: AgentMetadata) -> int | None:
     """Return the longest write stall after a host dies, or None if fencing is manual.
 
-    A watchdog cannot fail, so its time bounds the stall whatever the other providers do.
+    A watchdog cannot fail, so its time bounds the stall whatever the other fencing methods do.
     """
     found = stall_ms_by_provider(settings, metadata)
     return found.get("watchdog", max(found.values(), default=None))
@@ -89,10 +88,10 @@ def o2cb_threshold_for(stall_ms: int) -> int:
 def stall_warnings(
     stall_ms: int | None, limit_ms: int | None, root: Path, *, assume_stacks: bool = True
 ) -> Iterator[str]:
-    """Yield a warning for each cluster stack that would not survive a write stall of `stall_ms`.
+    """Warn if OCFS2's o2cb or sanlock would not survive a write stall of `stall_ms`.
 
-    `limit_ms` is `fence.stall_limit_ms`. If it is unset and no stack is configured under `root`,
-    `assume_stacks` applies the defaults of o2cb and sanlock, since either may be set up later.
+    `limit_ms` is `fence.stall_limit_ms`. If it is unset and neither program is configured under
+    `root`, `assume_stacks` applies their default timeouts, since either may be set up later.
     """
     threshold, io_timeout_s = _o2cb_threshold(root), _sanlock_io_timeout_s(root)
     in_use = bool(threshold or io_timeout_s or limit_ms)
@@ -111,10 +110,10 @@ def stall_warnings(
     if threshold and threshold < (needed := o2cb_threshold_for(stall_ms)):
         yield (
             f"{stall}, and OCFS2's o2cb resets the survivors after "
-            f"{(threshold - 2) * O2CB_HEARTBEAT_MS // 1000} s: set O2CB_HEARTBEAT_THRESHOLD={needed} "
-            f"or more on all nodes{otherwise}"
+            f"{(threshold - 2) * O2CB_HEARTBEAT_MS // 1000} s: "
+            f"set O2CB_HEARTBEAT_THRESHOLD={needed} or more on all nodes{otherwise}"
         )
-    if limit_ms is not None:  # This overrides sanlock.conf, as lockspaces can set other timeouts.
+    if limit_ms is not None:  # Prefer this to sanlock.conf, which each lockspace can override.
         if stall_ms > limit_ms:
             yield (
                 f"{stall}, longer than [fence] stall_limit_ms = {limit_ms}: lower "

@@ -1,7 +1,7 @@
 """This host's watchdog, which is fed only for as long as the core allows.
 
-Other nodes count this host as fenced a fixed time after its I/O lease ends (see `passive.py`). These
-rules make sure that the host has been reset by then:
+Other nodes count this host as fenced a fixed time after its I/O lease ends (see `passive.py`).
+These rules make sure that the host has been reset by then:
 
 * Opening, configuring and closing a watchdog each feed it. The device is therefore opened only when
   the core first allows feeding, so that a daemon in a crash loop feeds nothing.
@@ -34,7 +34,6 @@ from mdcluster.write_gate import boottime_ms
 log = logging.getLogger(__name__)
 
 INFO = struct.Struct("=II32s")
-"""The kernel's `struct watchdog_info`, with the fields options, firmware_version and identity."""
 TIMEOUT = struct.Struct("=i")
 
 WDIOC_GETSUPPORT = 0x80285700  # _IOR('W', 0, struct watchdog_info)
@@ -75,7 +74,6 @@ class WatchdogDevice:
     """A Linux watchdog device. After `set_up`, its timeout is exactly `timeout_s`."""
 
     def __init__(self, path: Path, timeout_s: int, ioctl: Ioctl = fcntl.ioctl) -> None:
-        """Open the device, which starts its timer, or raise `WatchdogError`."""
         self._path = path
         self._timeout_s = timeout_s
         self._ioctl = ioctl
@@ -131,7 +129,7 @@ class WatchdogDevice:
         if timeout_s <= self._timeout_s:
             return
         told = self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT.pack(timeout_s))
-        if TIMEOUT.unpack(told)[0] > timeout_s:  # The driver has rounded the timeout up.
+        if TIMEOUT.unpack(told)[0] > timeout_s:  # The watchdog's driver has rounded it up.
             self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT.pack(self._timeout_s))
             raise OSError(errno.ERANGE, os.strerror(errno.ERANGE))
 
@@ -156,13 +154,13 @@ class NoWatchdog:
     may_disarm = True
 
     def allow(self, until_ms: int) -> None:
-        """Do nothing, because there is no device to feed."""
+        """Do nothing."""
 
     def extend(self, timeout_ms: int) -> None:
-        """Do nothing, because there is no timeout to extend."""
+        """Do nothing."""
 
     def close(self, *, stop: bool) -> None:
-        """Do nothing, because there is no device to close."""
+        """Do nothing."""
 
 
 class Watchdog:
@@ -184,13 +182,13 @@ class Watchdog:
 
     @property
     def may_disarm(self) -> bool:
-        """Whether the core allows feeding indefinitely, because this node can do no disk I/O."""
+        """Whether the watchdog may be stopped, because the core says that no disk I/O can occur."""
         return self._until_ms == ALWAYS
 
     def allow(self, until_ms: int) -> None:
-        """Allow feeding until `until_ms` (CLOCK_BOOTTIME).
+        """Allow feeding the watchdog until `until_ms` (CLOCK_BOOTTIME).
 
-        The first valid permission opens the device, and raises `WatchdogError` if it is unusable.
+        The first call with a future time opens the device, or raises `WatchdogError`.
         """
         self._until_ms = until_ms
         if self._device is None and self._clock_ms() < until_ms:
@@ -199,7 +197,7 @@ class Watchdog:
             self._feed()
 
     def extend(self, timeout_ms: int) -> None:
-        """Lengthen the timeout, but only while feeding is allowed, since this feeds the device."""
+        """Lengthen the watchdog's timeout. That also feeds it, so do nothing past the deadline."""
         if self._device is not None and self._clock_ms() < self._until_ms:
             try:
                 self._device.extend(timeout_ms // 1000)

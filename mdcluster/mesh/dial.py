@@ -1,10 +1,10 @@
 """Outgoing connections, each on its own DEALER socket, and the loop that reconnects.
 
-The dialler sends HELLO after ZeroMQ's handshake. The listener answers with its own HELLO or with
-REFUSE, and the dialler's READY then opens the link. The socket is closed with its connection. The
-next attempt uses a new socket, after an exponential backoff with jitter.
+After ZeroMQ's handshake, this node sends a HELLO frame. The peer answers with its own HELLO or with
+REFUSE, and this node's READY then establishes the connection. Each attempt uses a new socket, after
+an exponential backoff with jitter.
 
-After a key change, the old session stays in use until a connection with the new keys is up.
+After a key change, the old connection stays in use until a connection with the new keys is up.
 """
 
 import asyncio
@@ -26,9 +26,9 @@ from mdcluster.mesh.roster import Link, Roster, Session, SessionKeys
 from mdcluster.mesh.tcp import NO_ENDPOINT, Endpoint, endpoints_of
 
 FAST_RECONNECT_S = 60.0
-"""How long the backoff stays short after a session is lost, since the peer may soon be fenced."""
+"""How long reconnects stay frequent after a connection is lost, as the peer may soon be fenced."""
 ABORTED_HANDSHAKES_MIN = 3
-"""How many consecutive aborted handshakes indicate a key problem. A stopping peer aborts one."""
+"""This many aborted handshakes in a row suggest a key problem. A single abort may be a shutdown."""
 
 _EVENTS = (
     zmq.EVENT_HANDSHAKE_SUCCEEDED
@@ -43,37 +43,37 @@ class MeshCallbacks(Protocol):
 
     @property
     def roster(self) -> Roster:
-        """The peers, and the rules for admitting them."""
+        """The known peers, and the rules for accepting their connections."""
 
     @property
     def limits(self) -> MeshLimits:
-        """The size limits and timeouts."""
+        """The size limits and timeouts of connections."""
 
     @property
     def context(self) -> "zmq.Context[zmq.Socket[bytes]]":
         """The ZeroMQ context in which sockets are created."""
 
     def supersede(self, greeting: Greeting) -> None:
-        """Close the sessions of any earlier process of the node that sent `greeting`."""
+        """Close the connections to any earlier daemon process of the node that sent `greeting`."""
 
     def up(self, session: Session) -> None:
-        """Report that both sides have accepted the session."""
+        """Report that both ends have accepted a connection."""
 
     def down(self, session: Session, reason: str) -> None:
-        """Report that the connection of an established session has ended."""
+        """Report that an established connection has ended."""
 
     def received(self, session: Session, frame: bytes) -> None:
-        """Deliver a frame that arrived on an established session."""
+        """Deliver a frame that arrived on an established connection."""
 
     def refused(self, refusal: MeshRefusal, source: str, link: Link | None = None) -> None:
-        """Count a refusal, and log it once per source and reason."""
+        """Count a refused connection or payload, and log it once per source and reason."""
 
 
 class OutgoingConnection:
-    """One outgoing connection attempt, which becomes a session if it succeeds.
+    """One outgoing connection attempt, which serves as a `Session` if it succeeds.
 
-    The future `ended` resolves to whether the session lasted. A session that is lost right after it
-    came up counts as a failed attempt. The constructor may raise `zmq.ZMQError`.
+    The future `ended` resolves to True if the connection stayed up for `redial_max_ms`. A shorter
+    connection counts as a failed attempt. The constructor may raise `zmq.ZMQError`.
     """
 
     dialled = True
@@ -100,7 +100,7 @@ class OutgoingConnection:
             (limits.connect_ms + limits.handshake_ms + limits.hello_ms) / 1000,
             self._on_handshake_timeout,
         )
-        # Bind link i to this node's address i, or routing could send all links over one path.
+        # Bind to the local address `source`, or routing could put redundant links on one network.
         via = f"{endpoint(source, 0)};" if source and is_ipv6(source) == is_ipv6(host) else ""
         try:
             sock.connect(f"tcp://{via}{endpoint(host, link.address[1])}")
@@ -110,12 +110,11 @@ class OutgoingConnection:
 
     @property
     def greeting(self) -> Greeting:
-        """The peer's greeting, which is available once the peer's HELLO has been accepted."""
+        """The contents of the peer's HELLO frame, available once that frame has been accepted."""
         assert self._greeting is not None
         return self._greeting
 
     def send(self, frame: bytes) -> bool:
-        """Queue a frame. Return False if the queue is full or the connection is closed."""
         if self._pump.closed():
             return False
         try:
@@ -135,7 +134,7 @@ class OutgoingConnection:
             self.ended.set_result(up_s * 1000 > self._mesh.limits.redial_max_ms)
 
     def on_event(self, event: int, value: int) -> None:
-        """Handle a monitor event: the handshake has succeeded or failed, or the peer is gone."""
+        """Handle a ZeroMQ socket event: the handshake succeeded or failed, or the peer is gone."""
         if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
             self.link.aborted_handshakes = 0
             # This call makes ZeroMQ attach the new connection, so that the send can succeed.
@@ -150,7 +149,7 @@ class OutgoingConnection:
             self._disconnected = True
 
     def _handshake_refusal(self, event: int, value: int) -> MeshRefusal | None:
-        # During a key change, handshakes are expected to fail until the peer has reloaded.
+        # A second connection serves a key change, and fails until the peer has loaded the new key.
         if self.link.session is not None:
             return None
         keyed = bool(self.keys.own)
@@ -167,7 +166,7 @@ class OutgoingConnection:
         )
 
     def on_idle(self) -> None:
-        """Finish a disconnect, now that all earlier messages have been read."""
+        """Act on a reported disconnect, now that the messages sent before it have been read."""
         if self._disconnected:
             self.link.record_not_refused(forget=False)
             self._end("the connection has closed")
@@ -183,7 +182,6 @@ class OutgoingConnection:
             self._handle_hello(frame, parts[0])
 
     def _handle_hello(self, frame: bytes, part: zmq.Frame) -> None:
-        """Check the listener's HELLO, and answer with READY or REFUSE."""
         roster = self._mesh.roster
         greeting = frames.read_hello(frame, roster.me.hello.versions)
         if isinstance(greeting, MeshRefusal):
@@ -196,7 +194,7 @@ class OutgoingConnection:
             return
         if not roster.record_uuid(self.link.peer, greeting.hello.node):
             self.link.record_not_refused(forget=True)
-            self.close()  # The peer has the smaller UUID, so the peer must dial.
+            self.close()  # Of two nodes, the node with the smaller UUID connects: here, the peer.
             return
         self._greeting = greeting
         self.ends = endpoints_of(int(part.get(zmq.SRCFD)))
@@ -228,7 +226,7 @@ class OutgoingConnection:
 
 
 async def keep_dialling(mesh: MeshCallbacks, link: Link, source: str) -> None:
-    """Keep `link` connected whenever this node is the dialling side. Run until cancelled."""
+    """Until cancelled, keep `link` connected, unless connecting is the peer's task."""
     misses, eager_until_s = 0, 0.0
     now_s = asyncio.get_running_loop().time
     while True:
@@ -241,7 +239,7 @@ async def keep_dialling(mesh: MeshCallbacks, link: Link, source: str) -> None:
 
 
 async def _dial_once(mesh: MeshCallbacks, link: Link, source: str, attempt: int) -> bool:
-    """Connect once and keep the session through key changes. Return whether the session lasted."""
+    """Connect, and wait for the disconnect. Return False if it failed or ended almost at once."""
     connection = await _connect(mesh, link, source, attempt)
     if connection is None:
         return False
@@ -263,7 +261,7 @@ async def _reconnect_with_new_keys(
     link = old.link
     new = _dial(mesh, link, old.host, source, 0)
     try:
-        # If the new connection succeeds, the listener closes the old connection.
+        # If the new connection succeeds, the peer closes the old connection.
         while new is not None and not (new.ended.done() or old.ended.done()):
             await _next_change(link)
     except asyncio.CancelledError:
@@ -284,7 +282,7 @@ async def _next_change(link: Link) -> None:
 async def _connect(
     mesh: MeshCallbacks, link: Link, source: str, attempt: int
 ) -> OutgoingConnection | None:
-    """Start an attempt. Successive attempts cycle through the peer's addresses, then its keys."""
+    """Start to connect. Successive `attempt` numbers try each address of the peer with each key."""
     name = link.address[0]
     try:
         hosts = await resolve(name)
@@ -316,7 +314,7 @@ def _dial(
 
 
 async def _back_off(limits: MeshLimits, link: Link, misses: int) -> None:
-    """Back off before the next attempt. `link.redial_now` ends the wait early."""
+    """Wait before the next connection attempt. `link.redial_now` ends the wait early."""
     longest_ms = min(limits.redial_max_ms, limits.redial_min_ms * 2 ** min(misses, 16))
     await asyncio.sleep(limits.redial_min_ms * random.uniform(0.5, 1.0) / 1000)
     with contextlib.suppress(TimeoutError):

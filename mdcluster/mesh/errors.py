@@ -1,7 +1,7 @@
-"""The mesh's exception. Bad input from peers raises nothing, and is counted and logged instead."""
+"""The network layer's exception. Bad input from peers raises nothing, but is counted and logged."""
 
 from mdcluster.errors import MdclusterError
 
 
 class MeshError(MdclusterError):
-    """The mesh cannot run as configured, for example because it cannot bind an address."""
+    """The network layer cannot run as configured, for example because it cannot bind an address."""

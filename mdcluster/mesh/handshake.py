@@ -1,4 +1,4 @@
-"""Diagnosis of failed ZeroMQ handshakes from their monitor events."""
+"""Diagnosis of failed ZeroMQ handshakes from the events of ZeroMQ's socket monitor."""
 
 from typing import Final
 
@@ -14,7 +14,7 @@ FAILURE_EVENTS: Final = (
 
 
 def explain_failure(event: int, value: int, *, keyed: bool) -> MeshRefusal | None:
-    """Return a refusal if the event shows a key problem. `keyed` means this node uses CURVE."""
+    """Explain a failed handshake if keys caused it. `keyed` means that this node uses CURVE."""
     if event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
         text = "the peer refused us: this node's key is not in its clusterips, or is revoked"
         return MeshRefusal(RefusalReason.BY_PEER, text, RefusalReason.UNKNOWN_KEY)
@@ -36,7 +36,7 @@ def explain_failure(event: int, value: int, *, keyed: bool) -> MeshRefusal | Non
 
 
 def explain_aborts(*, keyed: bool) -> MeshRefusal:
-    """Guess why a listener keeps aborting handshakes. libzmq tells only the listener the cause."""
+    """Guess why a peer keeps aborting handshakes. libzmq gives the cause only to the server."""
     cause = (
         "it uses plain text, or a key other than the one in clusterips"
         if keyed

@@ -1,4 +1,4 @@
-"""The frames that open a link, and the settings on which two nodes must agree.
+"""The frames that open a connection between two nodes, and the settings on which they must agree.
 
     HELLO   01, "mdcl", lowest and highest version (u16, big-endian), an encoded `Greeting`
     READY   02
@@ -30,11 +30,11 @@ _HEAD = struct.Struct("!c4sHH")
 class Hello:
     """The identity and settings that a node announces to its peers.
 
-    `versions` is the range (lowest, highest) of protocol versions that the node supports. `cluster_uuid`
-    is the UUID of its cluster, or "" before bootstrap. Once either node belongs to a cluster, their
-    `voters_digest` values may differ, because commits then decide who votes.
+    `versions` is the range (lowest, highest) of supported protocol versions. `cluster_uuid` is ""
+    until the cluster's first start. `voters_digest`, a hash of the configured voters, must match
+    only while neither node has a `cluster_uuid`, because commits then take over that decision.
 
-    A node that follows committed timings sets `watchdog_ms`. Two such nodes compare that value
+    A node that takes its timings from commits sets `watchdog_ms`. Two such nodes compare that value
     instead of `timing_digest`, which differs while the timings are being changed.
     """
 
@@ -65,7 +65,7 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Greeting:
-    """The payload of HELLO: a node's `Hello`, and a random `instance` number for its process.
+    """A HELLO frame's payload: the sender's identity and settings, and a random process number.
 
     `instance` distinguishes a reconnecting process from a second process with the same identity.
     """
@@ -110,7 +110,6 @@ def refuse_frame(refusal: MeshRefusal) -> bytes:
 
 
 def read_refuse(frame: bytes) -> MeshRefusal:
-    """Decode a peer's REFUSE frame, replacing any unprintable characters in its text."""
     if frame[1:5] != MAGIC:
         return MeshRefusal(RefusalReason.GARBAGE, "malformed REFUSE frame")
     text = frame[5 : 5 + TEXT_MAX_BYTES].decode(errors="replace")
@@ -123,7 +122,7 @@ def read_refuse(frame: bytes) -> MeshRefusal:
 
 
 def find_mismatch(ours: Hello, theirs: Hello) -> MeshRefusal | None:
-    """Return a refusal if the nodes' settings conflict. Both nodes reach the same verdict."""
+    """Return why two nodes' settings forbid a connection, or None. The check is symmetric."""
     if theirs.cluster != ours.cluster:
         return MeshRefusal(
             RefusalReason.CLUSTER,

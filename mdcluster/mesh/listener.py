@@ -1,15 +1,15 @@
 """Incoming connections, accepted by one ROUTER socket for each of this node's addresses.
 
-A ROUTER labels messages by routing ID, while its monitor labels connection events by file
+A ROUTER labels messages by routing ID, while its socket monitor labels connection events by file
 descriptor. `ZMQ_SRCFD` of a connection's first message links the two. A routing ID serves only to
-address replies; a node's identity comes from its HELLO.
+address replies; a node's identity comes from its HELLO frame.
 
-The monitor reports a connection before any of its messages can be read. So the listener drains all
+The monitor reports a connection before any of its messages can be read. So `Listener` drains all
 events after a first message, and then finds the right connection even if its descriptor was reused.
 
 A ROUTER cannot change its key, or stop accepting without closing its connections. For a new key, a
-second listener therefore shares the port, and the retired listener closes after its last session.
-Meanwhile the kernel gives new connections to either one, and a dialler that fails tries again.
+second `Listener` therefore shares the port, and the old one closes after its last connection.
+Meanwhile the kernel gives new connections to either socket, and a peer that fails tries again.
 """
 
 import asyncio
@@ -33,15 +33,9 @@ _EVENTS = zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | handshake.FAILURE_EVENTS
 
 
 class HandshakeStage(enum.Enum):
-    """The handshake stage of an accepted connection."""
-
-    NEW = enum.auto()  # The peer has not sent HELLO yet.
-    AWAITING_READY = (
-        enum.auto()
-    )  # Both sides have sent HELLO, and the peer's READY is still missing.
-    AWAITING_DISCONNECT = (
-        enum.auto()
-    )  # Both sent HELLO, but this node must dial, so the peer will disconnect.
+    NEW = enum.auto()  # The peer has not sent its HELLO frame yet.
+    AWAITING_READY = enum.auto()  # HELLO frames are exchanged, but the peer has not sent READY.
+    AWAITING_DISCONNECT = enum.auto()  # The peer will hang up, as connecting is this node's task.
     UP = enum.auto()
     CLOSED = enum.auto()  # The connection is refused or closed, and further messages are dropped.
 
@@ -63,7 +57,6 @@ class IncomingConnection:
 
     @property
     def link(self) -> Link:
-        """The link to which the connection was admitted."""
         assert self.admission is not None
         return self.admission[0]
 
@@ -74,12 +67,11 @@ class IncomingConnection:
 
     @property
     def host(self) -> str:
-        """The peer's numeric IP address."""
         return self.ends[1][0]
 
     @property
     def source(self) -> str:
-        """The peer's label in the log: its name once it is admitted, and its address before."""
+        """The peer's label in the log: its node name once that is verified, or else its address."""
         return self.link.peer.spec.name if self.admission else self.host or "unknown host"
 
     def send(self, frame: bytes) -> bool:
@@ -91,7 +83,7 @@ class IncomingConnection:
 
 
 class Listener:
-    """The listener on this node's address number `index`.
+    """The listening socket for one of this node's addresses, whose position in the list is `index`.
 
     The address need not be configured yet. A failure to bind raises `zmq.ZMQError`.
     """
@@ -116,7 +108,7 @@ class Listener:
         self._by_id: dict[bytes, IncomingConnection] = {}
         self._ended: list[IncomingConnection] = []
         self._failure: tuple[int, int] | None = None
-        # Start the monitor before binding, or an early connection would never be answered.
+        # Monitor the socket before binding it, or an early connection would never be answered.
         self._pump = SocketPump(
             listening_socket(mesh.context, host, mesh.limits, key), _EVENTS, self
         )
@@ -132,7 +124,6 @@ class Listener:
         self.address = (host, int(bound.rsplit(":", 1)[1]))
 
     def close(self, linger_ms: int = 0) -> None:
-        """Close the listening socket and all its connections."""
         for conn in self._by_fd.values():
             if conn.deadline is not None:
                 conn.deadline.cancel()
@@ -142,7 +133,7 @@ class Listener:
         return self._pump.closed()
 
     def retire(self) -> None:
-        """Close the listener as soon as its last session has ended."""
+        """Close this listener as soon as its last established connection has ended."""
         self._retired = True
         stages = {conn.stage for conn in (*self._by_fd.values(), *self._ended)}
         if not stages & {HandshakeStage.AWAITING_READY, HandshakeStage.UP}:
@@ -159,12 +150,11 @@ class Listener:
         except zmq.ZMQError as bad:
             if bad.errno != zmq.EHOSTUNREACH:
                 raise
-            return False  # The peer has disconnected, and the monitor will report that next.
+            return False  # The peer has disconnected, which `on_event` will learn next.
         self._pump.check_after_send()
         return True
 
     def on_event(self, event: int, value: int) -> None:
-        """Handle a monitor event: a new connection, a disconnect or a failed handshake."""
         if event == zmq.EVENT_ACCEPTED:
             self._accept(value)
         elif event == zmq.EVENT_DISCONNECTED:
@@ -174,11 +164,9 @@ class Listener:
                 self._record_early_disconnect(conn, failure)
                 self._ended.append(conn)
         elif event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
-            self._denied_count += (
-                1  # The denied connection ends later, when the dialler reads the error.
-            )
+            self._denied_count += 1  # The peer disconnects later, when it reads the error.
         elif event & handshake.FAILURE_EVENTS:
-            self._failure = (event, value)  # The next event is this connection's disconnect.
+            self._failure = (event, value)  # ZeroMQ reports the failed connection's end next.
 
     def _accept(self, fd: int) -> None:
         conn = IncomingConnection(self, fd)
@@ -191,7 +179,7 @@ class Listener:
     def _record_early_disconnect(
         self, conn: IncomingConnection, failure: tuple[int, int] | None
     ) -> None:
-        """Count a refusal for a connection that ended before its first message."""
+        """If a connection ended before its first message, count and log it as refused."""
         if conn.stage is not HandshakeStage.NEW or conn.routing_id is not None or self._retired:
             return
         if failure:
@@ -200,7 +188,7 @@ class Listener:
                 "no ZeroMQ handshake; this port is only for mdclusterd peers",
             )
         elif self._denied_count:
-            self._denied_count -= 1  # The ZAP handler has already counted this refusal.
+            self._denied_count -= 1  # `ZapHandler` has already reported the rejected key.
             return
         else:
             refusal = MeshRefusal(
@@ -228,7 +216,6 @@ class Listener:
         conn.deadline = self._loop.call_later(wait_ms / 1000, self._on_handshake_timeout, conn)
 
     def _on_handshake_timeout(self, conn: IncomingConnection) -> None:
-        """Close a connection that has not become a session by its handshake deadline."""
         if conn.stage is HandshakeStage.UP:
             return
         if conn.stage in {HandshakeStage.NEW, HandshakeStage.AWAITING_READY}:
@@ -278,11 +265,10 @@ class Listener:
         return conn
 
     def _client_key(self, parts: Sequence[zmq.Frame]) -> str:
-        """Return the key that the ZAP handler verified. A plain-text client could forge one."""
+        """Return the client's verified public key, or "" in plain text, where it can be forged."""
         return str(parts[-1].get("User-Id")) if self.key else ""
 
     def _handle_hello(self, conn: IncomingConnection, frame: bytes) -> None:
-        """Check the dialler's HELLO, and answer with this node's HELLO or with REFUSE."""
         roster = self._mesh.roster
         greeting = frames.read_hello(frame, roster.me.hello.versions)
         if isinstance(greeting, MeshRefusal):
@@ -321,10 +307,10 @@ class Listener:
     def _refuse(
         self, conn: IncomingConnection, refusal: MeshRefusal, greeting: Greeting | None = None
     ) -> None:
-        """Log the refusal, send it to the dialler, and close the connection after `flush_ms`."""
+        """Log `refusal`, send it to the peer, and close the connection after `flush_ms`."""
         peer = self._mesh.roster.peers.get(greeting.hello.name) if greeting else None
         link = peer.links[self._index] if peer and self._index < len(peer.links) else None
-        # Log only names from clusterips, because an unknown client can claim any name.
+        # Log only configured node names, because an unknown client can claim any name.
         self._mesh.refused(refusal, peer.spec.name if peer else conn.source, link)
         conn.send(frames.refuse_frame(refusal))
         was_up, conn.stage = conn.stage is HandshakeStage.UP, HandshakeStage.CLOSED

@@ -1,8 +1,8 @@
-"""The mesh's interface to the daemon: sending payloads, receiving them, and peer up/down events.
+"""The network layer's interface: sending payloads, receiving them, and peer up/down events.
 
-A payload is sent over the link on which the peer was last heard. It is delivered at most once, and
-in order within that link. `on_up` is called when a peer's first link comes up, and `on_down` when
-its last link goes down. Payloads are delivered only between these two calls.
+A peer has one *link* (TCP connection) per address. A payload takes the link on which the peer was
+last heard, and is delivered at most once and in order within that link. Payloads arrive only
+between `on_up` (the peer's first link came up) and `on_down` (its last link went down).
 
 All callbacks run in the event loop. An exception in a callback goes to the loop's exception
 handler, and loses only the current payload.
@@ -55,9 +55,9 @@ _BEFORE_HELLO = {
 class Mesh:
     """This node's connections to all its peers.
 
-    `line` is this node's clusterips entry, in which port 0 selects any free port. The callbacks
+    `spec` is this node's line in clusterips, in which port 0 selects any free port. The callbacks
     `on_message(node, payload)`, `on_up(hello)` and `on_down(node, reason)` identify nodes by UUID.
-    `key` is the key pair for the last of `line.keys`. Without a key, the mesh uses plain text.
+    `key` is the key pair for the last of `spec.keys`. Without a key, traffic is not encrypted.
     """
 
     def __init__(
@@ -74,7 +74,7 @@ class Mesh:
         log: logging.Logger | None = None,
         key: KeyPair | None = None,
     ) -> None:
-        """`committed_name` maps a node UUID to the name that a commit has bound it to, or to ''."""
+        """`committed_name` returns the name that the cluster's state has for a node UUID, or ''."""
         self.limits = limits or MeshLimits()
         self.roster = Roster(
             Greeting(me, secrets.randbits(64)), committed_name, key=key, own_keys=spec.keys
@@ -94,9 +94,9 @@ class Mesh:
         self._started = self._stopped = False
 
     async def start(self) -> None:
-        """Bind all addresses and start dialling. Raise `MeshError` if a bind fails."""
+        """Listen on all addresses and connect to the peers. Raise `MeshError` if a bind fails."""
         try:
-            # The ZAP handler must exist before any bind, or libzmq accepts every client key.
+            # Start authentication before any bind, or libzmq accepts every client key.
             self._zap = ZapHandler(self.context, self._allow_key)
             for index, (host, port) in enumerate(self._line.addresses):
                 self._listeners.append(await self._bind(index, host, port))
@@ -120,7 +120,10 @@ class Mesh:
         except zmq.ZMQError as bad:
             in_use = bad.errno == errno.EADDRINUSE
             hint = "; is another mdclusterd running here?" if in_use else ""
-            text = f"address {format_endpoint((host, port))} of node {self._line.name!r} cannot be bound"
+            text = (
+                f"address {format_endpoint((host, port))} of node {self._line.name!r} "
+                "cannot be bound"
+            )
             raise MeshError(f"{text}: {bad.strerror}{hint}") from None
         except OSError as bad:
             raise MeshError(f"node {self._line.name!r}: {bad}") from None
@@ -148,7 +151,7 @@ class Mesh:
     def reload(self, peers: Sequence[PeerSpec]) -> None:
         """Replace the set of peers. Before `start`, only record the new set.
 
-        A session survives if its peer's addresses are unchanged and its keys are still listed.
+        A connection survives if its peer's addresses are unchanged and its keys are still listed.
         """
         wanted = {spec.name: spec for spec in peers}
         if len(wanted) != len(peers) or self._line.name in wanted:
@@ -166,9 +169,9 @@ class Mesh:
                 self._add(spec)
 
     def set_key(self, key: KeyPair, own_keys: tuple[str, ...]) -> None:
-        """Use `key` for new connections. Call `reload` afterwards to update existing sessions.
+        """Use `key` for new connections. Call `reload` afterwards to replace the existing ones.
 
-        The mesh cannot return to plain text. If `MeshError` is raised, nothing has changed.
+        Encryption cannot be turned off again. If `MeshError` is raised, nothing has changed.
         """
         if key != self.roster.key and not self._stopped:
             listeners: list[Listener] = []
@@ -196,7 +199,7 @@ class Mesh:
             if rekeyed:
                 link.redial_now.set()
         if spec.revoked:
-            peer.may_dial.set()  # Wake the dialling task, which reports the revoked key.
+            peer.may_dial.set()  # Wake `keep_dialling`, which reports that the key is revoked.
 
     def _allow_key(self, key: str, host: str) -> bool:
         known = self.roster.key_owner(key) is not None
@@ -211,7 +214,7 @@ class Mesh:
                 self._ping(session)
 
     async def _close_silent_links(self) -> None:
-        """Close links that miss too many pings. A stall of this process counts as no miss."""
+        """Close connections that leave too many pings unanswered. A local stall does not count."""
         while True:
             await asyncio.sleep(self.limits.link_timeout_ms / SILENT_PINGS_MAX / 1000)
             for session in list(self.roster.sessions()):
@@ -242,7 +245,7 @@ class Mesh:
         return task
 
     def _source_address(self, index: int) -> str:
-        """Return the local address from which link `index` dials, or "" for a wildcard address."""
+        """Return the local address from which to connect, or "" if it is a wildcard address."""
         host = self._listeners[index].address[0]
         return "" if host in {"0.0.0.0", "::"} else host
 
@@ -257,8 +260,8 @@ class Mesh:
     def send(self, node: str, payload: bytes) -> bool:
         """Queue `payload` for a node without blocking.
 
-        Return False if no link is up, all queues are full, or the payload exceeds
-        `limits.payload_max_bytes`. An oversized payload is also counted and logged as a refusal.
+        Return False if the node is not connected, its queues are full, or the payload exceeds
+        `limits.payload_max_bytes`. An oversized payload is also counted and logged.
         """
         peer = self._up.get(node)
         if peer is None:
@@ -275,46 +278,44 @@ class Mesh:
         return False
 
     def update_hello(self, me: Hello) -> None:
-        """Announce `me` in future HELLO frames. Established links are not affected."""
+        """Announce the identity and settings `me` on future connections, but not on open ones."""
         if me.node != self.roster.me.hello.node:
             raise MeshError("a running node cannot change its UUID")
         self.roster.me = dataclasses.replace(self.roster.me, hello=me)
 
     def refuse_payload(self, node: str, why: str) -> None:
-        """Count and log a payload from `node` that the codec or the core rejected."""
+        """Count and log a payload from `node` that was malformed or that the core rejected."""
         peer = self._up.get(node)
         self.refused(MeshRefusal(RefusalReason.PAYLOAD, why), peer.spec.name if peer else node)
 
     def links(self) -> list[LinkStatus]:
-        """Return the status of every link of every peer."""
         return [link.status() for peer in self.roster.peers.values() for link in peer.links]
 
     @property
     def addresses(self) -> tuple[Address, ...]:
-        """The IP addresses and actual ports on which the mesh listens."""
+        """The IP addresses and actual ports on which this node listens."""
         return tuple(listener.address for listener in self._listeners)
 
     @property
     def refusals(self) -> dict[str, int]:
-        """The number of refusals for each `RefusalReason` value."""
+        """The number of refused connections and payloads, by `RefusalReason` value."""
         return dict(self._refusals.counts)
 
     @property
     def latest_refusals(self) -> dict[str, str]:
-        """The source and message of the latest refusal for each reason."""
+        """The source and text of the latest refused connection or payload, by `RefusalReason`."""
         return dict(self._refusals.latest)
 
-    # The connections call the following methods (see `dial.Host`).
+    # The following methods implement `MeshCallbacks`.
 
     def supersede(self, greeting: Greeting) -> None:
-        """Close the sessions of any earlier process of the node that sent `greeting`."""
         for session in list(self.roster.sessions()):
             theirs = session.greeting
             if theirs.hello.node == greeting.hello.node and theirs.instance != greeting.instance:
                 self._close_session(session, "the node has restarted")
 
     def up(self, session: Session) -> None:
-        """Make `session` the current session of its link, replacing any earlier session."""
+        """Start to use a new connection, in place of any earlier one to the same peer address."""
         self.supersede(session.greeting)
         link = session.link
         self._drop_rekeyed_sessions(session)
@@ -336,23 +337,23 @@ class Mesh:
         self._ping(session)
 
     def _drop_rekeyed_sessions(self, new: Session) -> None:
-        """Drop the sessions that a key change makes obsolete, without reporting the peer as down.
+        """Close the connections that a key change makes obsolete, but do not report the peer down.
 
-        These are the old session on the link of `new`, and all plain-text sessions of the peer.
+        These are the connection that `new` replaces, and all unencrypted connections to its peer.
         """
         for link in new.link.peer.links:
             old = link.session
             if old is None or old.keys == new.keys or (link is not new.link and old.keys.own):
                 continue
             link.session = None
-            # The listener must read the new READY before this close, or it reports this node down.
+            # Delay the close until the peer has read READY on `new`, or it sees this node as down.
             if old.dialled:
                 asyncio.get_running_loop().call_later(self.limits.hello_ms / 1000, old.close)
             else:
                 old.close()
 
     def down(self, session: Session, reason: str) -> None:
-        """Mark the session's link as down, and call `on_down` if it was the peer's last link."""
+        """Stop using a connection that has ended, and call `on_down` if it was the peer's last."""
         link = session.link
         if link.session is not session:
             return
@@ -365,18 +366,16 @@ class Mesh:
             and self._up.pop(node, None) is not None
             and not self._stopped
         ):
-            # A peer that has revoked this node's key stops dialling. Dialling it reveals that.
+            # A peer that has revoked this node's key never reconnects, so connect to find that out.
             if session.keys.own:
                 peer.may_dial.set()
             self._on_down(node, reason)
 
     def _close_session(self, session: Session, reason: str) -> None:
-        """Close a session from this side, and mark its link as down."""
         session.close()
         self.down(session, reason)
 
     def received(self, session: Session, frame: bytes) -> None:
-        """Handle a PING, PONG or DATA frame that arrived on an established session."""
         link = session.link
         if self._stopped or link.session is not session:
             return
@@ -399,14 +398,13 @@ class Mesh:
             self._on_message(session.greeting.hello.node, payload)
 
     def refused(self, refusal: MeshRefusal, source: str, link: Link | None = None) -> None:
-        """Count a refusal, log it once per source and reason, and record it on `link`."""
         self._refusals.record(refusal, source)
         if link is not None and link.session is None:
             link.record_refusal(refusal)
         if refusal.reason is RefusalReason.ADDRESS and link is not None:
             self._schedule_resolve(link.peer)
         if link is None and refusal.reason in _BEFORE_HELLO:
-            # A failed handshake does not identify its node, so dial all missing peers to find it.
+            # A failed handshake names no node, so connect to all absent peers to see which fails.
             for peer in self.roster.peers.values():
                 if peer.first_session is None:
                     peer.may_dial.set()

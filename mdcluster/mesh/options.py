@@ -1,4 +1,4 @@
-"""The mesh's limits, and the creation of its TCP sockets with all their ZeroMQ options."""
+"""Size limits and timeouts for connections between nodes, and the options of their sockets."""
 
 import ipaddress
 from dataclasses import dataclass
@@ -8,21 +8,19 @@ import zmq
 from mdcluster.config.keystore import KeyPair
 from mdcluster.config.keytext import decode_key
 
-FRAME_TYPE_BYTES = 1  # the frame type, which precedes the payload
-SILENT_PINGS_MAX = (
-    3  # the number of pings sent on a silent link within `MeshLimits.link_timeout_ms`
-)
+FRAME_TYPE_BYTES = 1
+SILENT_PINGS_MAX = 3  # A connection is closed after this many unanswered pings.
 
 
 @dataclass(frozen=True, slots=True)
 class MeshLimits:
-    """The size limits and timeouts of the mesh.
+    """The size limits and timeouts of connections between nodes.
 
-    A connection that is silent for `link_timeout_ms` is closed. This detects a cut cable, not a dead node.
-    After `link_failover_ms` without a reply, the sender switches to the next link; that must happen long
-    before the node is suspected. `queue_max` limits the queued frames per connection and direction.
-    `rekey_ms` is the pause between attempts to move a session to new keys, and `ping_ms` is the
-    interval between measurements of the round-trip time.
+    A connection is closed after `link_timeout_ms` of silence, which shows a cut cable rather than a
+    dead node. After `link_failover_ms` without a reply, a sender tries the peer's next address,
+    which must happen long before the peer is suspected dead. `queue_max` counts frames per
+    connection and direction. `rekey_ms` is the pause between attempts to reconnect with new keys,
+    and `ping_ms` is the interval between measurements of the round-trip time.
     """
 
     payload_max_bytes: int = 2 * 1024 * 1024
@@ -45,7 +43,6 @@ def is_ipv6(host: str) -> bool:
 
 
 def endpoint(host: str, port: int | str) -> str:
-    """Format a numeric address and a port as a ZeroMQ endpoint, without the scheme."""
     return f"[{host}]:{port}" if is_ipv6(host) else f"{host}:{port}"
 
 
@@ -54,12 +51,12 @@ def _set_common_options(sock: zmq.Socket[bytes], limits: MeshLimits, host: str) 
     sock.setsockopt(zmq.SNDHWM, limits.queue_max)
     sock.setsockopt(zmq.RCVHWM, limits.queue_max)
     # ZeroMQ silently closes a connection that exceeds MAXMSGSIZE. Allowing twice the limit lets
-    # the mesh log a proper refusal for a payload that is only slightly too long.
+    # `Mesh` log a clear error for a payload that is only slightly too long.
     sock.setsockopt(zmq.MAXMSGSIZE, 2 * limits.payload_max_bytes + FRAME_TYPE_BYTES)
     sock.setsockopt(zmq.HANDSHAKE_IVL, limits.handshake_ms)
     sock.setsockopt(zmq.TCP_MAXRT, limits.link_timeout_ms)
     # ZMTP heartbeats stay off: libzmq aborts if one is due on a dead connection with a full receive
-    # queue (libzmq#4364). The mesh sends its own pings, and TCP keepalives cover older peers.
+    # queue (libzmq#4364). `Mesh` sends its own pings, and TCP keepalives cover older releases.
     sock.setsockopt(zmq.TCP_KEEPALIVE, 1)
     sock.setsockopt(zmq.TCP_KEEPALIVE_IDLE, 1)
     sock.setsockopt(zmq.TCP_KEEPALIVE_INTVL, 1)
@@ -93,7 +90,7 @@ def dialling_socket(
 ) -> zmq.Socket[bytes]:
     """Return an unconnected DEALER socket for exactly one connection to `host`.
 
-    Automatic reconnects are off, so that queued messages cannot arrive before the next HELLO.
+    Automatic reconnects are off, or queued messages could precede the new connection's HELLO frame.
     """
     sock = context.socket(zmq.DEALER)
     _set_common_options(sock, limits, host)

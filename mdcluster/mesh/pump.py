@@ -1,8 +1,8 @@
-"""Integration of a ZeroMQ socket and its monitor into the asyncio loop.
+"""Integration of a ZeroMQ socket and its connection events into the asyncio loop.
 
-A ZeroMQ socket's file descriptor is edge-triggered, so the pump reads until the socket is empty.
-It yields to the loop after `BATCH_MAX` messages, so that a busy peer cannot starve other work. A
-send can consume the edge of an incoming message, so senders must call `SocketPump.check_after_send`.
+A ZeroMQ socket's descriptor is edge-triggered, so `SocketPump` reads until the socket is empty. It
+yields to the loop after `BATCH_MAX` messages, so that a busy peer cannot starve other work. A send
+can consume the edge of an incoming message, so senders must call `SocketPump.check_after_send`.
 """
 
 import asyncio
@@ -17,23 +17,23 @@ _POLLIN = int(zmq.POLLIN)  # A plain int is much faster than the enum member.
 
 
 class PumpHandler(Protocol):
-    """The receiver of a pump's messages and events. Any of its callbacks may close the pump."""
+    """Receives the messages and events of a `SocketPump`, which any of these methods may close."""
 
     def on_event(self, event: int, value: int) -> None:
-        """Handle a `zmq.Event` from the socket's monitor."""
+        """Handle a `zmq.Event`, such as a connect or a disconnect."""
 
     def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
         """Handle one multipart message."""
 
     def on_idle(self) -> None:
-        """Called when all messages that arrived before the last reported event are delivered."""
+        """React to an empty socket: every message older than the last event has been delivered."""
 
 
 class SocketPump:
-    """Owns a ZeroMQ socket and its monitor, and delivers their messages and events to `owner`."""
+    """Owns a ZeroMQ socket, and delivers its messages and connection events to `handler`."""
 
     def __init__(self, sock: zmq.Socket[bytes], events: int, handler: PumpHandler) -> None:
-        """If the monitor cannot be created, close `sock` and raise `zmq.ZMQError`."""
+        """If ZeroMQ cannot monitor `sock` for `events`, close `sock` and raise `zmq.ZMQError`."""
         self.sock = sock
         self._closed = False
         self._owner = handler
@@ -53,12 +53,12 @@ class SocketPump:
         return self._closed
 
     def check_after_send(self) -> None:
-        """Check for incoming messages. Call this after each send, which may hide their wake-up."""
+        """Poll for input. Call this after each send, which can swallow ZeroMQ's read signal."""
         if not self.closed() and self._ready(self.sock):
             self._schedule_batch()
 
     def drain_events(self) -> None:
-        """Deliver all pending monitor events, so that the owner knows every accepted connection."""
+        """Deliver all pending events, so that the handler knows every accepted connection."""
         while self._report_event():
             pass
 
@@ -70,7 +70,7 @@ class SocketPump:
         return True
 
     def close(self, linger_ms: int = 0) -> None:
-        """Close the socket and its monitor. Queued messages may still be sent for `linger_ms`."""
+        """Close the socket. Queued messages may still be sent for `linger_ms`."""
         if self.closed():
             return
         self._closed = True
@@ -95,14 +95,14 @@ class SocketPump:
         try:
             drained = self._drain()
         finally:
-            # Continue even if the owner raised, because the remaining messages cause no wake-up.
+            # Continue even after an exception, as ZeroMQ will not signal unread messages again.
             if not drained and not self.closed():
                 self._schedule_batch()
 
     def _drain(self) -> bool:
         if self.closed():
             return True
-        # Events are limited per turn too, because any client that connects causes them.
+        # Limit the events per batch too, because any client can cause them by connecting.
         more_events = all(self._report_event() for _ in range(BATCH_MAX))
         for _ in range(BATCH_MAX):
             if self.closed():

@@ -16,29 +16,29 @@ TEXT_CHARS_MAX = 512
 
 
 class RefusalReason(enum.StrEnum):
-    """The reason for a refusal. The values are the keys of the refusal counters."""
+    """Why a connection or payload was refused. The values are the keys of `Mesh.refusals`."""
 
-    CLUSTER = "cluster"  # The cluster names differ.
+    CLUSTER = "cluster"  # The two nodes have different cluster names.
     VERSION = "version"  # The nodes have no protocol version in common.
     TIMINGS = "timings"  # The nodes' timing settings differ.
-    VOTERS = "voters"  # Before bootstrap, the nodes list different voters.
-    SEPARATE_CLUSTERS = "formed"  # The nodes belong to separately bootstrapped clusters.
+    VOTERS = "voters"  # The cluster has never started, and the nodes list different voters.
+    SEPARATE_CLUSTERS = "formed"  # The nodes belong to clusters with different UUIDs.
     OWN_UUID = "own-uuid"  # The peer has this node's UUID.
     NAME = "name"  # The peer's name is not in clusterips, or is listed for another address.
-    ADDRESS = "address"  # A listed node connects from an unlisted address.
+    ADDRESS = "address"  # A node connects from an address that clusterips does not list for it.
     DUPLICATE = "duplicate"  # Two nodes use the same UUID or the same name.
-    GARBAGE = "garbage"  # A frame does not follow the mesh protocol.
+    GARBAGE = "garbage"  # A frame is malformed or unexpected.
     NOT_ZEROMQ = "not-zeromq"  # The client did not complete a ZeroMQ handshake.
-    NO_HELLO = "no-hello"  # The peer disconnected or timed out before sending HELLO.
+    NO_HELLO = "no-hello"  # The peer disconnected or timed out before it identified itself.
     OVERSIZE = "oversize"  # A payload exceeds the size limit.
-    TOO_MANY = "too-many"  # The listener has reached its connection limit.
-    PAYLOAD = "payload"  # The codec or the core rejected a payload.
+    TOO_MANY = "too-many"  # The listening socket has reached its connection limit.
+    PAYLOAD = "payload"  # A payload could not be decoded, or the core rejected it.
     RESOLVE = "resolve"  # A host name does not resolve.
     SYSTEM = "system"  # A local system call failed, for example for lack of file descriptors.
-    PLAIN_TEXT = "plain-text"  # Only one of the two nodes uses keys.
+    PLAIN_TEXT = "plain-text"  # Only one of the two nodes uses encryption.
     UNKNOWN_KEY = "unknown-key"  # The key is revoked or is not in clusterips.
     WRONG_KEY = "wrong-key"  # The key differs from the one that clusterips lists for the node.
-    HANDSHAKE = "handshake"  # The listener keeps aborting the handshake without giving a reason.
+    HANDSHAKE = "handshake"  # The peer keeps aborting the handshake without giving a reason.
     BY_PEER = "by-peer"  # The peer refused this node.
 
 
@@ -47,9 +47,13 @@ _CURE_DUPLICATE_IDENTITY = (
     "one of the two daemons is stopped; start a cloned host with an empty state directory"
 )
 _CURES = {
-    RefusalReason.CLUSTER: "mdcluster.toml names the same cluster on both; restart the corrected node",
+    RefusalReason.CLUSTER: (
+        "mdcluster.toml names the same cluster on both; restart the corrected node"
+    ),
     RefusalReason.VERSION: "both nodes run compatible versions of mdcluster",
-    RefusalReason.TIMINGS: "mdcluster.toml has the same timings on both; restart the corrected node",
+    RefusalReason.TIMINGS: (
+        "mdcluster.toml has the same timings on both; restart the corrected node"
+    ),
     RefusalReason.VOTERS: _CURE_SAME_CLUSTERIPS,
     RefusalReason.SEPARATE_CLUSTERS: (
         "one node leaves its cluster: mdcadm --release its arrays, stop mdclusterd there, and "
@@ -69,7 +73,7 @@ _CURES = {
 
 @dataclass(frozen=True, slots=True)
 class MeshRefusal:
-    """A reason code with a readable message. If the peer refused, `peer_reason` is the peer's code."""
+    """Why a connection or payload was refused. `peer_reason` is set if the peer refused it."""
 
     reason: RefusalReason
     text: str
@@ -82,10 +86,7 @@ class MeshRefusal:
 
 
 class RefusalLog:
-    """Counts refusals by reason, and logs each reason once per source.
-
-    Only the latest `REMEMBERED_MAX` combinations of reason and source are remembered as logged.
-    """
+    """Counts refused connections, and logs each of the last `REMEMBERED_MAX` distinct ones once."""
 
     def __init__(self, log: logging.Logger) -> None:
         self.counts: Counter[str] = Counter()
@@ -97,7 +98,6 @@ class RefusalLog:
         )
 
     def record(self, refusal: MeshRefusal, source: str) -> None:
-        """Count the refusal, and log it unless this reason was already logged for `source`."""
         self.counts[refusal.reason.value] += 1
         self.latest[refusal.reason.value] = f"{source}: {refusal.text}"[:TEXT_CHARS_MAX]
         key = (refusal.reason, refusal.peer_reason, source)
@@ -119,6 +119,6 @@ class RefusalLog:
         )
 
     def forget(self, source: str) -> None:
-        """Forget the refusals logged for `source`, so that its next refusal is logged again."""
+        """Let `record` log the refusals of `source` again, even for reasons already logged."""
         for key in [key for key in self._logged if key[2] == source]:
             del self._logged[key]

@@ -9,7 +9,6 @@ from collections.abc import Iterable
 
 
 def canonical_ip(host: str) -> str | None:
-    """Return the canonical form of an IP address, or None if `host` is not an IP address."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
@@ -61,14 +60,13 @@ async def listen_address(host: str, others: Iterable[str]) -> str:
 async def _is_remote(host: str) -> bool:
     try:
         return not any(ipaddress.ip_address(a).is_loopback for a in await resolve(host))
-    except OSError:  # A loopback name resolves without a name server, so this host is remote.
+    except OSError:  # A name for loopback would have resolved even without a name server.
         return True
 
 
 def _look_up(
     host: str, loop: asyncio.AbstractEventLoop, answer: "asyncio.Future[tuple[str, ...]]"
 ) -> None:
-    """Resolve `host` in a worker thread, and complete `answer` in the event loop."""
     error: OSError | None = None
     hosts: tuple[str, ...] = ()
     try:

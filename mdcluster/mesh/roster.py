@@ -1,8 +1,8 @@
-"""The state of peers and links, and the rules for admitting a connection. No socket is used here.
+"""The state of each peer, and the rules for admitting a connection. No socket is used here.
 
-1. Of two nodes, the node with the smaller UUID dials. Before the first HELLO either may dial, and
-   the node that turns out to have the larger UUID disconnects and waits.
-2. While a session is up, its UUID and name belong only to each other. A second process with the
+1. Of two nodes, the node with the smaller UUID connects. Until they know each other's UUID, either
+   may connect. The node that turns out to have the larger UUID then disconnects and waits.
+2. While a peer is connected, its UUID and name belong only to each other. A second process with the
    same identity is refused, unless its higher boot count shows that the node has restarted.
 3. A node is admitted only under a name in clusterips, and only from an address of that name.
 4. A UUID that a commit has bound to a listed name is refused under any other name. Such a node has
@@ -27,12 +27,12 @@ from mdcluster.mesh.tcp import NO_ENDPOINT, Endpoint, format_endpoint
 Address = tuple[str, int]
 
 REFUSAL_SHOWN_S = 60.0
-"""How long a link's status shows its last refusal. A refused peer retries every few seconds."""
+"""How long `LinkStatus` shows a refused connection. A refused peer retries every few seconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerSpec:
-    """A node's clusterips entry: its name, its (host, port) for each link, and its public keys."""
+    """A node's line in clusterips: its name, its (host, port) addresses, and its public keys."""
 
     name: str
     addresses: tuple[Address, ...]
@@ -41,28 +41,28 @@ class PeerSpec:
 
 
 class SessionKeys(NamedTuple):
-    """The two public keys with which a connection was made. Both are '' in plain text."""
+    """The two public keys with which a connection was made. Both are '' if it is unencrypted."""
 
     own: str = ""
     peer: str = ""
 
     def are_listed(self, own_keys: tuple[str, ...], peer: PeerSpec) -> bool:
-        """Return whether the keys are still valid. Only a revocation ends a plain-text session."""
+        """Return whether `peer` is not revoked, and clusterips lists both keys if there are any."""
         return not peer.revoked and (
             not self.own or (self.own in own_keys and self.peer in peer.keys)
         )
 
 
 class Session(Protocol):
-    """A connection on which both sides have sent and accepted HELLO."""
+    """An established connection: each node has sent its HELLO frame and accepted the other's."""
 
     @property
     def link(self) -> "Link":
-        """The link that this session serves."""
+        """The network path that this connection uses."""
 
     @property
     def greeting(self) -> Greeting:
-        """The contents of the peer's HELLO."""
+        """The identity and settings that the peer announced."""
 
     @property
     def ends(self) -> tuple[Endpoint, Endpoint]:
@@ -80,24 +80,24 @@ class Session(Protocol):
         """Queue a frame without blocking. Return False if the queue is full or the peer is gone."""
 
     def close(self) -> None:
-        """Close the connection without notifying the mesh."""
+        """Close the connection without calling `Mesh.down`."""
 
 
 class LinkState(enum.StrEnum):
     UP = "up"
     DIALLING = "dialling"
-    WAITING = "waiting"  # The peer has the smaller UUID, so this node waits to be dialled.
-    REFUSED = "refused"  # The last attempt was refused, and this node keeps retrying.
+    WAITING = "waiting"  # The peer has the smaller UUID, so this node waits for it to connect.
+    REFUSED = "refused"  # The last connection attempt was refused, and this node keeps retrying.
 
 
 @dataclass(frozen=True, slots=True)
 class LinkStatus:
-    """The status of one link, as `mdcadm --cluster` shows it.
+    """The status of one network path to a peer, as `mdcadm --cluster` shows it.
 
-    `node` is empty until the first HELLO. `local` and `remote` have the form `host:port`. `since_s`
-    is the time spent in `state`. `dialled` means that the link is up and this node opened it.
-    `refusal` is the latest refusal since the link was last up, and expires after `REFUSAL_SHOWN_S`. The
-    traffic counters count payloads since the link was configured.
+    `node` is the peer's UUID, or "" until it is known. `local` and `remote` are `host:port`.
+    `since_s` is the time spent in `state`. `dialled` means that this node opened the current
+    connection. `refusal` says why an attempt since the last connection was refused, and expires
+    after `REFUSAL_SHOWN_S`. The counters cover all payloads since the path was configured.
     """
 
     name: str
@@ -114,21 +114,21 @@ class LinkStatus:
     bytes_out: int
     refusal: MeshRefusal | None
     rtt_us: int | None = None
-    key: str = ""  # the peer's public key, if the link is up and encrypted
+    key: str = ""  # the peer's public key, while there is an encrypted connection
 
 
 class Link:
-    """The path between this node's address number `index` and the peer's address of that number."""
+    """One network path to a peer, between the addresses at `index` in the two nodes' lists."""
 
     def __init__(self, peer: "Peer", index: int) -> None:
         self.peer = peer
         self.index = index
         self.session: Session | None = None
         self.redial_now = asyncio.Event()
-        self.changed = asyncio.Event()  # Wakes the dialling task when a connection or key changes.
+        self.changed = asyncio.Event()  # Wakes `keep_dialling` when a connection or key changes.
         self.rtt_us: int | None = None
-        self.silent_ticks = 0  # the number of silence checks since the last received frame
-        self.aborted_handshakes = 0  # consecutive handshakes that the listener aborted
+        self.silent_ticks = 0  # runs of `Mesh._close_silent_links` since the last received frame
+        self.aborted_handshakes = 0  # consecutive handshakes that the peer aborted
         self.refusal: MeshRefusal | None = None
         self._refused = False
         self._refused_s = 0.0
@@ -138,24 +138,21 @@ class Link:
 
     @property
     def address(self) -> Address:
-        """The address on which the peer listens for this link."""
         return self.peer.spec.addresses[self.index]
 
     def record_refusal(self, refusal: MeshRefusal) -> None:
-        """Record that this node or the peer refused the last connection attempt."""
         self.refusal, self._refused = refusal, True
         self._refused_s = time.monotonic()
         self.update_state()
 
     def record_not_refused(self, *, forget: bool) -> None:
-        """Record that the last attempt was not refused. `forget` also clears `refusal`."""
+        """Leave the state `REFUSED`. `forget` also clears the stored reason, `self.refusal`."""
         self._refused = False
         if forget:
             self.refusal = None
         self.update_state()
 
     def update_state(self) -> None:
-        """Recompute the link's state, and record the time if the state has changed."""
         if self.session is not None:
             state = LinkState.UP
         elif not self.peer.may_dial.is_set():
@@ -190,7 +187,7 @@ class Link:
 
 
 class Peer:
-    """Another node of clusterips. `node` is the UUID from its last HELLO."""
+    """Another node in clusterips. `node` is the UUID that it last announced."""
 
     def __init__(self, spec: PeerSpec, links: int) -> None:
         self.spec = spec
@@ -198,23 +195,21 @@ class Peer:
         self.may_dial = asyncio.Event()
         self.may_dial.set()
         self.links = tuple(Link(self, index) for index in range(links))
-        # Maps each listed host to its IP addresses. A host name has none until it is resolved.
+        # Maps each of the peer's hosts in clusterips to its IP addresses, or to () if unresolved.
         self.hosts: dict[str, tuple[str, ...]] = {
             host: (known,) if (known := canonical_ip(host)) else () for host, _ in spec.addresses
         }
-        self._preferred_link = 0  # the index of the preferred link for sending
-        self._unanswered_since_s: float | None = (
-            None  # the time of the first unanswered send on that link
-        )
+        self._preferred_link = 0  # the index in `links` to try first for sending
+        self._unanswered_since_s: float | None = None  # time of the oldest send without a reply
 
     def prefer_link(self, link: Link) -> None:
         """Prefer `link` for sending from now on, because a payload has just arrived on it."""
         self._preferred_link, self._unanswered_since_s = link.index, None
 
     def links_in_send_order(self, answer_ms: int) -> list[Link]:
-        """Return the links that are up, in the order in which to try them for a payload.
+        """Return the connected paths to the peer, in the order in which to try them for a payload.
 
-        After `answer_ms` without a reply, the next link becomes the first. TCP takes seconds to
+        After `answer_ms` without a reply, the next path becomes the first. TCP takes seconds to
         notice a cut cable, and by then the node would count as dead.
         """
         links = (*self.links[self._preferred_link :], *self.links[: self._preferred_link])
@@ -229,7 +224,6 @@ class Peer:
 
     @property
     def first_session(self) -> "Session | None":
-        """The peer's first established session, or None if all its links are down."""
         return next((link.session for link in self.links if link.session is not None), None)
 
     def has_address(self, host: str) -> bool:
@@ -238,13 +232,12 @@ class Peer:
         return canonical_ip(host) in own
 
     def host_names(self) -> tuple[str, ...]:
-        """Return the peer's hosts that are listed by name rather than by IP address."""
         return tuple(host for host in self.hosts if canonical_ip(host) is None)
 
 
 @dataclass(slots=True)
 class Roster:
-    """All peers by name, and the admission rules. `committed_name` maps a UUID to its committed name."""
+    """All peers by name, and the rules for accepting their connections."""
 
     me: Greeting
     committed_name: Callable[[str], str] = lambda _node: ""
@@ -262,19 +255,18 @@ class Roster:
         return next((peer for peer in self.peers.values() if key in peer.spec.keys), None)
 
     def has_outdated_keys(self, session: Session) -> bool:
-        """Return whether clusterips lists newer keys than the session uses."""
         theirs = session.link.peer.spec.keys
         return self.key is not None and session.keys != (self.key.public, *theirs[-1:])
 
     def authenticate(self, greeting: Greeting, keys: SessionKeys) -> MeshRefusal | None:
-        """Return a refusal unless `keys` entitle the connection to the identity in `greeting`."""
+        """Return why `keys` do not prove the identity in `greeting`, or None if they do."""
         if self.key is None:
             return None
         if not keys.own:
             return MeshRefusal(
                 RefusalReason.PLAIN_TEXT, f"node {self.me.hello.name!r} requires keys"
             )
-        if keys.own not in self.own_keys:  # A reload removed the key during the handshake.
+        if keys.own not in self.own_keys:  # The key left clusterips during the handshake.
             return unknown_key(keys.own)
         hello, owner = greeting.hello, self.key_owner(keys.peer)
         if owner is None:
@@ -282,9 +274,8 @@ class Roster:
         if owner.spec.name != hello.name:
             text = f"node {hello.name!r} uses the key of {owner.spec.name!r}"
             return MeshRefusal(RefusalReason.WRONG_KEY, text)
-        if (
-            self.committed_name(hello.node) == hello.name
-        ):  # A commit overrides other peers' UUID claims.
+        # If a commit gave the UUID to this name, another peer's claim to that UUID is irrelevant.
+        if self.committed_name(hello.node) == hello.name:
             return None
         for other in self.peers.values():
             if other is not owner and other.node == hello.node:
@@ -295,9 +286,9 @@ class Roster:
     def admit(
         self, greeting: Greeting, index: int, *, host: str = "", dialled: Link | None = None
     ) -> Link | MeshRefusal:
-        """Return the link that the greeting's sender may use, or a refusal.
+        """Return the `Link` that a new connection serves, or why the connection is refused.
 
-        `host` is the source of an accepted connection. `dialled` is the link of an outgoing one.
+        For an incoming connection, pass its source as `host`. For an outgoing one, pass `dialled`.
         """
         hello = greeting.hello
         name = hello.name
@@ -359,7 +350,7 @@ class Roster:
         )
 
     def check_duplicate(self, greeting: Greeting, peer: Peer) -> MeshRefusal | None:
-        """Return a refusal if the greeting's UUID or name conflicts with an established session."""
+        """Refuse `greeting` if its UUID or name conflicts with an established connection."""
         hello = greeting.hello
         for session in self.sessions():
             other = session.greeting
@@ -388,14 +379,14 @@ class Roster:
         return None
 
     def recheck_admission(self, greeting: Greeting, link: Link) -> MeshRefusal | None:
-        """Return a refusal if a reload has removed the peer, or its identity is already in use."""
+        """Refuse a peer that has left clusterips, or whose identity another connection uses."""
         name = greeting.hello.name
         if self.peers.get(name) is not link.peer:
             return MeshRefusal(RefusalReason.NAME, f"node {name!r} is not in clusterips any more")
         return self.check_duplicate(greeting, link.peer)
 
     def record_uuid(self, peer: Peer, node: str) -> bool:
-        """Record the peer's UUID, and return whether this node is the dialling side."""
+        """Record the peer's UUID. Return True if this node's is smaller, so it must connect."""
         peer.node = node
         if self.me.hello.node < node:
             peer.may_dial.set()

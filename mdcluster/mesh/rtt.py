@@ -1,6 +1,6 @@
-"""Measurement of a link's round-trip time with PING and PONG frames.
+"""Measurement of a connection's round-trip time with PING and PONG frames.
 
-TCP_INFO is unsuitable, because delayed ACKs dominate the kernel's estimate on a quiet link.
+TCP_INFO is unsuitable, because delayed ACKs dominate the kernel's estimate when traffic is light.
 """
 
 import time
@@ -8,7 +8,7 @@ from typing import Final
 
 PING, PONG = b"\x05", b"\x06"
 SINCE_VERSION: Final = 3
-"""The first protocol version with PING and PONG. Older peers would count them as garbage."""
+"""The first protocol version with PING and PONG. Older peers would log them as malformed frames."""
 
 
 def ping_frame() -> bytes:

@@ -18,7 +18,6 @@ IP_FREEBIND = 15  # linux/in.h
 
 
 def _dup_socket(fd: int) -> socket.socket | None:
-    """Return a duplicate of socket `fd`, or None if `fd` is no longer an open socket."""
     try:
         copy = os.dup(fd)
     except OSError:
@@ -31,7 +30,7 @@ def _dup_socket(fd: int) -> socket.socket | None:
 
 
 def endpoints_of(fd: int) -> tuple[Endpoint, Endpoint]:
-    """Return the local and remote (host, port), or `NO_ENDPOINT` twice if the connection is gone."""
+    """Return the local and remote (host, port). Both are `NO_ENDPOINT` after a disconnect."""
     copy = _dup_socket(fd)
     if copy is None:
         return NO_ENDPOINT, NO_ENDPOINT
@@ -64,7 +63,6 @@ def hang_up(fd: int, ends: tuple[Endpoint, Endpoint]) -> None:
 
 
 def is_local_address(host: str) -> bool:
-    """Return whether the IP address is configured on this host, judging by a test bind."""
     family, address = _socket_address(host, 0)
     with socket.socket(family, socket.SOCK_STREAM) as sock:
         try:
@@ -89,7 +87,7 @@ def missing_address_warnings(name: str, hosts: Sequence[str]) -> list[str]:
 def listen_freebind(host: str, port: int, backlog: int, *, share: bool = False) -> int:
     """Return a listening descriptor, even if the address is not configured yet (IP_FREEBIND).
 
-    `share` binds beside an existing listener, as a key change requires. A failure raises `OSError`.
+    `share` lets this socket use the port of an existing one, for a key change. Raise `OSError`.
     """
     family, address = _socket_address(host, port)
     with socket.socket(family, socket.SOCK_STREAM) as sock:
@@ -105,13 +103,11 @@ def listen_freebind(host: str, port: int, backlog: int, *, share: bool = False) 
 
 
 def _socket_address(host: str, port: int) -> tuple[int, Any]:
-    """Return the address family and the socket address for an IP address and a port."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     return found[0][0], found[0][4]
 
 
 def format_endpoint(end: Endpoint) -> str:
-    """Format an endpoint as `host:port`, with brackets around an IPv6 address."""
     host, port = end
     if end == NO_ENDPOINT:
         return ""

@@ -1,7 +1,7 @@
 """The ZAP handler (ZeroMQ RFC 27), which decides which client keys may complete a CURVE handshake.
 
 The handler stores the key as the connection's User-Id. `Roster.authenticate` later checks that the
-key belongs to the name in HELLO.
+key belongs to the node name that the client claims.
 """
 
 from collections.abc import Callable, Sequence
@@ -36,7 +36,7 @@ class ZapHandler:
         self._pump.sock.send_multipart(reply, zmq.NOBLOCK)
 
     def on_event(self, event: int, value: int) -> None:
-        """Do nothing, because the handler subscribes to no monitor events."""
+        """Do nothing, because this class subscribes to no socket events."""
 
     def on_idle(self) -> None:
-        """Do nothing, because the handler answers each request at once."""
+        """Do nothing, because `on_parts` answers each request at once."""

@@ -14,13 +14,12 @@ from typing import Final
 from mdcluster.metadata.superblock import BLOCK
 
 MIN_CHUNK_SECTORS: Final = 128  # 64 KiB
-PAGE_CHUNK_MAX_SECTORS: Final = 4096  # unused here, but part of the released interface
+PAGE_CHUNK_MAX_SECTORS: Final = 4096  # unused; kept for programs that import it
 DEFAULT_CHUNK_SECTORS: Final = 64 * 2048  # 64 MiB, as in mdadm
 CHUNKS_MIN: Final = 256
 SLOT_BYTES_MAX: Final = 1024 * 1024
 BITMAP_HEADER_BYTES: Final = 256
-"""The size of md's `bitmap_super_t` (drivers/md/md-bitmap.h), which precedes the bits in a slot
-since Linux 6.18."""
+"""The size of md's `bitmap_super_t` (md-bitmap.h), which starts a bitmap slot since Linux 6.18."""
 
 _NONZERO_BYTE = re.compile(rb"[^\x00]")
 _NOT_FULL_BYTE = re.compile(rb"[^\xff]")
@@ -31,16 +30,16 @@ def chunk_count(covered_sectors: int, chunk_sectors: int) -> int:
 
 
 def slot_bytes(covered_sectors: int, chunk_sectors: int) -> int:
-    """Return the size of a slot: md's header plus one bit per chunk, rounded up to 4 KiB."""
+    """Return a bitmap slot's size: md's header plus one bit per chunk, rounded up to 4 KiB."""
     bits = 8 * BITMAP_HEADER_BYTES + chunk_count(covered_sectors, chunk_sectors)
     return -(-bits // (8 * BLOCK)) * BLOCK
 
 
 def choose_chunk_sectors(covered_sectors: int) -> int:
-    """Return the default chunk size, normally 64 MiB, so that few writes must set a bit first.
+    """Return the default bitmap chunk size, normally 64 MiB, so that few writes must set a bit.
 
     Arrays under 16 GiB get smaller chunks, or a few writes would mark the whole array dirty. Very
-    large arrays get larger chunks, so that the bits fit into a slot.
+    large arrays get larger chunks, so that the bitmap fits into `SLOT_BYTES_MAX`.
     """
     chunk = DEFAULT_CHUNK_SECTORS
     while chunk > MIN_CHUNK_SECTORS and covered_sectors < CHUNKS_MIN * chunk:
@@ -51,7 +50,6 @@ def choose_chunk_sectors(covered_sectors: int) -> int:
 
 
 def chunks_covering(lo_sectors: int, hi_sectors: int, chunk_sectors: int) -> range:
-    """Return the numbers of the chunks that overlap the sectors [lo, hi)."""
     if hi_sectors <= lo_sectors:
         return range(0)
     return range(lo_sectors // chunk_sectors, chunk_count(hi_sectors, chunk_sectors))
@@ -81,7 +79,7 @@ def are_set(bits: bytes | bytearray, first: int, end: int) -> bool:
 
 
 def _byte_range_and_mask(bits: bytes | bytearray, first: int, end: int) -> tuple[int, int, int]:
-    """Return the byte range [lo, hi) that contains the bits [first, end), and their mask in it."""
+    """Return (lo, hi, mask): `mask` selects the bits [first, end) within the bytes [lo, hi)."""
     if not 0 <= first <= end <= 8 * len(bits):
         raise IndexError(f"bits [{first}, {end}) are not within {8 * len(bits)}")
     lo = first // 8
@@ -89,7 +87,6 @@ def _byte_range_and_mask(bits: bytes | bytearray, first: int, end: int) -> tuple
 
 
 def count(bits: bytes | bytearray, limit: int | None = None) -> int:
-    """Count the set bits among the first `limit` bits, or among all bits if `limit` is None."""
     word = int.from_bytes(bits, "little")
     if limit is not None and limit < 8 * len(bits):
         word &= (1 << limit) - 1
@@ -112,7 +109,7 @@ def extents(
     first: int | None = None
     bit, end_bytes = start, -(-end_of_all // 8)
     while bit < end_of_all:
-        if bit % 8 == 0:  # Skip whole bytes in which no run starts or ends.
+        if bit % 8 == 0:  # Skip whole bytes in which no run of set bits starts or ends.
             found = (_NONZERO_BYTE if first is None else _NOT_FULL_BYTE).search(
                 bits, bit // 8, end_bytes
             )
@@ -140,7 +137,7 @@ def sector_extents(
 
 
 def union(slots: Iterable[bytes | bytearray]) -> bytes:
-    """Return the bitwise OR of the slots. The result is as long as the longest slot."""
+    """Return the bitwise OR of the bitmaps, which is as long as the longest of them."""
     word, length = 0, 0
     for bits in slots:
         word |= int.from_bytes(bits, "little")

@@ -17,13 +17,12 @@ from mdcluster.metadata.plain_md import (
 from mdcluster.metadata.superblock import SECTOR
 
 HEADER_MARKER: Final = b"mdcluster's slot"
-"""Marks a slot header. It fills the UUID field, which md ignores with external metadata."""
+"""Identifies mdcluster's bitmap headers. It fills the UUID field, which md ignores for them."""
 
 
 def encode_slot_header(
     covered_sectors: int, chunk_sectors: int, slot_bytes: int, clear_after_s: int
 ) -> bytes:
-    """Return the bitmap header that md expects before the bits of an array of this size."""
     return encode_bitmap_header(
         BitmapHeader(
             magic=BITMAP_MAGIC,
@@ -44,20 +43,19 @@ def encode_slot_header(
 
 
 def has_header(raw: bytes) -> bool:
-    """Return whether the slot begins with md's bitmap header."""
+    """Return whether the bitmap slot `raw` begins with a header from `encode_slot_header`."""
     found = decode_bitmap_header(raw)
     return found.magic == BITMAP_MAGIC and found.uuid == HEADER_MARKER
 
 
 def strip_header(raw: bytes) -> bytes:
-    """Return the bits of a slot without its header, if it has one."""
     return raw[BITMAP_HEADER_BYTES:] if has_header(raw) else raw
 
 
 def conversion_writes(raw: bytes, wanted_header: bytes) -> tuple[bytes, ...]:
-    """Return the consecutive writes that convert a slot to `wanted_header` (b"" means no header).
+    """Return the successive contents to write so that a bitmap slot begins with `wanted_header`.
 
-    A crash during the conversion loses no bit. The first write adds the bits at their new position,
+    b"" means no header. A crash loses no bit: the first write adds the bits at their new position,
     and the second changes only the header, which lies within one sector. Some bits stay set at both
     positions. The result is empty if the slot already has the wanted form.
     """

@@ -39,7 +39,7 @@ _ADVICE = "do not write to this member; compare it with the others"
 
 
 class Region(NamedTuple):
-    """The bytes [lo, hi) of a device that one structure occupies."""
+    """The bytes [lo, hi) that the superblock, the data or another structure occupies on a disk."""
 
     name: str
     lo: int
@@ -49,7 +49,7 @@ class Region(NamedTuple):
 def regions(
     superblock: Superblock, header: AreaHeader | None, bitmap_head: BitmapHeader | None
 ) -> tuple[Region, ...]:
-    """Return a member's regions by offset. `bitmap_head` is its internal bitmap's header."""
+    """Return where each structure lies on a member, sorted. `bitmap_head` is md's bitmap header."""
     data_at = superblock.data_offset_sectors * SECTOR
     found = [
         Region("the superblock", SUPER_OFFSET_BYTES, SUPER_OFFSET_BYTES + _BLOCK_BYTES),
@@ -73,7 +73,6 @@ def regions(
 def check_overlaps(
     sorted_regions: tuple[Region, ...], size_bytes: int, path: str
 ) -> Iterator[MetadataError]:
-    """Yield errors for regions that overlap or exceed the device. `sorted_regions` must be sorted."""
     last = sorted_regions[0]
     for one in sorted_regions[1:]:
         if one.lo < last.hi:
@@ -92,7 +91,6 @@ def check_overlaps(
 
 
 def check_bounds(superblock: Superblock, path: str) -> Iterator[MetadataError]:
-    """Yield an error for each superblock value that the array's geometry rules out."""
     location = DeviceLocation(path, SUPER_OFFSET_BYTES)
     for text in _out_of_bounds(superblock):
         yield DamagedError(location, text, _ADVICE)
@@ -124,9 +122,9 @@ def _out_of_bounds(superblock: Superblock) -> Iterator[str]:
 def check_internal_bitmap(
     superblock: Superblock, head: BitmapHeader, path: str
 ) -> Iterator[MetadataError]:
-    """Yield an error unless `head`, read at the superblock's bitmap offset, is this array's bitmap.
+    """Yield an error unless `head` is a valid header of this array's internal bitmap.
 
-    Spares are skipped: `mdadm --grow` writes no bitmap to them, though their superblocks name one.
+    Spares are skipped: `mdadm --grow` sets their bitmap flag, but writes no bitmap to them.
     """
     if superblock.role > ROLE_MAX:
         return
@@ -147,7 +145,6 @@ def check_internal_bitmap(
 def check_area_matches(
     superblock: Superblock, header: AreaHeader, path: str
 ) -> Iterator[MetadataError]:
-    """Yield an error for each mismatch between the cluster area's header and the superblock."""
     location = DeviceLocation(path, header.area.header_offset_bytes(header.copy_index))
     if not superblock.has_guard_bit:
         yield UnfinishedError(
@@ -166,7 +163,7 @@ def check_area_matches(
 
 
 def check_node_table(header: AreaHeader, path: str) -> Iterator[MetadataError]:
-    """Yield errors for duplicate nodes, rings or slots in the node table, and for unknown slots."""
+    """Yield errors if the header lists a node, ring or bitmap slot twice, or an unknown slot."""
     location = DeviceLocation(path, header.area.header_offset_bytes(header.copy_index))
     slots = [node.bitmap_slot for node in header.nodes if node.bitmap_slot is not None]
     given = [f"node {node.node_uuid}" for node in header.nodes]

@@ -1,11 +1,11 @@
-"""Encoding and decoding of the cluster area's header: owner, layout and node table.
+"""Encoding and decoding of the cluster area's header: its owner, layout and table of nodes.
 
 The cluster area lies between the superblock and the data (see `layout.AreaLayout`). It holds two
 copies of the header, the commit rings and the bitmap slots. The copies are written alternately, so
 a torn write leaves the other copy intact. docs/internals/FORMAT.md has the byte layout.
 
 Only the commits decide which incarnation owns a bitmap slot. The node table is a copy of that
-assignment at the time of writing, for inspection and for cold starts.
+assignment at the time of writing, for inspection and for a start of the whole cluster.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ _HEADER_NAMES: Final = (
     *("chunk_sectors", "covered_sectors"),
 )
 _HEADER: Final = struct.Struct("<8sHH4xQ16s16s16s64sHHIHHIQIQ")
-# A node table entry holds node UUID, boot ID, boot counter, voter index, bitmap slot and name.
+# One `NodeEntry`: node UUID, boot ID, boot counter, voter index, bitmap slot and name.
 _NODE: Final = struct.Struct("<16s16sIHH64s")
 _NODES_AT: Final = 256
-_HEADER_TAIL: Final = struct.Struct("<Q16s")  # a second copy of the generation, then the checksum
+_HEADER_TAIL: Final = struct.Struct("<Q16s")  # `AreaHeader.generation` again, then the checksum
 _HEADER_TAIL_AT: Final = HEADER_BYTES - _HEADER_TAIL.size
 
 _NO_BOOT_ID: Final = UUID(int=0)
@@ -57,7 +57,7 @@ _ZERO_WRITE_BYTES: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class NodeEntry:
-    """One row of the header's node table.
+    """One node, as the cluster area's header lists it.
 
     `voter_index` is None for a spectator, and `bitmap_slot` is None for a node without a slot.
     `boot_id` identifies the incarnation that owns the slot. The writer leaves `boot_counter` at 0.
@@ -87,12 +87,12 @@ class AreaHeader:
 
     @property
     def copy_index(self) -> int:
-        """The number (0 or 1) of the header copy that stores this generation."""
+        """Which of the two alternately written on-disk copies (0 or 1) holds this header."""
         return self.generation % layout.HEADER_COPIES
 
 
 def digest(*parts: bytes) -> bytes:
-    """Return the checksum of a header or record: the first 16 bytes of the parts' SHA-256."""
+    """Return the checksum used in the cluster area: the first 16 bytes of the parts' SHA-256."""
     total = hashlib.sha256()
     for part in parts:
         total.update(part)
@@ -113,10 +113,7 @@ def _decode_name(raw: bytes) -> str:
 
 
 def encode_header(header: AreaHeader) -> bytes:
-    """Return the 4096 bytes to write at `header.area.header_offset_bytes(header.copy)`.
-
-    Raise `TooLargeError` for too many nodes, a name that is too long, or a number out of range.
-    """
+    """Return the header's 4096 bytes. Raise `TooLargeError` if a count or value does not fit."""
     if len(header.nodes) > MAX_NODES:
         raise TooLargeError(
             DeviceLocation("cluster area"), f"{len(header.nodes)} nodes", f"at most {MAX_NODES} fit"
@@ -175,7 +172,7 @@ def new_area_writes(header: AreaHeader) -> Iterator[tuple[int, bytes]]:
 
 
 def decode_header(raw: bytes, location: DeviceLocation) -> AreaHeader:
-    """Decode one header copy, which was read at `location`.
+    """Decode one copy of the cluster area's header. `location` is for error messages.
 
     Raise `NoAreaError`, `UnsupportedError`, `TornError`, `BadChecksumError` or `TooSmallError`.
     """
@@ -241,7 +238,7 @@ def _is_valid_layout(area: layout.AreaLayout) -> bool:
 
 
 def _verify_checksum(raw: bytes, location: DeviceLocation, what: str) -> None:
-    """Verify a header's checksum. A bad header counts as torn if its two generations differ."""
+    """Raise if the checksum is wrong: `TornError` if the start and end show different writes."""
     (head_generation,) = struct.unpack_from("<Q", raw, 16)
     tail_generation, stored = _HEADER_TAIL.unpack_from(raw, _HEADER_TAIL_AT)
     if stored == digest(raw[:-DIGEST_BYTES]):
@@ -272,7 +269,7 @@ def _decode_node(raw: bytes, number: int) -> NodeEntry:
 
 
 def may_have_header_of(copies: Sequence[bytes], array: UUID, device: UUID) -> bool:
-    """Return whether a header copy is unreadable or names this member. Checksums are ignored."""
+    """Return whether any cluster area header is unreadable (b"") or contains both UUIDs."""
     ids = array.bytes, device.bytes
     own = (raw.startswith(HEADER_MAGIC) and all(one in raw[:512] for one in ids) for raw in copies)
     return any(own) or not all(copies)
@@ -281,11 +278,11 @@ def may_have_header_of(copies: Sequence[bytes], array: UUID, device: UUID) -> bo
 def newest_header(
     copies: Sequence[bytes], path: str
 ) -> tuple[AreaHeader | None, tuple[MetadataError, ...]]:
-    """Return the valid header with the highest generation, and the errors of the other copies.
+    """Return the newest valid one of a cluster area's headers, and the errors of the other copies.
 
     An empty item of `copies` is skipped, because the caller has reported its read error. If no
-    copy was ever written, the result is None and one `NoAreaError`. Both copies exist from
-    generation 2 on, so a blank copy then counts as damage.
+    copy was ever written, the result is None and one `NoAreaError`. Both copies exist after the
+    second header write, so a blank copy then counts as damage.
     """
     good: list[AreaHeader] = []
     bad: list[MetadataError] = []

@@ -37,7 +37,7 @@ BLKSSZGET: Final = 0x1268  # linux/fs.h, _IO(0x12, 104)
 READ_BYTES_MAX: Final = 16 * 1024 * 1024
 READ_ATTEMPTS: Final = 5
 READ_PAUSE_S: Final = 0.001
-"""The base pause between read attempts. It doubles each time, since a commit takes a few ms."""
+"""The base pause between reads of changing metadata. It doubles, since a commit takes a few ms."""
 
 REUSED_BUFFER_BYTES: Final = 64 * 1024
 
@@ -52,8 +52,8 @@ WRITE_REJECTED_ERRNOS: Final = (
     errno.EILSEQ,
     errno.EPERM,
 )
-"""The errors by which a device rejects a write: those that pass an error gate (`blk_path_error`),
-and EPERM from a read-only device. A reservation conflict is omitted, since it concerns the host."""
+"""Errors that blame the disk, not the path to it: those that Linux's `blk_path_error` excludes, and
+EPERM from a read-only device. A reservation conflict is omitted, since it concerns the host."""
 
 
 def _open(path: str, flags: int) -> tuple[int, bool]:
@@ -68,11 +68,11 @@ def _open(path: str, flags: int) -> tuple[int, bool]:
 
 
 def _open_unwatched(path: str, flags: int) -> tuple[int, bool]:
-    """Open like `_open`, but a block device through a temporary node that udev does not watch.
+    """Like `_open`, but reach a block device through a temporary device file that udev ignores.
 
-    When a watched node is closed after writing, udev probes the device again and runs all rules.
+    When a watched device file is closed after writing, udev probes the device and runs all rules.
     """
-    with suppress(OSError):  # Only root can create the node. `_open` reports any other problem.
+    with suppress(OSError):  # mknod needs root. The fallback, `_open`, reports other problems.
         found = os.stat(path)
         if stat.S_ISBLK(found.st_mode):
             node = f"/dev/.mdcluster-{uuid4().hex}"
@@ -126,7 +126,6 @@ def _device_error(location: DeviceLocation, action: str, exc: OSError) -> Device
 
 class _Device:
     def __init__(self, path: str, flags: int, *, quiet: bool = False) -> None:
-        """Open `path`, or raise `DeviceError`."""
         self.path = path
         try:
             self._fd, self.direct = (_open_unwatched if quiet else _open)(path, flags)
@@ -157,8 +156,6 @@ class _Device:
 
 
 class DeviceReader(_Device):
-    """A member device, opened read-only."""
-
     def __init__(self, path: str) -> None:
         super().__init__(path, os.O_RDONLY)
         self._read_hash: hashlib._Hash | None = None
@@ -201,7 +198,7 @@ class DeviceReader(_Device):
         return piece
 
     def read_stable(self, read: Callable[[], T]) -> T:
-        """Return the result of `read` once two runs read equal bytes, or raise `UnstableReadError`."""
+        """Repeat `read` until two runs read the same bytes, or raise `UnstableReadError`."""
         given, unsteady = self.try_read_stable(read)
         if unsteady is not None:
             raise unsteady
@@ -258,8 +255,8 @@ class DeviceWriter(_Device):
     """A member device, opened for metadata writes.
 
     `check` is called immediately before each system call that writes. It prevents the write by
-    raising an exception, for example when the write gate is closed. `quiet` is for writes that do
-    not change how udev identifies the device, and spares udev a new probe.
+    raising an exception, for example when the write gate is closed. `quiet` keeps udev from probing
+    the device after the close. Use it for writes that do not change how udev identifies the device.
     """
 
     def __init__(self, path: str, check: Callable[[], None], *, quiet: bool = False) -> None:
@@ -270,15 +267,15 @@ class DeviceWriter(_Device):
         """Durably write whole 4 KiB blocks at a multiple of 4 KiB, or raise `ValueError`.
 
         Raise `TooSmallError` beyond the end (an image file never grows), and `DeviceError` if the
-        write fails. Exceptions of the check propagate. A long write can need several system calls,
+        write fails. The constructor's `check` may raise too. A write can need several system calls,
         so an exception can leave the data partly written.
         """
         self._write(offset_bytes, data, BLOCK)
 
     def write_sectors(self, offset_bytes: int, data: bytes) -> None:
-        """Write like `write`, but in units of the device's logical blocks.
+        """Like `write`, but aligned only to the device's logical blocks.
 
-        In the data area, another host may be writing to the rest of a 4 KiB block.
+        This is for the data area, where another host may be writing to the rest of a 4 KiB block.
         """
         self._write(offset_bytes, data, 512)
 

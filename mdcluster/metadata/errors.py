@@ -43,7 +43,6 @@ class MetadataError(MdclusterError):
         self.advice = advice
 
     def as_dict(self) -> dict[str, str | int | None]:
-        """Return the error in the form that `--json` prints."""
         return {
             "kind": self.kind,
             "device": self.where.path,
@@ -54,32 +53,22 @@ class MetadataError(MdclusterError):
 
 
 class NotFoundError(MetadataError):
-    """The expected metadata structure is absent."""
-
     kind = "not-found"
 
 
 class NoSuperblockError(NotFoundError):
-    """The device has no version 1.2 md superblock."""
-
     kind = "no-superblock"
 
 
 class NoAreaError(NotFoundError):
-    """The device has no cluster area header."""
-
     kind = "no-area"
 
 
 class DamagedError(MetadataError):
-    """Metadata that md or mdcluster wrote is corrupt."""
-
     kind = "damaged"
 
 
 class BadChecksumError(DamagedError):
-    """A block does not match its checksum."""
-
     kind = "bad-checksum"
 
 
@@ -102,7 +91,7 @@ class OverlapError(DamagedError):
 
 
 class ForkedError(DamagedError):
-    """An array has diverged: its halves were used separately, or one commit has two states."""
+    """Members have diverged: they were used separately, or disagree on a commit's contents."""
 
     kind = "forked"
 
@@ -126,20 +115,14 @@ class StaleError(MetadataError):
 
 
 class UnsupportedError(MetadataError):
-    """The metadata has a version, RAID level or layout that mdcluster does not support."""
-
     kind = "unsupported"
 
 
 class TooSmallError(MetadataError):
-    """A device or area is too small. The message gives the required size."""
-
     kind = "too-small"
 
 
 class TooLargeError(MetadataError):
-    """A value does not fit into its on-disk field. The message gives the limit."""
-
     kind = "too-large"
 
 
@@ -160,4 +143,4 @@ class UnstableReadError(MetadataError):
 
 
 class NewerFormatError(UnsupportedError):
-    """A later release wrote this metadata. It is intact, and must not be repaired as damage."""
+    """A later release of mdcluster wrote this metadata. It is intact and must not be repaired."""

@@ -49,12 +49,11 @@ _RAID6_LAYOUTS: Final = _PARITY_LAYOUTS | {
 }
 _RAID0_LAYOUTS: Final = {1: "original", 2: "alternate", 0: "dangerous"}
 _SECONDS_MASK: Final = (1 << 40) - 1
-_MD_RESERVED_SECTORS: Final = (32 + 4) * 2  # the space that md reserves at the superblock
+_MD_RESERVED_SECTORS: Final = (32 + 4) * 2  # md keeps the data 36 KiB past the superblock's start
 _U64: Final = (1 << 64) - 1
 
 
 def level_name(level: int) -> str | None:
-    """Return mdadm's name for a RAID level, or None for an unknown level."""
     return _LEVELS.get(level)
 
 
@@ -75,7 +74,6 @@ def array_size_bytes(superblock: Superblock) -> int | None:
 
 
 def _date(timestamp: int) -> str:
-    """Format an md timestamp as mdadm does, with the first 24 characters of `ctime()`."""
     try:
         return time.ctime(timestamp & _SECONDS_MASK)[:24]
     except (OverflowError, ValueError, OSError):
@@ -91,7 +89,6 @@ def _raid10_layout(layout: int) -> str:
 
 
 def layout_name(level: int, layout: int) -> str | None:
-    """Return mdadm's name for a layout, or None for a RAID level without layouts."""
     if level == 10:
         return _raid10_layout(layout).strip()
     names = {5: _RAID5_LAYOUTS, 6: _RAID6_LAYOUTS}.get(level)
@@ -99,10 +96,9 @@ def layout_name(level: int, layout: int) -> str | None:
 
 
 def unused_space_sectors(superblock: Superblock, device_sectors: int) -> tuple[int, int] | None:
-    """Return the free sectors before and after the data, or None if mdadm prints no such line.
+    """Return mdadm's "Unused Space" before and after the data, or None if it prints no such line.
 
-    This follows `getinfo_super1`, but ignores the size of an internal bitmap, which is not stored
-    in the superblock.
+    Unlike mdadm's `getinfo_super1`, this ignores the bitmap's size, which the superblock lacks.
     """
     used = superblock.data_size_sectors if superblock.level <= 0 else superblock.size_sectors
     start, data = superblock.super_offset_sectors, superblock.data_offset_sectors
@@ -190,7 +186,7 @@ def _identity_lines(superblock: Superblock, homehost: str, md_cluster: str) -> I
 def _size_lines(superblock: Superblock, device_sectors: int) -> Iterator[str]:
     data, used = superblock.data_size_sectors, superblock.size_sectors
     yield _line("Avail Dev Size", f"{data} sectors{human_size(data << 9)}")
-    if superblock.level != 0:  # mdadm's test is unsigned, so negative levels pass it too.
+    if superblock.level != 0:  # mdadm tests an unsigned `level > 0`, so negative levels count.
         size = array_size_bytes(superblock)
         if size is not None:
             yield _line("Array Size", f"{size >> 10} KiB{human_size(size)}")
@@ -285,7 +281,6 @@ def _role_lines(superblock: Superblock) -> Iterator[str]:
 
 
 def export_text(superblock: Superblock) -> str:
-    """Return the KEY=value lines that `mdadm --examine --export` prints."""
     name = superblock.set_name.split("\n")[0]
     size = array_size_bytes(superblock)
     pairs = [
@@ -304,7 +299,7 @@ def export_text(superblock: Superblock) -> str:
 
 
 def as_dict(superblock: Superblock) -> dict[str, object]:
-    """Return the superblock for `--json`, with md's raw values and mdadm's names for them."""
+    """Return the superblock's fields for `--json`, as numbers and as the words that mdadm uses."""
     recovering = superblock.feature_map & sb.FEATURE_RECOVERY
     used = [role for role in superblock.dev_roles if role != sb.ROLE_SPARE]
     return {

@@ -31,8 +31,8 @@ RING_BYTES: Final = RECORD_BYTES * LANES * LANE_RECORDS
 MAX_NODES: Final = 32
 
 AREA_PROFILES: Final = ((32, 64), (16, 32), (8, 16), (4, 8))
-"""The possible (rings, bitmap slots) of a cluster area, largest first. A new array gets the first
-pair, and an adopted array the first that fits. A node needs slots for two incarnations."""
+"""The possible (commit rings, bitmap slots) of a cluster area. A new array gets the first pair, and
+an adopted array the first that fits. Each node needs a slot for its old and its new incarnation."""
 
 MIB_SECTORS: Final = 2048
 RAID1_ROUND_SECTORS: Final = 128  # mdadm Create.c rounds the size of a raid1 to 64 KiB
@@ -64,20 +64,18 @@ class AreaLayout:
 
     @property
     def data_start_sectors(self) -> int:
-        """The earliest data offset of a new array: the end of the area, rounded up to 1 MiB."""
+        """A new array's lowest data offset: the end of the cluster area, rounded up to 1 MiB."""
         return -(-self.end_bytes // (MIB_SECTORS * SECTOR)) * MIB_SECTORS
 
     def header_offset_bytes(self, copy: int) -> int:
-        """Return the offset of header copy 0 or 1. Raise `IndexError` for any other number."""
         return self.offset_bytes + HEADER_BYTES * _checked_index(copy, HEADER_COPIES, "header copy")
 
     def ring_offset_bytes(self, voter_index: int) -> int:
-        """Return the offset of a voter's ring. Raise `IndexError` if the area has no such ring."""
+        """Return the offset of a voter's commit ring, or raise `IndexError` if it has none."""
         index = _checked_index(voter_index, self.ring_count, "ring")
         return self.offset_bytes + HEADER_COPIES * HEADER_BYTES + index * RING_BYTES
 
     def slot_offset_bytes(self, slot: int) -> int:
-        """Return the offset of a bitmap slot. Raise `IndexError` if the area has no such slot."""
         index = _checked_index(slot, self.slot_count, "bitmap slot")
         rings_end = self.offset_bytes + HEADER_COPIES * HEADER_BYTES + self.ring_count * RING_BYTES
         return rings_end + index * self.slot_bytes
@@ -85,8 +83,6 @@ class AreaLayout:
 
 @dataclass(frozen=True, slots=True)
 class MemberLayout:
-    """The layout of one member of a new array."""
-
     area: AreaLayout
     data_offset_sectors: int
     component_size_sectors: int
@@ -126,7 +122,7 @@ def bitmap_covered_sectors(superblock: Superblock) -> int:
 
 
 def area_for_slots(slot_count: int, slot_bytes: int) -> AreaLayout:
-    """Return the area layout for `slot_count`. Raise `UnsupportedError` if `AREA_PROFILES` has none."""
+    """Raise `UnsupportedError` unless `AREA_PROFILES` has an entry with `slot_count` slots."""
     for rings, slots in AREA_PROFILES:
         if slots == slot_count:
             return AreaLayout(AREA_OFFSET_BYTES, rings, slots, slot_bytes)
@@ -136,10 +132,10 @@ def area_for_slots(slot_count: int, slot_bytes: int) -> AreaLayout:
 def plan_area(
     data_start_bytes: int, covered_sectors: int, location: DeviceLocation
 ) -> tuple[AreaLayout, int]:
-    """Return the area layout and the bitmap chunk size (in sectors) for an array to be adopted.
+    """Return the cluster area and the bitmap chunk size (in sectors) for an array to be adopted.
 
-    Choose the area with the most rings that fits before the data. If necessary, coarsen the bitmap
-    until a slot is a single block. Raise `TooSmallError` if no area fits.
+    Choose the area with the most commit rings that fits before the data. If necessary, enlarge the
+    chunks until a bitmap slot takes only 4 KiB. Raise `TooSmallError` if no area fits.
     """
     least = AreaLayout(AREA_OFFSET_BYTES, *AREA_PROFILES[-1], BLOCK)
     for _, slots in AREA_PROFILES:
@@ -175,7 +171,7 @@ def mdadm_data_offset_sectors(device_sectors: int, chunk_sectors: int) -> int:
 
 
 def _bitmap_space_sectors(device_sectors: int) -> int:
-    """Return the space that mdadm reserves for an internal bitmap (its `choose_bm_space`)."""
+    """Return the space that mdadm's `choose_bm_space` reserves for an internal bitmap."""
     if device_sectors < 128:
         return 0
     if device_sectors - 128 >= 200 * 1024 * 1024 * 2:
@@ -192,10 +188,7 @@ def plan_layout(
     name: str = "member",
     bitmap_chunk_sectors: int | None = None,
 ) -> MemberLayout:
-    """Return the member layout of a new array whose smallest device has `device_size_bytes`.
-
-    Raise `TooSmallError`, with the required size, if the device has no room for data.
-    """
+    """Lay out a new array's members. Raise `TooSmallError` if the smallest has no room for data."""
     chunk = chunk_sectors if level == 10 else 0
     device_sectors = device_size_bytes // SECTOR
     upper = array_size_sectors(level, layout, raid_disks, device_sectors)

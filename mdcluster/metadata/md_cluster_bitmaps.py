@@ -60,8 +60,8 @@ def dirty_extents(device: DeviceReader, superblock: Superblock) -> list[tuple[in
             return None
         bits = bitmap.union((bits, raw[BITMAP_HEADER_BYTES:]))
     extents = list(bitmap.sector_extents(bits, covered, first.chunk_bytes // SECTOR))
-    # Adoption overwrites everything from `PLAIN_METADATA_END_BYTES` on before it copies the bits, so dirty
-    # bitmaps that reach beyond that offset cannot be imported.
+    # Adoption overwrites the metadata beyond `PLAIN_METADATA_END_BYTES` before it imports these
+    # bitmaps, so dirty bitmaps that reach that far need a full resync.
     return None if extents and end > PLAIN_METADATA_END_BYTES else extents
 
 

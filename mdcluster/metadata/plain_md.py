@@ -27,7 +27,7 @@ from mdcluster.metadata.superblock import (
 )
 
 PLAIN_METADATA_END_BYTES: Final = layout.AREA_OFFSET_BYTES - 4096
-"""The offset of the nonce block. Plain md's bitmap and bad block log must end before it."""
+"""md's internal bitmap and bad block log must end before this offset, where the nonce is stored."""
 
 FEATURE_CLUSTERED: Final = 0x100
 BITMAP_MAGIC: Final = 0x6D746962
@@ -38,7 +38,7 @@ _BITMAP_UNTRUSTED_FLAGS: Final = 2 | 4  # md's state flags BITMAP_STALE and BITM
 _BITMAP_BYTES_MAX: Final = PLAIN_METADATA_END_BYTES
 
 _LOG_SECTORS_MAX: Final = 100
-"""The largest bad block log. mdadm ignores a larger log, and md refuses the array."""
+"""The size limit of a bad block log. mdadm ignores a larger log, and md refuses the array."""
 _LOG_END: Final = (1 << 64) - 1
 _LOG_COUNT_MASK: Final = 0x3FF
 
@@ -86,12 +86,11 @@ class BitmapHeader:
 
     @property
     def chunks(self) -> int:
-        """The number of bits that follow the header, or 0 if the chunk size is 0."""
+        """The number of bits in the bitmap, or 0 if `chunk_bytes` is 0."""
         return -(-(self.sync_size_sectors << 9) // self.chunk_bytes) if self.chunk_bytes else 0
 
 
 def decode_bitmap_header(raw: bytes) -> BitmapHeader:
-    """Decode the first `BITMAP_HEADER_BYTES` bytes of a bitmap without validating them."""
     return BitmapHeader(*_BITMAP.unpack_from(raw))
 
 
@@ -101,29 +100,22 @@ def encode_bitmap_header(head: BitmapHeader) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class BitmapAndBadBlocks:
-    """A summary of a plain member's internal bitmap and bad block log.
-
-    `dirty` means that the mirrors may differ. `bad_blocks` counts the extents in the log.
-    """
+    """`dirty` means that md's bitmap calls for a resync. `bad_blocks` counts logged bad ranges."""
 
     dirty: bool = False
     bad_blocks: int = 0
 
 
 def check_features(superblock: Superblock, path: str, *, allow_guard_bit: bool = False) -> None:
-    """Raise `UnsupportedError` if the array has a feature that prevents its adoption.
-
-    `allow_guard_bit` also accepts an array that has another cluster's guard bit.
-    """
+    """Raise `UnsupportedError` if the array has a feature that prevents its adoption."""
     # The kernel also refuses non-zero padding (md.c, `super_1_load`).
     if superblock.pad0 or any(superblock.pad3[4:]):
         raise UnsupportedError(DeviceLocation(path), "the array uses a feature of a newer md")
     known = FEATURE_BITMAP | FEATURE_BAD_BLOCKS
     if superblock.feature_map & FEATURE_BITMAP:
         known |= FEATURE_CLUSTERED
-    if (
-        allow_guard_bit and superblock.has_guard_bit
-    ):  # mdadm cannot finish a recovery of a guarded array.
+    # Accept a recovery in progress if the guard bit keeps mdadm from finishing it.
+    if allow_guard_bit and superblock.has_guard_bit:
         known |= GUARD_BIT | FEATURE_RECOVERY | FEATURE_REPLACEMENT
     rest = superblock.feature_map & ~known
     if not rest:
@@ -135,10 +127,10 @@ def check_features(superblock: Superblock, path: str, *, allow_guard_bit: bool =
 
 
 def read_bitmap_and_bad_blocks(device: DeviceReader, superblock: Superblock) -> BitmapAndBadBlocks:
-    """Read a plain member's internal bitmap and bad block log.
+    """Read the internal bitmap and bad block log of a member that is to be adopted.
 
-    Raise `UnsupportedError` if either overlaps the future cluster area. Also raise it if the array
-    has larger blocks than the member, since adoption would make a partition table unreadable.
+    Raise `UnsupportedError` if either lies where the cluster area will be, or if the array's block
+    size exceeds the member's. Adoption would lower that size, and so break a partition table.
     """
     if superblock.block_bytes > device.block_bytes:
         raise UnsupportedError(

@@ -1,9 +1,9 @@
 """Commit rings, in which every member keeps the latest commits of each voter.
 
 Each voter writes only to its own ring, although surplus voters share the last ring. A ring has two
-lanes of four records, for cluster commits and for array commits, so that neither kind can evict the
-other. Record `index` is stored at position `index % 4` of its lane. Rings serve cold starts and
-inspection, and never count towards a quorum. docs/internals/FORMAT.md has the byte layout.
+*lanes* of four records, for cluster commits and for array commits, so that neither kind overwrites
+the other. Record number n is stored at position n % 4 of its lane. Rings are read at a cold start
+and for inspection, and never count towards a quorum. docs/internals/FORMAT.md has the byte layout.
 """
 
 from __future__ import annotations
@@ -38,21 +38,20 @@ RECORD_MAGIC: Final = b"MDCLCMIT"
 Lane = Literal["cluster", "array"]
 LANE_NAMES: Final[tuple[Lane, ...]] = ("cluster", "array")
 
-# A record header holds magic, version, lane, voter index, payload length, cluster UUID,
-# array UUID, node UUID, term, seq and index.
+# The fields: magic, version, `Lane`, voter index, payload length, three UUIDs, term, seq, index.
 _RECORD: Final = struct.Struct("<8sHHH2xI4x16s16s16sQQQ")
 _RECORD_DIGEST_AT: Final = 96
 _PAYLOAD_AT: Final = 128
-_RECORD_TAIL_AT: Final = RECORD_BYTES - 8  # A record ends with a copy of its index.
+_RECORD_TAIL_AT: Final = RECORD_BYTES - 8  # `RingRecord.index` again, to reveal a torn write
 PAYLOAD_BYTES_MAX: Final = _RECORD_TAIL_AT - _PAYLOAD_AT
 _ADVICE: Final = "earlier commits are valid; if this one was committed, other voters have it"
 
 
 @dataclass(frozen=True, slots=True)
 class RingRecord:
-    """One commit in a ring, with the whole new state of the array or the cluster as `payload`.
+    """One commit in a commit ring. `payload` is the whole new state of the array or the cluster.
 
-    `index` numbers the records of the voter's lane, starts at 0 and never decreases.
+    `lane` says which of the two. `index` counts the voter's records with that `lane`, from 0.
     """
 
     cluster_uuid: UUID
@@ -67,35 +66,30 @@ class RingRecord:
 
     @property
     def entry_key(self) -> str:
-        """The key of the replicated entry that the record stores: `cluster`, or an array UUID."""
+        """The key of the entry that this commit changed: "cluster", or an array's UUID."""
         return "cluster" if self.lane == "cluster" else str(self.array_uuid)
 
     @property
     def version(self) -> tuple[int, int]:
-        """The commit version (term, seq), which orders the commits of one entry."""
         return self.term, self.seq
 
 
 @dataclass(frozen=True, slots=True)
 class Ring:
-    """One voter's decoded ring: valid records, sorted by lane and index, and the errors found."""
+    """One voter's commit ring: its valid records, sorted by `lane` and `index`, and its errors."""
 
     voter_index: int
     records: tuple[RingRecord, ...]
     problems: tuple[MetadataError, ...]
 
     def records_of(self, lane: Lane) -> tuple[RingRecord, ...]:
-        """Return the valid records of a lane, in ascending order of `index`."""
         return tuple(record for record in self.records if record.lane == lane)
 
     def newest(self, lane: Lane) -> RingRecord | None:
         return max(self.records_of(lane), key=lambda record: record.index, default=None)
 
     def next_index(self, lane: Lane) -> int:
-        """Return the index for the voter's next record in this lane.
-
-        That record overwrites a torn record, which is safe because its write never completed.
-        """
+        """Return the next record's index. It may reuse that of a torn, hence unfinished, write."""
         last = self.newest(lane)
         return 0 if last is None else last.index + 1
 
@@ -133,9 +127,9 @@ def encode_record(record: RingRecord) -> bytes:
 
 
 def decode_record(raw: bytes, location: DeviceLocation) -> RingRecord:
-    """Decode one record, which was read at `location`.
+    """Decode one record of a commit ring. `location` is for error messages.
 
-    Raise `NotFoundError` for an empty position, and `TornError`, `BadChecksumError`,
+    Raise `NotFoundError` if `raw` is all zeros, and `TornError`, `BadChecksumError`,
     `DamagedError`, `UnsupportedError` or `TooSmallError` for an unusable record.
     """
     if len(raw) < RECORD_BYTES:
@@ -145,7 +139,7 @@ def decode_record(raw: bytes, location: DeviceLocation) -> RingRecord:
             f"{RECORD_BYTES} bytes are needed",
         )
     raw = raw[:RECORD_BYTES]
-    if raw == bytes(len(raw)):  # Most positions are empty, and `any()` is slow on 16 KiB.
+    if raw == bytes(len(raw)):  # Most records are unused, and `any()` is slow on 16 KiB.
         raise NotFoundError(location, "no commit was written here")
     if raw[:8] != RECORD_MAGIC:
         raise DamagedError(location, "neither a commit record nor empty", _ADVICE)
@@ -190,13 +184,12 @@ def _verify_record_checksum(raw: bytes, location: DeviceLocation) -> None:
 
 
 def record_offset_bytes(area: layout.AreaLayout, voter_index: int, lane: Lane, index: int) -> int:
-    """Return a record's offset on the device. Raise `IndexError` if the voter has no ring."""
     place = LANE_NAMES.index(lane) * LANE_RECORDS + index % LANE_RECORDS
     return area.ring_offset_bytes(voter_index) + place * RECORD_BYTES
 
 
 def decode_ring(raw: bytes, voter_index: int, header: AreaHeader, path: str) -> Ring:
-    """Decode one voter's ring. `raw` may be incomplete, and `header` is the cluster area's header.
+    """Decode one voter's commit ring. `raw` may be truncated. `header` is the cluster area's.
 
     Torn, damaged, misplaced and foreign records are left out and reported in `Ring.problems`.
     Records whose commit versions decrease are reported too, but are kept.
@@ -247,7 +240,7 @@ def _check_record_position(
 
 
 def _out_of_order_errors(found: Sequence[tuple[DeviceLocation, RingRecord]]) -> list[MetadataError]:
-    """Return an error for each record with a lower commit version than its lane predecessor."""
+    """Return an error wherever the commit versions of one entry decrease along a commit ring."""
     return [
         StaleError(
             location,

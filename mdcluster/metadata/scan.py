@@ -1,8 +1,8 @@
 """Device scans, which read and check each device and group the members into arrays.
 
-A bad device raises no exception. Its errors go into `ScannedDevice.problems`, so that it cannot hide the
-other devices. As in mdadm (Assemble.c), the member with the highest `events` is the freshest, and a
-member that is one event behind counts as current.
+A bad device raises no exception, so that it cannot hide the other devices. Its errors go into
+`ScannedDevice.problems`. As in mdadm (Assemble.c), the member with the highest `events` is the
+freshest, and a member that is one event behind counts as current.
 """
 
 from __future__ import annotations
@@ -61,8 +61,8 @@ _ARRAY_WIDE_FIELDS: Final = (
 class ScannedDevice:
     """The metadata read from one device. Without a usable `superblock`, `problems` says why.
 
-    `truncated_superblock` holds the superblock of a device that is shorter than this superblock requires. It
-    identifies the device in reports, and must not be used for anything else.
+    If the device is shorter than its superblock says, the superblock is in `truncated_superblock`
+    instead, and may be used only to identify the device in reports.
     """
 
     path: str
@@ -75,19 +75,16 @@ class ScannedDevice:
 
     @property
     def display_superblock(self) -> Superblock | None:
-        """The superblock to display, which may belong to a truncated device."""
         return self.superblock or self.truncated_superblock
 
     @property
     def array_uuid(self) -> UUID | None:
-        """The array's UUID from the superblock, or else from the cluster area's header."""
         if self.display_superblock is not None:
             return self.display_superblock.set_uuid
         return self.header.array_uuid if self.header is not None else None
 
     @property
     def device_uuid(self) -> UUID | None:
-        """The device's UUID from the superblock, or else from the cluster area's header."""
         known = self.display_superblock or self.header
         return known.device_uuid if known is not None else None
 
@@ -95,8 +92,8 @@ class ScannedDevice:
     def newest_version(self) -> tuple[int, int]:
         """The newest commit version (term, seq) of the array on this device, or (0, 0).
 
-        The rings count as well as the superblock. A former writer's late write can replace a newer
-        superblock, but reaches only that writer's own ring.
+        The commit rings count too, because a former writer's late write can replace a newer
+        superblock, but cannot touch another voter's ring.
         """
         found = [record.version for ring in self.rings for record in ring.records_of("array")]
         if self.superblock is not None:
@@ -105,7 +102,6 @@ class ScannedDevice:
 
     @property
     def all_problems(self) -> tuple[MetadataError, ...]:
-        """The errors of the device, followed by the errors of its rings."""
         return self.problems + tuple(exc for ring in self.rings for exc in ring.problems)
 
 
@@ -113,11 +109,11 @@ class ScannedDevice:
 class ArrayMembers:
     """The scanned members of one array.
 
-    `members` have a usable superblock. `damaged` devices are truncated, or are known only by their
-    cluster area. `usable` lists the members that mdadm would accept, judging by events and roles,
-    and `outdated` has an error for each other member. A cluster's commits override that judgement.
-    `problems` reports duplicate devices, and cluster areas of two different clusters. A member is
-    out of date unless it has reached the commit version `required_version`.
+    `members` have a valid superblock. `damaged` devices are truncated, or are known only by their
+    cluster area. `usable` lists the members that mdadm would accept, judging by events and roles
+    but not by commits, and `outdated` has an error for each other member. `problems` reports
+    duplicate devices, and cluster areas of two different clusters. A member is out of date unless
+    it has reached the commit version `required_version`.
     """
 
     set_uuid: UUID
@@ -135,23 +131,19 @@ class ArrayMembers:
 
     @property
     def newest_version(self) -> tuple[int, int]:
-        """The newest commit version (term, seq) on any member."""
         return max(device.newest_version for device in self.all_members)
 
 
 @dataclass(frozen=True, slots=True)
 class ScanResult:
-    """The result of a scan: the arrays, sorted by UUID, and the devices that are in no array.
-
-    If no superblock of an array is readable, its devices are listed in `others`.
-    """
+    """The arrays found, sorted by UUID. `others` are in no array that has a readable superblock."""
 
     arrays: tuple[ArrayMembers, ...]
     others: tuple[ScannedDevice, ...]
 
     @property
     def problems(self) -> tuple[MetadataError, ...]:
-        """The errors of all devices and arrays, except for the errors about outdated members."""
+        """The errors of all devices and arrays, except those in `ArrayMembers.outdated`."""
         found = [exc for device in self.others for exc in device.all_problems]
         for array in self.arrays:
             found += [exc for device in array.all_members for exc in device.all_problems]
@@ -160,12 +152,10 @@ class ScanResult:
 
     @property
     def newest_versions(self) -> dict[UUID, tuple[int, int]]:
-        """The newest commit version (term, seq) of each array, by array UUID."""
         return {array.set_uuid: array.newest_version for array in self.arrays}
 
     @property
     def all_members(self) -> tuple[ScannedDevice, ...]:
-        """All scanned devices, with the members of arrays first."""
         return (*(device for array in self.arrays for device in array.all_members), *self.others)
 
 
@@ -174,11 +164,10 @@ def scan(
     with_rings: bool = True,
     known_versions: Mapping[UUID, tuple[int, int]] = MappingProxyType({}),
 ) -> ScanResult:
-    """Read the devices and group them into arrays. `with_rings` reads 4 MiB more per device.
+    """Read at most `MAX_DEVICES` devices and group them into arrays. `with_rings` reads 4 MiB more.
 
-    `known_versions` is `ScanResult.newest_versions` of a previous scan. A running array can get commits between the
-    reads of two members, so a member is out of date only if it lacks a commit known before.
-    Raise `ValueError` for more than `MAX_DEVICES` paths.
+    `known_versions` is `ScanResult.newest_versions` of an earlier scan. A commit can happen between
+    the reads of two members, so only a commit known from that scan makes a member out of date.
     """
     names = list(dict.fromkeys(paths))
     if len(names) > MAX_DEVICES:
@@ -205,7 +194,7 @@ def scan(
 
 
 def read_member(path: str, with_rings: bool = True) -> ScannedDevice:
-    """Read the superblock, cluster area header and rings of one device.
+    """Read the superblock, cluster area header and commit rings of one device.
 
     The reads are repeated until two runs agree, so that the result shows one point in time. If no
     two runs agree, the member's `problems` include an `UnstableReadError`.
@@ -221,7 +210,7 @@ def read_member(path: str, with_rings: bool = True) -> ScannedDevice:
 
 
 def _read_all(device: DeviceReader, with_rings: bool) -> ScannedDevice:
-    """Read the superblock first. Its commit was written to a ring earlier, so the rings show it."""
+    """Read the superblock before the commit rings, so that the rings already contain its commit."""
     problems: list[MetadataError] = []
     found = _try_read_superblock(device, problems)
     short = _truncation_error(device, found) if found is not None else None
@@ -242,7 +231,7 @@ def _read_all(device: DeviceReader, with_rings: bool) -> ScannedDevice:
 
 
 def _read_superblock(device: DeviceReader) -> Superblock:
-    """Read the superblock. If the device has another md metadata version, the error names it."""
+    """Read the 1.2 superblock. If the device has 0.90, 1.0 or 1.1 instead, the error says so."""
     raw = device.read(SUPER_OFFSET_BYTES, SUPER_BYTES)
     try:
         return decode(raw, DeviceLocation(device.path, SUPER_OFFSET_BYTES))
@@ -251,10 +240,7 @@ def _read_superblock(device: DeviceReader) -> Superblock:
 
 
 def _truncation_error(device: DeviceReader, superblock: Superblock) -> TooSmallError | None:
-    """Return an error if the device is shorter than its superblock requires.
-
-    A write journal is exempt: it can have any size, and its superblock gives the array's sizes.
-    """
+    """Detect a device shorter than its superblock says. A write journal may have any size."""
     end = (superblock.data_offset_sectors + superblock.size_sectors) * SECTOR
     whole = superblock.level <= 0 or superblock.role == ROLE_JOURNAL
     if whole or end <= device.size_bytes:
@@ -267,7 +253,6 @@ def _truncation_error(device: DeviceReader, superblock: Superblock) -> TooSmallE
 
 
 def _other_version_error(device: DeviceReader) -> UnsupportedError | None:
-    """Return an error if the device has md metadata 0.90, 1.0 or 1.1."""
     for version, offset in other_version_superblocks(device):
         location = DeviceLocation(device.path, offset)
         return UnsupportedError(location, f"md metadata {version}", "only 1.2 is supported")
@@ -275,10 +260,7 @@ def _other_version_error(device: DeviceReader) -> UnsupportedError | None:
 
 
 def other_version_superblocks(device: DeviceReader) -> Iterator[tuple[str, int]]:
-    """Yield the version and byte offset of each md superblock 0.90, 1.0 or 1.1 on the device.
-
-    Only the magic number is tested. The offsets come from mdadm's super1.c and super0.c.
-    """
+    """Yield (version, offset) where 0.90, 1.0 or 1.1 has md's magic (mdadm: super0.c, super1.c)."""
     sectors = device.size_bytes // SECTOR
     places = (
         ("1.1", 0),
@@ -305,8 +287,8 @@ def _member_header(
 ) -> AreaHeader | None:
     """Return the newest cluster area header if it belongs to this member, or else None.
 
-    A member with the guard bit must have a header, so errors go into `problems`. A plain member may
-    have anything at that offset, such as an earlier array's area, so its errors are dropped.
+    A member with the guard bit must have a header, so errors go into `problems`. Other members may
+    have anything in its place, such as an earlier array's header, so their errors are dropped.
     """
     found: list[MetadataError] = []
     header = _read_checked_header(device, superblock, found)
@@ -333,7 +315,7 @@ def _read_checked_header(
 
 
 def read_header_copies(device: DeviceReader, problems: list[MetadataError]) -> list[bytes]:
-    """Read both header copies. An unreadable copy is b"", and its error goes into `problems`."""
+    """Read both headers of the cluster area. A failed read gives b"" and adds to `problems`."""
     return [_read_header_copy(device, number, problems) for number in range(layout.HEADER_COPIES)]
 
 
@@ -389,7 +371,7 @@ def _read_rings(
 
 
 def read_ring(device: DeviceReader, offset_bytes: int, problems: list[MetadataError]) -> bytes:
-    """Read a ring. After an error, retry each record, and fill unreadable records with zeros."""
+    """Read a commit ring. After an error, read record by record, with zeros for unreadable ones."""
     try:
         return device.read(offset_bytes, layout.RING_BYTES)
     except MetadataError:
@@ -408,9 +390,9 @@ def group_members(
     damaged: Sequence[ScannedDevice] = (),
     known_version: tuple[int, int] | None = None,
 ) -> ArrayMembers:
-    """Compare the members of one array, each of which has a superblock with the same UUID.
+    """Compare the members of one array to find out which are up to date.
 
-    `known_version` is the newest commit version (term, seq) that existed before the members were read.
+    `known_version` is the newest commit version that existed before the members were read.
     """
     pairs = [(device, device.superblock) for device in members if device.superblock is not None]
     freshest, newest = max(pairs, key=lambda pair: pair[1].events)
@@ -456,7 +438,7 @@ def _duplicate_device_errors(
 
 
 def _mixed_cluster_errors(members: Sequence[ScannedDevice]) -> list[MetadataError]:
-    """Report members of another cluster, as left by an adoption while some members were absent."""
+    """Report members of a different cluster, which an adoption leaves if members are absent."""
     headers = [(device, device.header) for device in members if device.header is not None]
     return [
         ForeignError(
@@ -475,9 +457,9 @@ def cluster_label(header: AreaHeader) -> str:
 
 
 def newest_record(array: ArrayMembers, lane: Lane) -> RingRecord | None:
-    """Return the valid record with the highest commit version in any ring of any member.
+    """Return the newest cluster commit or array commit (see `lane`) in any member's commit rings.
 
-    The record is a hint for a cold start. Only a quorum can decide that the commit counts.
+    The result is only a hint, since a quorum may never have stored that commit.
     """
     rings = (ring for device in array.all_members for ring in device.rings)
     newest = (record for ring in rings if (record := ring.newest(lane)) is not None)
@@ -491,7 +473,7 @@ def _why_unusable(
     newest: Superblock,
     least_at: tuple[int, int],
 ) -> MetadataError | None:
-    """Return the error that makes this member unusable beside the freshest member, or None."""
+    """Return why `device` cannot be assembled with `freshest`, the most recent member, or None."""
     location = DeviceLocation(device.path, SUPER_OFFSET_BYTES)
     if marks_as_failed(newest, superblock) and marks_as_failed(superblock, newest):
         return ForkedError(
@@ -503,7 +485,8 @@ def _why_unusable(
     if superblock.events + EVENT_MARGIN < min(newest.events, least_at[0] << 32 | least_at[1]):
         return StaleError(
             location,
-            f"events {_format_events(superblock)} are behind {_format_events(newest)} on {freshest.path}",
+            f"events {_format_events(superblock)} are behind {_format_events(newest)} "
+            f"on {freshest.path}",
             "its data is out of date; re-add it to recover it",
         )
     if marks_as_failed(newest, superblock):
@@ -525,7 +508,7 @@ def _why_unusable(
 
 
 def marks_as_failed(reporter: Superblock, subject: Superblock) -> bool:
-    """Return whether `subject` claims an active role, but superblock `reporter` gives that device none.
+    """Return whether `subject` claims an active role, but has none in `reporter.dev_roles`.
 
     md records an absent member as a spare, or as faulty before Linux 4.13 (md.c, `super_1_sync`).
     So any value other than an active role counts as failed, as in mdadm (Assemble.c, `devmap`).

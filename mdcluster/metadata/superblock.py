@@ -152,7 +152,6 @@ class Superblock:
 
     @property
     def has_guard_bit(self) -> bool:
-        """Whether the guard bit is set, which marks the array as owned by a cluster."""
         return bool(self.feature_map & GUARD_BIT)
 
     @property
@@ -169,38 +168,34 @@ class Superblock:
 
     @property
     def block_bytes(self) -> int:
-        """The array's logical block size (Linux 6.19), or 0 if the members' block size applies."""
+        """The array's logical block size (stored since Linux 6.19), or 0 to use the members'."""
         return int.from_bytes(self.pad3[:4], "little")
 
     @property
     def term(self) -> int:
-        """The election term stored in `events`. It is meaningful only in a cluster's array."""
+        """The term of the commit version in `events`. It means nothing in a plain md array."""
         return self.events >> 32
 
     @property
     def seq(self) -> int:
-        """The sequence number of the commit within its term, as stored in `events`."""
+        """The sequence number of the commit version in `events`."""
         return self.events & 0xFFFFFFFF
 
     @property
     def checksum(self) -> int:
-        """The correct value of `sb_csum` for this superblock."""
         raw = encode(self)
         return int.from_bytes(raw[_CHECKSUM_AT:_MAX_DEV_AT], "little")
 
     def with_guard_bit(self, owned: bool) -> Superblock:
-        """Return a copy whose guard bit equals `owned`."""
         rest = self.feature_map & ~GUARD_BIT
         return replace(self, feature_map=rest | GUARD_BIT if owned else rest)
 
     def with_recovery(self, offset_sectors: int) -> Superblock:
-        """Return a copy that marks the member as recovered up to `offset_sectors`."""
         features = self.feature_map | FEATURE_RECOVERY
         return replace(self, feature_map=features, recovery_offset_sectors=offset_sectors)
 
 
 def md_uuid(value: UUID) -> str:
-    """Format a UUID as mdadm does, in four colon-separated groups of eight hex digits."""
     text = value.hex
     return ":".join(text[at : at + 8] for at in range(0, 32, 8))
 
@@ -208,7 +203,7 @@ def md_uuid(value: UUID) -> str:
 def checksum(raw: bytes) -> int:
     """Compute a superblock's checksum as `calc_sb_1_csum` in Linux's md.c does.
 
-    `raw` must hold the fixed fields and `max_dev` roles. The stored checksum counts as zero.
+    `raw` must hold the whole superblock, including `dev_roles`. `sb_csum` is treated as zero.
     """
     roles = int.from_bytes(raw[_MAX_DEV_AT : _MAX_DEV_AT + 4], "little")
     size = FIXED_FIELDS_BYTES + 2 * roles
@@ -224,11 +219,10 @@ def stored_checksum(raw: bytes) -> int:
 
 
 def decode(raw: bytes, location: DeviceLocation, *, verify_checksum: bool = True) -> Superblock:
-    """Decode the 4096 bytes of a superblock, which were read at `location`.
+    """Decode the 4096 bytes of a superblock. `location` is for error messages.
 
-    `whole=False` accepts a wrong checksum, and the result is then only fit for display. Raise
-    `NoSuperblockError`, `UnsupportedError`, `TooSmallError`, `BadChecksumError`, or
-    `MisplacedError` if the superblock gives another sector as its location.
+    Without `verify_checksum`, the result is only fit for display. Raise `NoSuperblockError`,
+    `UnsupportedError`, `TooSmallError`, `BadChecksumError` or `MisplacedError` (wrong sector).
     """
     if len(raw) < SUPER_BYTES:
         raise TooSmallError(
@@ -276,7 +270,7 @@ def _unpack(raw: bytes, max_dev: int) -> Superblock:
 
 
 def _validated(superblock: Superblock, location: DeviceLocation) -> Superblock:
-    """Check the superblock's location, as md does at load, and the limit on `raid_disks`."""
+    """Check `super_offset`, as md does when it loads a superblock, and `raid_disks`."""
     at_sectors = superblock.super_offset_sectors
     if at_sectors != SUPER_OFFSET_SECTORS:
         raise MisplacedError(
@@ -292,10 +286,7 @@ def _validated(superblock: Superblock, location: DeviceLocation) -> Superblock:
 
 
 def encode(superblock: Superblock) -> bytes:
-    """Return the superblock with its checksum, padded with zeros to 4096 bytes.
-
-    Raise `TooLargeError` if a value does not fit into its field.
-    """
+    """Return the 4096 bytes, with checksum. Raise `TooLargeError` if a value does not fit."""
     values = {name: getattr(superblock, name, 0) for name in _NAMES}
     name = superblock.set_name.encode("utf-8", "surrogateescape")
     roles = superblock.dev_roles

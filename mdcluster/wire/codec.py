@@ -21,8 +21,7 @@ from mdcluster.wire import schema
 from mdcluster.wire.errors import LevelError, SchemaError, WireError
 
 SIZE_MAX_BYTES = 2 * 1024 * 1024
-"""The limit for one encoded object. The largest message, one part of a vote in a cluster of maximum
-size, has 1.7 MiB (tests/unit/runtime/test_sizes.py)."""
+"""The limit for one encoded object. The largest message has 1.7 MiB (see `test_sizes.py`)."""
 
 T = TypeVar("T")
 
@@ -41,7 +40,7 @@ class Codec:
         size_max_bytes: int = SIZE_MAX_BYTES,
         level: int = schema.INT_MAX,
     ) -> None:
-        """`level` makes the codec read and write exactly the format of that feature level."""
+        """`level` is the feature level whose format this codec reads and writes."""
         if not classes:
             raise SchemaError("a codec needs at least one class")
         compiler = schema.Compiler(level)
@@ -51,7 +50,7 @@ class Codec:
         self._size_max_bytes = size_max_bytes
 
     def encode(self, obj: object) -> bytes:
-        """Return the canonical encoding of `obj`. Raise `WireError` if it violates the schema."""
+        """Return the canonical bytes of `obj`. Raise `WireError` if it violates its type hints."""
         try:
             data: bytes = msgpack.packb(self._shape.encode(obj))
         except schema.Mismatch as bad:
@@ -77,7 +76,6 @@ class Codec:
             raise WireError(f"{name}{bad}") from None
 
     def decode_as(self, cls: type[T], data: bytes) -> T:
-        """Decode `data`, and raise `WireError` unless the result is an instance of `cls`."""
         obj = self.decode(data)
         if not isinstance(obj, cls):
             raise WireError(f"message: expected a {cls.__name__}, got a {type(obj).__name__}")

@@ -1,4 +1,4 @@
-"""The exceptions of the codec."""
+"""Exceptions for encoding and decoding messages."""
 
 from mdcluster.errors import MdclusterError
 
@@ -16,4 +16,4 @@ class SchemaError(WireError):
 
 
 class LevelError(WireError):
-    """An object cannot be encoded at the codec's feature level."""
+    """An object needs a higher feature level than the one for which it is being encoded."""

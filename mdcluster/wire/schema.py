@@ -14,7 +14,7 @@ A `TypeCodec` converts between a Python value and the plain value that msgpack c
     frozen dataclass         array of the fields in order
     A | B of dataclasses     array of the class name and the fields
 
-A field with `since` in its metadata was added at a later feature level (`mdcluster.core.model.features`).
+A field with `since` in its metadata was added at a later feature level (`core/model/features.py`).
 Such trailing fields are omitted while they have their defaults, which gives the older encoding.
 
 Encoders and decoders enforce the same rules, so a node never sends a value that its peer must
@@ -51,7 +51,7 @@ Convert = Callable[[Any], Any]
 
 
 class Mismatch(Exception):
-    """A value does not match its type. `steps` collects the value's path as the stack unwinds."""
+    """A value does not match its type. `steps` gathers the field names and indexes above it."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -87,7 +87,6 @@ def describe(value: object) -> str:
 
 
 def _validate_only(check: Convert) -> TypeCodec:
-    """Return the shape of a type that needs validation but no conversion."""
     return TypeCodec(check, check)
 
 
@@ -215,7 +214,6 @@ def _optional_shape(inner: TypeCodec) -> TypeCodec:
 
 
 def _sequence_converter(convert: Convert, source: type[Any], target: type[Any]) -> Convert:
-    """Return a converter that applies `convert` to each item of a variable-length sequence."""
 
     def run(values: Any) -> Any:
         if not isinstance(values, source):
@@ -237,7 +235,6 @@ def _sequence_converter(convert: Convert, source: type[Any], target: type[Any]) 
 def _tuple_converter(
     converts: tuple[Convert, ...], source: type[Any], target: type[Any]
 ) -> Convert:
-    """Return a converter for a fixed-length sequence, with one item for each of `converts`."""
 
     def run(values: Any) -> Any:
         if not isinstance(values, source) or len(values) != len(converts):
@@ -255,19 +252,19 @@ def _tuple_converter(
 
 
 class CompiledRecord(NamedTuple):
-    """A compiled dataclass, with the functions that convert its fields to and from a list."""
+    """The functions that convert one dataclass to and from a list of encoded fields."""
 
     cls: type
     name: str
     field_count: int
     pack: Callable[[Any], list[Any]]
-    unpack: Callable[[list[Any], int], Any]  # The int is the list index of the first field.
+    unpack: Callable[[list[Any], int], Any]  # Takes a list and the index at which the fields start.
 
 
 def _record(
     cls: type, shapes: dict[str, TypeCodec], keyword: bool, required_fields: int
 ) -> CompiledRecord:
-    """Compile a dataclass. `required_fields` is the number of fields that every encoding must contain."""
+    """Build a dataclass's converters. Input must have at least `required_fields` fields."""
     names = tuple(shapes)
     width = len(names)
     encodes = tuple((name, codec.encode) for name, codec in shapes.items())
@@ -304,7 +301,7 @@ def _record(
 
 
 def _at_feature_level(record: CompiledRecord, least: int, level: int) -> CompiledRecord:
-    """Adapt a record to feature level `level`, if its class or some fields were added later."""
+    """Restrict `record` to feature level `level`. The first `least` fields exist at every level."""
     fields = dataclasses.fields(record.cls)
     since = getattr(record.cls, "SINCE", 0)
     required = [f for f in fields[record.field_count :] if not f.metadata["optional"]]
@@ -348,7 +345,7 @@ def _record_shape(record: CompiledRecord) -> TypeCodec:
 
 
 def union_shape(records: Sequence[CompiledRecord]) -> TypeCodec:
-    """Return the shape of a union of dataclasses: an array of the class name and the fields."""
+    """Return the codec for any of these dataclasses, as an array of class name and fields."""
     by_cls = {record.cls: (record.name, record.pack) for record in records}
     by_name = {record.name: record.unpack for record in records}
     expected = "one of " + ", ".join(sorted(by_name)[:8]) + (" ..." if len(by_name) > 8 else "")
@@ -373,7 +370,7 @@ def union_shape(records: Sequence[CompiledRecord]) -> TypeCodec:
 
 
 class Compiler:
-    """Compiles type hints into shapes, and caches the result for each dataclass."""
+    """Builds a `TypeCodec` from a type hint, and caches the result for each dataclass."""
 
     def __init__(self, level: int = INT_MAX) -> None:
         self._level = level
@@ -381,7 +378,7 @@ class Compiler:
         self._in_progress: list[type] = []
 
     def record(self, cls: type) -> CompiledRecord:
-        """Compile a frozen dataclass. Raise `SchemaError` if the class has no wire encoding."""
+        """Build a frozen dataclass's converters. Raise `SchemaError` if it cannot be encoded."""
         done = self._records.get(cls)
         if done is not None:
             return done
@@ -412,7 +409,7 @@ class Compiler:
         return done
 
     def shape(self, hint: Any, where: str) -> TypeCodec:
-        """Compile a type hint. `where` names the field in a `SchemaError`."""
+        """Return the encoder and decoder for a type hint. `where` names the field in errors."""
         while isinstance(hint, NewType):
             hint = hint.__supertype__
         if hint in _SCALARS:
@@ -441,7 +438,7 @@ class Compiler:
         return inner if len(rest) == len(hints) else _optional_shape(inner)
 
     def union(self, records: Sequence[CompiledRecord], where: str) -> TypeCodec:
-        """Return the shape of a tagged union. The class names are the tags, and must be unique."""
+        """Like `union_shape`, but raise `SchemaError` if two classes have the same name."""
         names = [record.name for record in records]
         twice = sorted({name for name in names if names.count(name) > 1})
         if twice:

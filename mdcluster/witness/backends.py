@@ -1,4 +1,4 @@
-"""Selection of the configured witness back end, and its checks for `mdclusterd --check`."""
+"""Selection of the witness's storage (disk or etcd), and its checks for `mdclusterd --check`."""
 
 import os
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ def open_backend(settings: QuorumSettings, cluster: str) -> Backend:
 
 def _etcd(settings: QuorumSettings, cluster: str) -> "EtcdWitness":
     try:
-        from mdcluster.witness.etcd import EtcdWitness  # noqa: PLC0415 - an optional extra
+        from mdcluster.witness.etcd import EtcdWitness  # noqa: PLC0415 - needs mdcluster[etcd]
     except ImportError as error:
         raise WitnessError(f"[quorum] etcd: {error}; install mdcluster[etcd]") from None
     return EtcdWitness(settings, cluster)

@@ -1,9 +1,9 @@
-"""The interface of witness back ends, and the blocking client that uses them.
+"""The interface to a witness's storage, and a synchronous client for it.
 
-Each node writes only its own register. An access writes that register durably and then reads all
-registers, as in Disk Paxos. So of two completed accesses, at least one sees the other's write,
-which lets the core count the witness as a voter (docs/adr/0017-witness.md). A witness that loses
-writes would break this rule, so the client then gives it a new ID, which has no vote.
+Each node has one record on the witness, its *register*. An *access* writes that register durably
+and then reads all registers, as in Disk Paxos. Of two completed accesses, at least one thus sees
+the other's write, which lets the core count the witness as a voter (docs/adr/0017-witness.md). A
+witness that loses writes would break this rule, so the client gives it a new ID, which has no vote.
 """
 
 import hashlib
@@ -25,10 +25,10 @@ class WitnessError(MdclusterError):
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """One node's record, as stored on the witness.
+    """The record that one node keeps on the witness. `serial` counts the node's writes.
 
-    `serial` counts the node's writes, and `snapshot_count` counts its snapshots. `snapshot_term` is 0 if
-    the node has stored no snapshot.
+    The `snapshot_` fields describe the copy of all entries that the node last stored there as the
+    writer. `snapshot_count` counts such copies, and `snapshot_term` is 0 if there is none.
     """
 
     cluster: str
@@ -56,13 +56,13 @@ class Backend(Protocol):
     location: str
 
     def read(self) -> WitnessContents:
-        """Return all registers, reflecting every write that completed before this call."""
+        """Return every node's `Register`, including all writes completed before this call."""
 
     def write(self, register: Register, snapshot: bytes | None) -> None:
-        """Durably replace a node's register, and its snapshot if given. Call `read` first."""
+        """Durably store `register`, and `snapshot` (all entries) if given. Call `read` first."""
 
     def read_snapshot(self, register: Register) -> bytes:
-        """Return the unverified snapshot bytes of a register that the last `read` returned."""
+        """Return, unverified, the `snapshot` stored with a `register` from the last `read`."""
 
     def renew(self) -> None:
         """Give the witness a new ID, under which it has no vote yet."""
@@ -82,7 +82,7 @@ def load_snapshot(backend: Backend, register: Register) -> WitnessSnapshot:
 
 
 class WitnessClient:
-    """Performs this node's accesses to a witness, and detects a witness that has lost writes."""
+    """Reads and writes a witness for this node, and detects a witness that has lost writes."""
 
     def __init__(self, backend: Backend, cluster: str) -> None:
         self.backend = backend
@@ -109,7 +109,7 @@ class WitnessClient:
                 "hosts have a quorum without it"
             )
         for node, serial in serials.items():
-            # The newest write may be incomplete and could vanish, so rely only on the one before.
+            # A node's newest write may be unfinished and vanish, so require only its previous one.
             self._min_serials[node] = max(serial - 1, self._min_serials.get(node, 0))
         return contents
 

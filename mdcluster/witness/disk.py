@@ -1,8 +1,8 @@
-"""The quorum disk: a witness back end with one slot per node on a shared block device or file.
+"""The quorum disk: a witness on a shared block device or file, with one slot per node.
 
-A read returns at least the last completed write. Each register is written to two blocks, one after
-the other, so a torn or late write spoils at most one copy, and readers take the newer valid copy.
-Snapshots alternate between two areas. docs/internals/FORMAT.md has the layout.
+A read returns at least the last completed write. A node writes its `Register` to two blocks in
+turn, so a torn or late write spoils at most one copy, and readers take the newer valid copy. Its
+`WitnessSnapshot` alternates between two areas. docs/internals/FORMAT.md has the layout.
 """
 
 import hashlib
@@ -23,11 +23,11 @@ VERSION: Final = 1
 MIB: Final = 1 << 20
 SLOTS: Final = 60
 SLOT_BYTES: Final = 4 * BLOCK
-TABLE_OFFSET_BYTES: Final = 2 * BLOCK  # The slots start after the block of an md superblock.
+TABLE_OFFSET_BYTES: Final = 2 * BLOCK  # This skips the block where an md superblock would be.
 SNAPSHOT_BYTES: Final = 2 * MIB
 SIZE_BYTES: Final = MIB + SLOTS * 2 * SNAPSHOT_BYTES
 
-_BID, _TAKEN, _COPIES = 0, BLOCK, (2 * BLOCK, 3 * BLOCK)  # byte offsets of the blocks in a slot
+_BID, _TAKEN, _COPIES = 0, BLOCK, (2 * BLOCK, 3 * BLOCK)  # byte offsets within one node's slot
 _SLOTS_PER_READ: Final = 4
 _FRAME: Final = struct.Struct("<8sII32s")  # magic, version, payload length, payload's SHA-256
 _BLANK: Final = bytes(BLOCK)
@@ -47,7 +47,7 @@ def _decode_block(block: bytes) -> bytes | None:
 
 @lru_cache(maxsize=32)
 def _decode_register(block: bytes) -> Register | None:
-    """Decode a register block, or return None. Results are cached, since few blocks change."""
+    """Return the `Register` in a block, or None. Results are cached, since few blocks change."""
     payload = _decode_block(block)
     return CODEC.decode_as(Register, payload) if payload else None
 
@@ -61,8 +61,6 @@ def _snapshot_offset(slot: int, register: Register) -> int:
 
 
 class QuorumDisk:
-    """The witness `Backend` for a quorum disk."""
-
     kind = "disk"
 
     def __init__(self, path: str) -> None:
@@ -70,7 +68,7 @@ class QuorumDisk:
         self.slots: dict[NodeId, int] = {}
         self.slots_taken = 0
         self._id: NodeId | None = None
-        # The writer stays open, because udev probes a block device whenever a writer closes it.
+        # This stays open, because udev probes a block device each time it is closed after writing.
         self._writer: DeviceWriter | None = None
         self._opened_inode: tuple[int, int] | None = None
 
@@ -93,7 +91,7 @@ class QuorumDisk:
         registers = {}
         for slot, raw in enumerate(taken):
             if (register := self._register(slot, raw)) is not None:
-                # A node whose first write failed may own two slots. Its later slot counts.
+                # A node whose first write failed may own two slots on the disk. Use the later slot.
                 self.slots[register.record.node] = slot
                 registers[register.record.node] = register
         return WitnessContents(found, registers)
@@ -115,7 +113,7 @@ class QuorumDisk:
 
     @staticmethod
     def _taken_slots(device: DeviceReader) -> Iterator[bytes]:
-        """Yield the raw bytes of each taken slot. Slots are taken in order, without gaps."""
+        """Yield the bytes of each slot that a node has claimed. Claims leave no gaps."""
         for first in range(0, SLOTS, _SLOTS_PER_READ):
             raw = device.read(_slot_offset(first), _SLOTS_PER_READ * SLOT_BYTES)
             for at in range(0, len(raw), SLOT_BYTES):
@@ -127,7 +125,7 @@ class QuorumDisk:
         blocks = [raw[at : at + BLOCK] for at in _COPIES]
         copies = list(filter(None, map(_decode_register, blocks)))
         if not copies and blocks[1] == _BLANK:
-            return None  # The slot's owner has never completed a write.
+            return None  # The node that claimed this slot has never completed a write.
         if len({copy.record.node for copy in copies}) != 1:
             raise self._damaged(f"slot {slot}")
         return max(copies, key=lambda copy: copy.serial)
@@ -157,10 +155,10 @@ class QuorumDisk:
             self._write(_slot_offset(slot) + at, block)
 
     def _take_slot(self) -> int:
-        """Take a free slot with a splitter, which at most one contender can win.
+        """Claim a free slot on the quorum disk. Of nodes that race for a slot, at most one wins.
 
-        See Lamport, "A Fast Mutual Exclusion Algorithm" (1987). Slots are never reused, because a
-        node that is unaware of its removal may still write to its slot.
+        This is the splitter of Lamport's "A Fast Mutual Exclusion Algorithm" (1987). Slots are
+        never reused, because a node that is unaware of its removal may still write to its slot.
         """
         bid = _encode_block(uuid4().bytes)
         with DeviceReader(self.location) as device:

@@ -1,7 +1,7 @@
-"""The etcd back end of the witness. docs/internals/FORMAT.md lists the keys.
+"""A witness that is stored in etcd. docs/internals/FORMAT.md lists the keys.
 
-Reads are linearizable, which is etcd's default. Each write is a transaction that requires the last
-revision read, and is never retried. A delayed write therefore cannot overwrite a later write.
+Reads are linearizable, which is etcd's default. A write is never retried, and succeeds only if its
+key is unchanged since the last read. A delayed write therefore cannot overwrite a later write.
 """
 
 from base64 import b64decode, b64encode
@@ -22,8 +22,6 @@ _NODES: Final = "state/nodes/"
 
 
 class EtcdWitness:
-    """The witness `Backend` for etcd."""
-
     kind = "etcd"
 
     def __init__(self, settings: QuorumSettings, cluster: str) -> None:
@@ -37,7 +35,6 @@ class EtcdWitness:
         self._gateway.close()
 
     def quota_warning(self) -> str:
-        """Return a warning if etcd reports that at least half of its quota is used, or else ""."""
         used, quota = self._gateway.metrics(
             "etcd_mvcc_db_total_size_in_bytes", "etcd_server_quota_backend_bytes"
         )
@@ -58,7 +55,7 @@ class EtcdWitness:
             self.renew()
             etcd_id, values = self._range("state/")
         try:
-            # Including etcd's cluster ID makes an etcd restored with a new token a new witness.
+            # Mix in etcd's cluster ID, so that an etcd restored as a new cluster is a new witness.
             found = uuid5(UUID(values.pop(_ID, b"").decode()), etcd_id)
         except ValueError:
             raise WitnessError(
@@ -80,7 +77,7 @@ class EtcdWitness:
         return self._range(name)[1].get(name, b"")
 
     def renew(self) -> None:
-        # The transaction fails only if another node has just renewed the ID, which is as good.
+        # This fails only if another node has just given the witness a new ID, which is as good.
         self._put({_ID: str(uuid4()).encode()}, unchanged=(_ID,))
 
     def _key(self, name: str) -> str:

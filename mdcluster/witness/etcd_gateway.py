@@ -1,4 +1,4 @@
-"""A blocking client for etcd's JSON gateway, with endpoint failover, TLS and logins.
+"""A synchronous client for etcd's JSON gateway, with endpoint failover, TLS and logins.
 
 A login needs etcd's leader and a slow password hash, so it could outlast the writer's lease. The
 client therefore keeps its token until etcd rejects it, and adapts the login timeout to past logins.
@@ -20,7 +20,7 @@ LOGIN_TIMEOUT_S: Final = 5.0
 """The timeout of the first login, and the upper limit for later logins."""
 PASSWORD_BYTES_MAX: Final = 4096
 _TOKEN_REJECTED_STATUSES: Final = (400, 401, 403)
-"""The HTTP statuses for an expired or outdated token. etcd has not executed such a request."""
+"""etcd's HTTP statuses for an outdated login token. Such a request has not been executed."""
 
 Json = dict[str, Any]
 

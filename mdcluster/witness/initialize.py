@@ -13,11 +13,10 @@ from mdcluster.witness.client import WitnessError
 from mdcluster.witness.disk import MAGIC, MIB, SIZE_BYTES, QuorumDisk
 
 DRAIN_S = 1.0
-"""The wait, after erasing the header, for writes of daemons that had just read the old header."""
+"""After erasing a quorum disk's header, wait this long for daemons' writes that are under way."""
 
 
 def check_device(path: str, *, force: bool) -> None:
-    """Raise `MdclusterError` unless `initialize` may overwrite the device."""
     seen = scan_device(path)
     if seen.problem:
         raise WitnessError(seen.problem)

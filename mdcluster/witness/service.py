@@ -1,4 +1,4 @@
-"""The daemon's witness service, which identifies the witness and runs the core's accesses."""
+"""The daemon's witness service, which reads the witness's ID and runs `AccessWitness` effects."""
 
 import asyncio
 import logging
@@ -25,7 +25,7 @@ log = logging.getLogger("mdcluster.witness")
 
 
 class WitnessService:
-    """The open witness clients. After a reload, the old witness is used until a commit drops it."""
+    """Runs witness I/O. A witness removed from the settings serves until a commit drops it."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class WitnessService:
     async def _client(self, settings: QuorumSettings) -> WitnessClient:
         key, cluster = _client_key(settings), self._cluster().uuid
         if key not in self._clients:
-            # The back end is opened in a thread, since importing the etcd client delays heartbeats.
+            # Open in a thread, since importing the HTTP library for etcd would delay heartbeats.
             backend = await self._run(settings.location, partial(open_backend, key, cluster))
             self._clients.setdefault(key, WitnessClient(backend, cluster))
         return self._clients[key]
@@ -138,5 +138,5 @@ class WitnessService:
 
 
 def _client_key(settings: QuorumSettings) -> QuorumSettings:
-    """Return the cache key for a client: the settings without those that no back end uses."""
+    """Return the settings that identify a `WitnessClient`: all but `last_man_standing`."""
     return replace(settings, last_man_standing=False)
