@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from mdcluster.config.errors import ConfigError
 
 DEFAULT_PORT = 17946
-"""The mesh's TCP port if an address gives none. IANA has assigned no service to this port."""
+"""The default TCP port for connections between nodes. IANA has assigned no service to it."""
 
 _LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _ZONE = re.compile(r"[A-Za-z0-9_.-]{1,15}")
@@ -30,13 +30,11 @@ class Address:
     port: int = DEFAULT_PORT
 
     def __str__(self) -> str:
-        """Format the address as in clusterips, omitting the default port."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return host if self.port == DEFAULT_PORT else f"{host}:{self.port}"
 
 
 def parse_address(text: str) -> Address:
-    """Parse one address. Raise `AddressError`, with the error's position, if it is invalid."""
     if text.startswith("["):
         inner, bracket, rest = text[1:].partition("]")
         if not bracket:
@@ -59,7 +57,7 @@ _EMPTY = "expected an address, found nothing"
 
 
 def _suggest_brackets(text: str) -> str:
-    """Suggest brackets for a bare IPv6 address, in two ways if its last group could be a port."""
+    """Put an IPv6 address in brackets. If its last group could be a port, offer both forms."""
     head, _, tail = text.rpartition(":")
     if re.fullmatch(r"[0-9]{4,5}", tail, re.ASCII) and not head.endswith(":"):
         return f"[{text}], or [{head}]:{tail} with a port"

@@ -1,7 +1,4 @@
-"""Configuration checks that need only the settings and clusterips, and do no I/O.
-
-`mdclusterd --check`, the daemon's log, `mdcadm --doctor` and `mdcadm --setup` share these checks.
-"""
+"""Configuration checks without I/O, shared by the daemon, `--check`, `--doctor` and `--setup`."""
 
 import ipaddress
 from collections.abc import Iterator, Sequence

@@ -1,9 +1,8 @@
-"""The parser for `/etc/clusterips`, which lists one node of the mesh per line.
+"""The parser for `/etc/clusterips`, which lists one node of the cluster per line.
 
     ADDRESS[:PORT][,ADDRESS...] [NAME] [option...]      # comment
 
-The file only proposes the voters; commits decide which nodes vote. The parser reports all errors of
-a file at once, each with its line and column.
+A listed node becomes a voter only when a commit adds it.
 """
 
 import difflib
@@ -38,7 +37,7 @@ REVOKED = "revoked"
 
 _OPTIONS = ("spectator", "priority")
 _SITE_OPTIONS = ("site", "preferred")
-"""Unlike `_OPTIONS`, these option words are also valid node names, for compatibility."""
+"""Option words that are also valid node names, so that files of earlier releases stay valid."""
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_CHARS_MAX - 1}}}")
 _TOKEN = re.compile(r"[^ \t]+")
 _IMPLIED_ADDRESSES = {"localhost": ("127.0.0.1", "::1")}
@@ -48,11 +47,10 @@ _ADDRESS_LIKE = re.compile(r"[0-9.]*\.[0-9.]*|.*[:,\[\]].*")
 
 @dataclass(frozen=True, slots=True)
 class NodeLine:
-    """One node of clusterips, with its addresses in link order.
+    """One line of clusterips. Each address belongs to a separate network link.
 
-    Elections prefer the voter with the higher `priority` (0 to 1000). `line` is the line number in
-    the file. `keys` are the node's public keys. The node uses the last key, and both keys are valid
-    during a rotation.
+    Elections prefer the voter with the higher `priority` (0 to 1000). `keys` are the node's public
+    keys. During a key rotation there are two: both are valid, and the node uses the last.
     """
 
     name: str
@@ -68,8 +66,6 @@ class NodeLine:
 
 @dataclass(frozen=True, slots=True)
 class ClusterFile:
-    """The parsed clusterips, with its nodes in file order."""
-
     nodes: tuple[NodeLine, ...]
     warnings: tuple[str, ...] = field(default=(), compare=False)
 
@@ -79,7 +75,7 @@ class ClusterFile:
 
     @property
     def uses_keys(self) -> bool:
-        """Whether the mesh is authenticated and encrypted."""
+        """Whether connections between nodes are authenticated and encrypted."""
         return any(node.keys or node.revoked for node in self.nodes)
 
     def digest(self) -> str:
@@ -89,7 +85,6 @@ class ClusterFile:
 
 
 def load_cluster_file(path: Path | str = CLUSTER_FILE) -> ClusterFile:
-    """Read and parse clusterips. Raise `ClusterFileError` if the file is unreadable or invalid."""
     try:
         data = read_bounded(path, FILE_BYTES_MAX)
     except (OSError, ValueError) as error:
@@ -100,7 +95,7 @@ def load_cluster_file(path: Path | str = CLUSTER_FILE) -> ClusterFile:
 
 
 def parse_cluster_file(data: bytes | str, file: str = CLUSTER_FILE) -> ClusterFile:
-    """Parse clusterips, or raise `ClusterFileError` with all errors. `file` labels the errors."""
+    """Parse clusterips, or raise `ClusterFileError` with all errors, each prefixed by `file`."""
     return _Parser(file).parse(data)
 
 
@@ -138,12 +133,13 @@ def find_self(
         return found[0]
     if found:
         raise SelfNotFoundError(
-            f"several lines of clusterips match this machine: {_format_nodes(found)}; select one with "
-            f"--name, for example --name {found[0].name}"
+            f"several lines of clusterips match this machine: {_format_nodes(found)}; select one "
+            f"with --name, for example --name {found[0].name}"
         )
     raise NoAddressError(
-        f"no line of clusterips has an address of this machine ({_join_truncated(sorted(local))}); it "
-        f"lists {_format_nodes(cluster_file.nodes)}; add a line, or select one with --name"
+        "no line of clusterips has an address of this machine "
+        f"({_join_truncated(sorted(local))}); it lists {_format_nodes(cluster_file.nodes)}; "
+        "add a line, or select one with --name"
     )
 
 
@@ -179,7 +175,6 @@ def _join_truncated(words: list[str], words_max: int = 12) -> str:
 
 
 def _warnings(file: str, nodes: list[NodeLine]) -> Iterator[str]:
-    """Yield a warning for each line that is valid but probably unintended."""
     hosts = {address.host for node in nodes for address in node.addresses}
     for node in nodes:
         first, *others = node.addresses

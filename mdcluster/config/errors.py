@@ -1,4 +1,4 @@
-"""The exceptions for configuration files and the node's identity."""
+"""Exceptions for invalid configuration files and for an unusable state directory."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -18,7 +18,6 @@ class ConfigProblem:
     text: str
 
     def __str__(self) -> str:
-        """Format the error as compilers do: `file:line:column: text`."""
         place = [str(number) for number in (self.line, self.column) if number]
         return f"{':'.join([self.file, *place])}: {self.text}"
 

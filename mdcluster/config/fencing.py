@@ -1,8 +1,4 @@
-"""The `[fence]` section of the settings, which selects and orders the fence providers.
-
-Fence agent options are passed on unchanged. Validation only ensures that each option fits on one
-line and that no option overrides the agent's action.
-"""
+"""The `[fence]` section of the settings, which selects and orders the fencing methods."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -18,7 +14,7 @@ OPTIONS_MAX = 32
 OPTION_CHARS_MAX = 256
 NODES_MAX = 64
 INPUT_BYTES_MAX = 3500
-"""The size limit for all options of one agent run, which must fit into one pipe write."""
+"""The size limit for the options on a fence agent's stdin, which must fit in one pipe write."""
 RESERVED_OPTIONS = ("action", "option")
 DEADLINE_LIMITS = (100, 600_000)
 SETTLE_LIMITS = (0, 3_600_000)
@@ -28,18 +24,18 @@ Options = Mapping[str, str]
 
 @dataclass(frozen=True, slots=True)
 class AgentSettings:
-    """The `[fence.agent]` section: a program that powers hosts off, and its common `options`.
+    """The `[fence.agent]` section: a program that powers hosts off, and the options for all hosts.
 
-    `nodes` holds each host's own options by node name, and only these hosts are ever powered off.
+    `nodes` has each host's own options by node name, and only these hosts are ever powered off.
     `deadline_ms` limits each run. With `verify`, the agent's status must report the host as off.
-    `settle_ms` is the wait for writes in flight after the power-off, where None means
-    `timing.device_timeout_ms`. An `action` of "reboot" powers the host on again afterwards.
+    `settle_ms` (default: `timing.device_timeout_ms`) is the wait for writes in flight after the
+    power-off. An `action` of "reboot" powers the host on again afterwards.
     """
 
     command: Path
     options: Options = field(default_factory=dict)
     nodes: Mapping[str, Options] = field(default_factory=dict)
-    deadline_ms: int = 0  # 0 derives the deadline from the agent's own timeouts.
+    deadline_ms: int = 0  # 0 derives the deadline from the fence agent's timeout options.
     settle_ms: int | None = None
     verify: bool = True
     action: str = "off"
@@ -48,9 +44,9 @@ class AgentSettings:
         return {**self.options, **self.nodes.get(node, {})}
 
     def nodes_with_same_options(self, node: str) -> list[str]:
-        """Return the other nodes whose options select the same machine, as a copied section does.
+        """Return the other nodes whose fence agent options select the same machine as `node`'s.
 
-        A node without options of its own has no twins, because the agent selects it by name.
+        The list is empty if `node` has no options of its own: the agent then selects it by name.
         """
 
         def selection(name: str) -> Options:
@@ -61,26 +57,26 @@ class AgentSettings:
         return [name for name in others if selection(name) == selection(node)]
 
     def has_plug_option(self, node: str) -> bool:
-        """Return whether the options name a plug. Otherwise some agents use the node's name."""
+        """Return whether an option selects a power outlet. If not, some agents use `node`."""
         return not self.options_of(node).keys().isdisjoint({"plug", "port"})
 
 
 @dataclass(frozen=True, slots=True)
 class FenceSettings:
-    """The `[fence]` section. If `order` is None, all configured providers are used."""
+    """The `[fence]` section. If `order` is None, all configured fencing methods are used."""
 
     watchdog: Path | None = None
     order: tuple[str, ...] | None = None
     agent: AgentSettings | None = None
-    reservations: tuple[str, ...] = ()  # globs of the devices on which this host may register a key
-    stall_limit_ms: int | None = None  # the longest write stall that the array's users tolerate
-    preempt_abort: bool | None = None  # None aborts, except on targets that hang during an abort.
+    reservations: tuple[str, ...] = ()  # globs of the disks to fence by persistent reservation
+    stall_limit_ms: int | None = None  # the longest pause of writes that applications tolerate
+    preempt_abort: bool | None = None  # None uses PREEMPT AND ABORT unless the target hangs on it.
 
     def providers(self, driver_kind: str) -> tuple[str, ...]:
-        """Return the names of the providers in the order in which they are tried.
+        """Return the names of the fencing methods in the order in which they are tried.
 
-        By default a passive provider comes first: "reboot" for kernel arrays, which end with their
-        host's boot, or "process" for embedded arrays, which end with their daemon.
+        By default the first method only observes that the node's arrays have ended: "reboot" for
+        the kernel driver, and "process" (the daemon has exited) for the embedded driver.
         """
         if self.order is not None:
             return self.order
@@ -116,7 +112,10 @@ def parse_devices(value: object) -> tuple[str, ...]:
 
 
 def parse_options(value: object) -> Options:
-    """Validate a table of agent options. Errors never quote a value, which may be a password."""
+    """Validate fence agent options: each must fit on one line and not override the action.
+
+    Errors never quote a value, which may be a password.
+    """
     if not isinstance(value, dict) or len(value) > OPTIONS_MAX:
         raise InvalidValueError(f"a table of up to {OPTIONS_MAX} options")
     found = {}

@@ -1,4 +1,4 @@
-"""Settings as flat keys and values with secrets hidden, for node comparisons and bug reports."""
+"""Settings as dotted keys with secrets hidden, for comparing nodes and for bug reports."""
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
@@ -8,7 +8,7 @@ from mdcluster.config.settings import Settings
 
 HIDDEN = "(hidden)"
 SECRET_CHARS_MIN = 4
-"""The shortest value that is redacted. Shorter flags and numbers would match all over a log."""
+"""Shorter secrets are not redacted, because they would match unrelated text in a log."""
 _PUBLIC_OPTIONS = frozenset(
     {"ip", "ipaddr", "ipport", "plug", "port", "delay", "lanplus", "power_timeout", "power_wait"}
     | {"password_script", "identity_file", "status_file"}
@@ -19,7 +19,7 @@ _SHARED_PREFIXES = (
     *("quorum.last_man_standing", "quorum.etcd_prefix", "fence.preempt_abort"),
     *("fence.agent.verify", "fence.agent.action", "fence.agent.settle_ms"),
 )
-"""The prefixes of the settings that all nodes share. Other settings are specific to a host."""
+"""Prefixes of the settings that should be equal on all nodes."""
 
 
 def flatten_settings(settings: Settings) -> dict[str, str]:
@@ -31,7 +31,6 @@ def flatten_settings(settings: Settings) -> dict[str, str]:
 
 
 def shared_settings(settings: Settings) -> dict[str, str]:
-    """Return the settings that should be equal on all nodes."""
     found = {
         key: value
         for key, value in flatten_settings(settings).items()

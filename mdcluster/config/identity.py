@@ -4,8 +4,8 @@ A lost or damaged identity is reported and never regenerated. A node that return
 or without its persisted term and vote, could vote twice. The file has a checksum, because a UUID
 with one changed digit is still valid.
 
-The file is named `PROVISIONAL_NODE_FILE` until the node's journal exists. A first start that failed before
-that point has cast no vote, so the next start can safely continue with the same UUID.
+The file has a provisional name until the node's journal exists. If the first start fails before
+then, the node has cast no vote, so the next start can safely continue with the same UUID.
 
 flock(2) limits the state directory to one daemon. The kernel releases the lock on any exit.
 """
@@ -39,7 +39,7 @@ _NOT_STATE = frozenset({LOCK_FILE, NODE_FILE, KEYS_DIR, "lost+found"})
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A node's persistent identity. `new` is true until a start of the node has called `finalize_identity`."""
+    """A node's UUID. `new` is true until `finalize_identity` has made the UUID permanent."""
 
     node: uuid.UUID
     new: bool
@@ -78,7 +78,7 @@ class StateLock:
         return cls(state_dir, fd)
 
     def release(self) -> None:
-        """Release the lock, if held. The file stays, since removing it would race with a start."""
+        """Release the lock. Removing its file would race with a daemon that is starting."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
@@ -129,7 +129,6 @@ def finalize_identity(lock: StateLock) -> None:
 
 
 def render_identity(node: uuid.UUID) -> bytes:
-    """Return the contents of the identity file: the format version, the UUID and its checksum."""
     text = str(node)
     return f"mdcluster-node 1 {text} crc32 {zlib.crc32(text.encode()):08x}\n".encode()
 
@@ -179,7 +178,6 @@ def _require_no_state(state_dir: Path) -> None:
 
 
 def _write_atomically(path: Path, data: bytes) -> None:
-    """Write a file atomically and durably, with mode 0600."""
     fd, temp = tempfile.mkstemp(prefix=_TEMP_PREFIX, dir=path.parent)
     try:
         with open(fd, "wb") as file:

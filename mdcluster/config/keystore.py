@@ -67,7 +67,7 @@ def newest_public_key(state_dir: Path) -> str:
 
 
 def load_key_pair(state_dir: Path, me: NodeLine, clusterips: Path | str) -> KeyPair | None:
-    """Load the pair for the last key of `me`, or raise `ConfigError`. Return None without keys."""
+    """Load the pair for the last public key on `me`'s line, or return None if the line has none."""
     where = f"{clusterips}:{me.line}"
     if me.revoked:
         raise ConfigError(

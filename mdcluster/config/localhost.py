@@ -1,7 +1,7 @@
 """This machine's addresses, by which a node finds its own line in `/etc/clusterips`.
 
-IPv4 addresses come from SIOCGIFCONF (netdevice(7)), and IPv6 addresses from /proc/net/if_inet6. A
-test bind would be unreliable, because hosts with floating addresses often set `ip_nonlocal_bind`.
+IPv4 addresses come from SIOCGIFCONF (netdevice(7)), and IPv6 addresses from /proc/net/if_inet6.
+Trying bind(2) would be unreliable: hosts with floating addresses often set `ip_nonlocal_bind`.
 """
 
 import array
@@ -32,10 +32,7 @@ def local_addresses() -> frozenset[str]:
 
 
 def local_hosts(hosts: Iterable[str]) -> frozenset[str]:
-    """Return `local_addresses`, plus the `hosts` that resolve to this machine or to loopback.
-
-    This function can block on a name server.
-    """
+    """Return `local_addresses`, plus the `hosts` that resolve to this machine. DNS may block."""
     local = local_addresses()
     others = [host for host in hosts if host not in local]
     with ThreadPoolExecutor(_PARALLEL_LOOKUPS) as threads:

@@ -12,7 +12,7 @@ TIMEOUT_LIMITS = (50, 60_000)
 
 @dataclass(frozen=True, slots=True)
 class QuorumSettings:
-    """The witness settings. With `last_man_standing`, the witness and one host form a quorum."""
+    """With `last_man_standing`, the witness and any single host form a quorum."""
 
     disk: str | None = None
     etcd: tuple[str, ...] = ()

@@ -1,8 +1,7 @@
 """The parser for the optional settings file, `/etc/mdcluster.toml`.
 
-Each section is a frozen dataclass whose fields are its keys, and `[a.b]` is field `b` of section
-`a`. Every key has a default, and unknown keys are errors. Timings are accepted only if
-`mdcluster.core.timing.violations` finds them safe.
+Each section is a frozen dataclass with one field per key. Every key has a default. Unknown keys
+are errors, and so are timings that `mdcluster.core.timing.violations` finds unsafe.
 """
 
 import re
@@ -55,7 +54,7 @@ class Paths:
 
 @dataclass(frozen=True, slots=True)
 class DriverSettings:
-    """The `[driver]` section. `members` lists the globs or directories to scan, or `PARTITIONS`."""
+    """The `[driver]` section. `members` has globs or directories to scan, or "partitions"."""
 
     kind: str = "embedded"
     members: tuple[str, ...] = (PARTITIONS,)
@@ -64,12 +63,7 @@ class DriverSettings:
 
 @dataclass(frozen=True, slots=True)
 class PolicySettings:
-    """The `[policy]` section.
-
-    `local_fault` applies when only one node cannot write to a member. With "fail" the member is
-    failed, and with "leave" the node leaves the array.
-    """
-
+    # If only one node cannot write to a member: "fail" the member, or "leave" the array there.
     local_fault: str = "fail"
     stop: str = "cluster"  # the default scope of --stop and --assemble: "cluster" or "node"
     degraded_wait_ms: int = 3000
@@ -92,7 +86,7 @@ class ResyncSettings:
 
 @dataclass(frozen=True, slots=True)
 class MdstatSettings:
-    """The `[mdstat]` section. The cluster's mdstat is bind-mounted over the file `bind`, if set."""
+    """The `[mdstat]` section. The daemon bind-mounts its own mdstat text over the file `bind`."""
 
     bind: Path | None = None
 
@@ -106,8 +100,6 @@ class ControlSettings:
 
 @dataclass(frozen=True, slots=True)
 class LogSettings:
-    """The `[log]` section. `format` is "text" or "json", and `level` is the lowest level logged."""
-
     format: str = "text"
     level: str = "info"
 
@@ -125,17 +117,14 @@ class Settings:
     fence: FenceSettings = field(default_factory=FenceSettings)
     control: ControlSettings = field(default_factory=ControlSettings)
     level_2_timing: Timing = field(default=Timing(**LEVEL_2_DEFAULTS), compare=False)
-    """The file's timings, with omitted keys taken from the defaults of feature level 2."""
+    """The `[timing]` section, with the older defaults of feature level 2 for omitted keys."""
     quorum: QuorumSettings = field(default_factory=QuorumSettings)
     metrics: MetricsSettings = field(default_factory=MetricsSettings)
     sites: SiteSettings = field(default_factory=SiteSettings)
 
 
 def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -> Settings:
-    """Read a settings file. A missing file gives the defaults, unless `required` is set.
-
-    Raise `SettingsError` if the file is unreadable or invalid.
-    """
+    """Read the settings, or raise `SettingsError`. A missing file is an error if `required`."""
     try:
         data = read_bounded(path, FILE_BYTES_MAX)
     except (OSError, ValueError) as error:
@@ -147,7 +136,7 @@ def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -
 
 
 def parse_settings(data: bytes | str, file: str = SETTINGS_FILE) -> Settings:
-    """Parse the settings, or raise `SettingsError` with all errors. `file` labels the errors."""
+    """Parse the settings, or raise `SettingsError` with all errors, each prefixed by `file`."""
     raw = data.encode("utf-8", "surrogatepass") if isinstance(data, str) else data
     if len(raw) > FILE_BYTES_MAX:
         text = f"the file is longer than {FILE_BYTES_MAX} bytes"
@@ -195,7 +184,6 @@ _TYPE_NAMES: dict[type, str] = {
 
 
 def _describe_value(value: object) -> str:
-    """Briefly describe an invalid value for an error message."""
     kind = _TYPE_NAMES.get(type(value), "a date or time")
     if isinstance(value, int) and value.bit_length() > 64:  # `str()` raises for a huge integer.
         return f"{kind} of more than 64 bits"
@@ -349,8 +337,6 @@ _TOP_LEVEL_SECTIONS = [name for name in _SECTIONS if "." not in name] + ["sites"
 
 
 class _SettingsReader:
-    """Converts one TOML document into `Settings`, and collects all errors."""
-
     def __init__(self, file: str, text: str) -> None:
         self._file = file
         self._positions = _key_positions(text)
@@ -362,7 +348,8 @@ class _SettingsReader:
                 self._add_error(
                     section,
                     "",
-                    f"unknown section or key {_quoted(section)}{did_you_mean(section, _TOP_LEVEL_SECTIONS)}; "
+                    f"unknown section or key {_quoted(section)}"
+                    f"{did_you_mean(section, _TOP_LEVEL_SECTIONS)}; "
                     f"expected one of {', '.join(_TOP_LEVEL_SECTIONS)}",
                 )
         values = {name: self._section(name, _table_of(document, name)) for name in _SECTIONS}
@@ -445,7 +432,7 @@ class _SettingsReader:
         return AgentSettings(**values) if "command" in values else None
 
     def _check_conflicts(self, settings: Settings) -> None:
-        """Check for conflicts between settings, unless invalid keys would distort the result."""
+        """Check for conflicting settings, unless earlier errors could cause false conflicts."""
         if self._errors:
             return
         for text in timing_errors(settings.timing):
@@ -466,7 +453,7 @@ class _SettingsReader:
 
 
 def _timings(values: dict[str, int]) -> tuple[Timing, Timing]:
-    """Return the timings completed with the current defaults, and with those of feature level 2.
+    """Fill in omitted timings twice: with the current defaults, and with feature level 2's.
 
     If only one result is safe, return it twice, so that a file of an earlier release stays valid.
     """
@@ -487,7 +474,7 @@ def _table_of(document: dict[str, Any], section: str) -> object:
 def _paths(values: dict[str, Path]) -> Paths:
     """Put `lock_dir` and `nbd_dir` under `run_dir` by default.
 
-    A trial with its own `run_dir` then needs no root, and cannot disturb a production daemon.
+    A test daemon with its own `run_dir` then needs no root, and cannot disturb a production daemon.
     """
     run_dir = values.get("run_dir", Paths().run_dir)
     derived = {"lock_dir": run_dir, "nbd_dir": run_dir / "nbd"}

@@ -1,4 +1,4 @@
-"""A search for a complete fix of unsafe timings, since one change often breaks another rule."""
+"""A search for safe `[timing]` values. Fixing one timing rule often breaks another."""
 
 from collections.abc import Collection
 from dataclasses import asdict, replace
@@ -7,16 +7,16 @@ from mdcluster.core.timing import RULES, Timing, suggest_fixes, violations
 
 _STEPS_MAX = 100
 _HARDWARE_SETTINGS = ("device_timeout_ms", "drift_ppm", "watchdog_ms")
-"""The settings that describe the hardware. Changing them would satisfy the rules only on paper."""
+"""Timings that describe the hardware. Changing one would not make the cluster any safer."""
 
 
 def repair(timing: Timing, user_set: Collection[str]) -> dict[str, int]:
-    """Return changes that together satisfy every timing rule, or {} if none are found.
+    """Return new values that together satisfy every timing rule, or {} if none are found.
 
-    The settings in `user_set`, which the user has set, are changed only if no other setting helps.
+    The settings named in `user_set` are changed only if no other setting helps.
     """
     changes: dict[str, int] = {}
-    raised: dict[str, bool] = {}  # Each setting moves in one direction, or rules could oscillate.
+    raised: dict[str, bool] = {}  # A setting only rises or only falls, so the search cannot cycle.
     for _ in range(_STEPS_MAX):
         trial = replace(timing, **changes)
         broken = next((rule for rule in RULES if not rule.is_satisfied(trial)), None)
@@ -36,7 +36,7 @@ def repair(timing: Timing, user_set: Collection[str]) -> dict[str, int]:
 
 
 def timing_errors(timing: Timing) -> list[str]:
-    """Return an error per violated rule. The last error also lists a fix with several changes."""
+    """Return a message per violated timing rule. The last may add values that satisfy all rules."""
     errors, defaults = sorted(violations(timing)), Timing()
     if errors:
         chosen = [name for name, ms in asdict(timing).items() if ms != getattr(defaults, name)]

@@ -1,4 +1,4 @@
-"""Access rules of the control socket: the read-only group, and the user names of callers."""
+"""Access rules of the control socket: the limits of read-only users, and user name lookups."""
 
 import asyncio
 import grp
@@ -23,14 +23,14 @@ READ_ONLY_VERBS: Final = frozenset(
     }
 )
 READ_ONLY_CLIENTS_MAX: Final = 16
-"""The limit on read-only clients. They are counted separately, so they cannot lock root out."""
+"""Read-only clients have their own connection limit, so that they cannot lock root out."""
 READ_ONLY_DELAY_S: Final = 0.01
-"""The delay per request, shared by all read-only clients so they cannot starve heartbeats."""
+"""Requests of read-only clients are spaced by this delay, so they cannot starve heartbeats."""
 LOOKUP_TIMEOUT_S: Final = 1.0
 
 
 class Caller(NamedTuple):
-    """The user names for the two IDs in `Credentials`."""
+    """The name of the user that a client runs as, and of the user who logged in (before sudo)."""
 
     user: str
     login: str
@@ -57,7 +57,7 @@ class UserNames:
 
 
 def is_read_only(request: Request) -> bool:
-    """Return whether a read-only client may send this. Dry runs may not: they open any device."""
+    """Return whether a read-only client may send `request`. A dry run could open any device."""
     return request.verb in READ_ONLY_VERBS and not request.dry_run
 
 
@@ -69,6 +69,6 @@ def group_id(name: str) -> int | None:
 
 
 def group_warnings(name: str) -> Iterator[str]:
-    """Warn if the group is missing. Arrays must start even without it, so this is no error."""
+    """Warn if the group does not exist. That is no error, since arrays must start regardless."""
     if name and group_id(name) is None:
         yield f"control.read_group: there is no group {name!r}; create it and restart mdclusterd"

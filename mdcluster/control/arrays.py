@@ -11,7 +11,7 @@ from mdcluster.core.model.cures import Cure
 
 
 class WaitInfo(NamedTuple):
-    """A blocked operation. Its `subject` is an array, a node or the cluster.
+    """One reason why something is stuck. Its `subject` is an array, a node or the cluster.
 
     `cause` is a `WaitCause` value. `by` lists the node names and device UUIDs being waited for.
     `ends` completes the sentence "this ends when ...", and `cures` lists the commands in `ends`.
@@ -32,15 +32,13 @@ class WaitInfo(NamedTuple):
 
 
 class Health(StrEnum):
-    """The health of an array or the cluster, as seen from the answering node."""
-
     HEALTHY = "healthy"
     DEGRADED = "degraded"  # Redundancy is lost, or another node has a problem.
     BLOCKED = "blocked"  # I/O waits or fails on this node, or on all nodes.
 
 
 class ArraySummary(NamedTuple):
-    """A summary of an array. `active` means that it should run. `running` counts its nodes."""
+    """`active` means that the array should run, and `running` counts the nodes that run it."""
 
     name: str
     uuid: str
@@ -52,19 +50,15 @@ class ArraySummary(NamedTuple):
     set_name: str = ""
     stopped_here: bool = False  # True if the array is stopped on this node but may run on others
     exclusive: bool = False
-    unowned: bool = False  # True if the array is exclusive, and only the writer runs it, for syncs
+    unowned: bool = False  # True if no node has activated this exclusive array: only syncs run
 
 
 class ArrayList(NamedTuple):
-    """All arrays of the cluster."""
-
     arrays: tuple[ArraySummary, ...]
-    default_scope: str = "cluster"  # the `Scope` of this node's assemble and stop requests
+    default_scope: str = "cluster"  # where --assemble and --stop apply: "cluster" or "node"
 
 
 class MemberStateName(StrEnum):
-    """A member's state. The values mirror the core's `MemberState`."""
-
     IN_SYNC = "in_sync"
     RECOVERING = "recovering"
     SPARE = "spare"
@@ -87,15 +81,13 @@ class MemberInfo(NamedTuple):
     minor: int = 0
     replacement: bool = False
     former_path: str = ""
-    write_cache: str = ""  # '' if unknown. Only `detail` replies set this, `fua` and `ordering`.
+    write_cache: str = ""  # sysfs queue/write_cache, or '' if unknown; set only for --detail
     fua: bool = False
     ordering: str = ""
-    snapshot: str = ""  # the name of the snapshot on this member, whose state is then faulty
+    snapshot: str = ""  # the snapshot's name if this member was split off; it then shows as faulty
 
 
 class SyncKindName(StrEnum):
-    """The kind of a sync operation. The values mirror the core's `SyncKind`."""
-
     RESYNC = "resync"
     RECOVER = "recover"
     BITMAP = "bitmap"
@@ -120,8 +112,8 @@ class SyncInfo(NamedTuple):
 
 
 class BitmapInfo(NamedTuple):
-    """An array's write-intent bitmaps. `chunks` is the number of bits in each node's slot.
-    `slots_dirty` counts the slots of ended incarnations that still need a resync."""
+    """An array's write-intent bitmaps. `chunks` is the number of bits in each bitmap slot.
+    `slots_dirty` counts the slots whose incarnation has ended and that still need a resync."""
 
     chunk_sectors: int
     chunks: int
@@ -130,8 +122,6 @@ class BitmapInfo(NamedTuple):
 
 
 class ArrayStateName(StrEnum):
-    """md's array states."""
-
     CLEAN = "clean"
     ACTIVE = "active"
     INACTIVE = "inactive"
@@ -160,7 +150,7 @@ class SnapshotInfo(NamedTuple):
 
 
 class SiteInfo(NamedTuple):
-    """One site's members, by UUID. `complete` is True if its in-sync members hold all the data."""
+    """The members at one site, by UUID. `complete` means that they hold a full in-sync copy."""
 
     name: str
     members: tuple[str, ...]
@@ -210,15 +200,15 @@ class ArrayDetail(NamedTuple):
     stopped_here: bool = False  # True if the array is stopped on this node but may run on others
     last_check: CheckInfo | None = None
     exclusive: bool = False  # True if the array runs only on the node that activated it
-    snapshot: SnapshotInfo | None = None  # this array's snapshot; for a snapshot, its own data
-    forked: tuple[str, ...] = ()  # paths of the disks that hold the other half of a fork
-    crash_repair: SyncInfo | None = None  # kept out of `sync`, since nothing waits for this repair
+    snapshot: SnapshotInfo | None = None  # set if this array has a snapshot, or is a snapshot
+    forked: tuple[str, ...] = ()  # paths of disks with a diverged (split-brain) copy of the array
+    crash_repair: SyncInfo | None = None  # background repair after a host crash; --wait ignores it
     block_bytes: int = 512
     sites: tuple[SiteInfo, ...] = ()
     write_mostly: tuple[str, ...] = ()  # UUIDs of the write-mostly members
     health: Health | None = None  # None if the daemon is too old to report health
     problems: tuple[WaitInfo, ...] = ()  # the reasons why the array is unhealthy, worst first
-    serving: tuple[str, ...] = ()  # the nodes in `running` that are responding
+    serving: tuple[str, ...] = ()  # the nodes that run the array and are responding
     unreadable: tuple[SectorRange, ...] = ()  # ranges that no member can read
 
 
@@ -240,18 +230,16 @@ class MdstatArray(NamedTuple):
     uuid: str = ""
     mismatched_sectors: int = 0
     health: Health = Health.HEALTHY
-    causes: tuple[str, ...] = ()  # the cause codes of `ArrayDetail.problems`
+    causes: tuple[str, ...] = ()  # the `WaitCause` code of each health problem
     serving: int | None = None  # the number of responding nodes that run the array; None if unknown
 
 
 class MdstatData(NamedTuple):
-    """The data that `mdcadm --mdstat` prints."""
-
     arrays: tuple[MdstatArray, ...]
 
 
 class WaitResult(NamedTuple):
-    """The final reply to `wait`. `waited` is False if there was nothing to wait for."""
+    """The reply to `mdcadm --wait`. `waited` is False if there was nothing to wait for."""
 
     waited: bool
 

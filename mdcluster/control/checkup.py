@@ -25,7 +25,7 @@ class Topic(StrEnum):
 
 
 class Finding(NamedTuple):
-    """A problem and its cure, in `text`. `nodes` is empty for a problem of the whole cluster."""
+    """A problem that `--doctor` reports. `nodes` is empty if it concerns the whole cluster."""
 
     severity: str
     topic: str
@@ -67,8 +67,6 @@ class Checkup(NamedTuple):
 
 
 class Diagnostics(NamedTuple):
-    """One file of a support bundle."""
-
     lines: tuple[str, ...]
 
 

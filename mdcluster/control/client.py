@@ -1,10 +1,10 @@
 """A synchronous client of the control socket. It imports little, so that `mdcadm` starts fast.
 
 >>> with Client(socket_path()) as client:
-...     status = client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
+...     status = client.query(Verb.STATUS, NoArgs(), ClusterStatus)
 """
 
-import _socket as socket  # The `socket` module builds enums that add a tenth to the start-up time.
+import _socket as socket  # Importing `socket` would add 10 % to the start-up time.
 import errno
 import os
 import time
@@ -39,9 +39,9 @@ from mdcluster.core.model.reasons import Code, Reason
 CONNECT_TIMEOUT_S = 2.0
 RETRY_S = 0.25
 RECONNECT_TIMEOUT_S = 60.0
-"""How long to wait for a lost daemon. It can take 10 s to stop, and longer to start under load."""
+"""How long to try to reconnect. A daemon can take 10 s to stop, and longer to start under load."""
 WAIT_RECONNECT_FACTOR = 10
-"""The factor by which `wait` extends `RECONNECT_TIMEOUT_S`, since a wait may have been running for days."""
+"""`mdcadm --wait` tries to reconnect this many times longer, since it may have run for days."""
 
 T = TypeVar("T")
 Progress = Callable[[Reply], None]
@@ -54,7 +54,7 @@ def socket_path(option: str | None = None) -> str:
 
 NOTHING_CHANGED: Final = refusal_texts.NOTHING_CHANGED
 _NOT_FORWARDED: Final = (Code.NO_WRITER, Code.UNAVAILABLE)
-"""Refusals made without asking the writer, which leave the outcome of an earlier try unknown."""
+"""Refusals that the local daemon gives on its own. An earlier try may still have succeeded."""
 OUTCOME_UNKNOWN_ADVICE: Final = (
     "the request was sent before the connection was lost, so the change may have been made; "
     "check mdcadm --history before you retry"
@@ -62,8 +62,6 @@ OUTCOME_UNKNOWN_ADVICE: Final = (
 
 
 class RefusedError(ControlError):
-    """The daemon refused a request for `verb`. The error text is the daemon's reason."""
-
     def __init__(self, verb: Verb, text: str) -> None:
         self.verb = verb
         super().__init__(text or f"{verb}: refused without a reason")
@@ -73,8 +71,8 @@ class RefusedError(ControlError):
 class Client:
     """A connection to the daemon, opened by the first request. It is not thread-safe.
 
-    `silence_s` limits how long the daemon may stay silent while a reply is due. `patience_s` limits
-    how long a request is retried after a lost connection, counted from the last data received.
+    `silence_timeout_s` limits how long the daemon may stay silent while a reply is due. After a
+    lost connection, a request is retried until `reconnect_timeout_s` after the last data received.
     """
 
     def __init__(
@@ -104,14 +102,13 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Close the connection. The next request opens a new connection."""
         if self._socket is not None:
             self._socket.close()
         self._socket = None
         self._buffer.clear()
 
     def query(self, verb: Verb, args: Args, data: type[T], progress: Progress | None = None) -> T:
-        """Send a request with `call`, and return the reply's data validated as the type `data`."""
+        """Send a request, and return the data of its final reply as an instance of `data`."""
         reply = self.call(verb, args, progress)
         return from_json(data, reply.data, f"answer to {verb}", strict=False)
 
@@ -121,9 +118,8 @@ class Client:
         """Send a request and return its final `done` reply, or raise RefusedError.
 
         `progress` is called with every `waiting` reply. With `dry_run`, nothing is changed and the
-        reply holds a `DryRunData`. After a lost connection, the request is retried for `timeout_s`.
-        A retried change keeps its proposal ID, so it never runs twice. Other failures raise
-        NoDaemonError, LostError or ProtocolError.
+        reply holds a `DryRunData`. A change that is retried after a lost connection keeps its
+        proposal ID, so it never runs twice. Other failures raise `ControlError`.
         """
         lost: ConnectionLostError | None = None
         changes = isinstance(args, ChangeArgs) and not dry_run
@@ -157,7 +153,7 @@ class Client:
         raise lost
 
     def events(self, kinds: tuple[str, ...] = ()) -> Iterator[EventLine]:
-        """Yield events as they arrive. Raise LostError when the daemon closes the connection."""
+        """Yield events as they arrive. Raise `ConnectionLostError` when the daemon hangs up."""
         number = self._send(Verb.EVENTS, EventsArgs(kinds))
         while True:
             answer = self._receive()
@@ -168,15 +164,15 @@ class Client:
                 return
 
     def subscribe(self, kinds: tuple[str, ...] = ()) -> None:
-        """Subscribe to events, which `read_messages` then returns. Prefer a dedicated connection."""
+        """Subscribe to events, which `read_messages` returns. Prefer a dedicated connection."""
         self._send(Verb.EVENTS, EventsArgs(kinds))
 
     def fileno(self) -> int:
-        """Return a descriptor for `select`, which is readable when `read_messages` would not block."""
+        """Return a descriptor for `select`, readable when `read_messages` would not block."""
         return self._connected().fileno()
 
     def read_messages(self) -> list[Reply | EventLine]:
-        """Read once and return all complete messages. Raise LostError if the daemon hung up."""
+        """Read the socket once and return all complete messages, or raise `ConnectionLostError`."""
         if len(self._buffer) > LINE_MAX_BYTES:
             raise ProtocolError(f"the daemon sent a line of more than {LINE_MAX_BYTES} bytes")
         self._buffer += self._read()
@@ -210,7 +206,7 @@ class Client:
                 raise ConnectionLostError(
                     f"cannot send to the daemon on {self.path}: {error}"
                 ) from None
-            # The daemon hung up first. The caller's next read picks up any reason that it sent.
+            # The daemon has hung up. If it sent a refusal first, the next read returns that reply.
         return self._last_id
 
     def _receive(self) -> Reply | EventLine:

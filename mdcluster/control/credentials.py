@@ -13,8 +13,7 @@ _NAME_CHARS_MAX: Final = 32
 
 
 class Credentials(NamedTuple):
-    """A process's user IDs. `login_uid` is the user who logged in, which sudo and su preserve, or
-    equals `uid` if the process has no login session."""
+    """`login_uid` is the user who logged in, before any sudo or su, or else equals `uid`."""
 
     uid: int
     login_uid: int
@@ -30,7 +29,7 @@ def own_credentials() -> Credentials:
 
 
 def user_name(uid: int) -> str:
-    """Return a user name that is safe in a proposal ID. This may block on a directory service."""
+    """Return the user's name with special characters replaced. This may block, as on LDAP."""
     try:
         return safe_name(pwd.getpwuid(uid).pw_name)
     except KeyError:

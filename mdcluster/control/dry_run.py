@@ -1,22 +1,19 @@
-"""Reply data of a dry run, which describes in order the steps that each node would take."""
+"""Reply data of `--dry-run`: the steps that each node would take, in order."""
 
 from typing import NamedTuple
 
 
 class NodePlan(NamedTuple):
-    """The steps that one node would take, in order."""
-
     node: str
     steps: tuple[str, ...]
 
 
 class ChangePlan(NamedTuple):
-    """The plan for one of the changes in a request.
+    """The plan for one change of a dry run. `first` lists the preparations, which may still fail.
 
-    `first` lists the preparations before the commit, which may still fail. `entry` lists the state
-    differences, and is empty if nothing would change. `commit` names the quorum that stores the
-    change. `nodes` lists each node's steps after the commit. `release` says when blocked writes
-    resume. `afterwards` lists automatic consequences, such as a recovery.
+    `entry` lists the state differences, and is empty if nothing would change. `commit` names the
+    quorum that stores the change. `nodes` lists each node's steps after the commit. `release` says
+    when blocked writes resume. `afterwards` lists automatic consequences, such as a recovery.
     """
 
     change: str

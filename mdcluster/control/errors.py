@@ -23,7 +23,7 @@ class ConnectionLostError(ControlError):
 
 
 class DaemonSilentError(ConnectionLostError):
-    """The connection is open, but the daemon sends nothing because it is frozen or overloaded."""
+    """The connection is open, but the daemon sends nothing: it is frozen or overloaded."""
 
 
 class SocketInUseError(ControlError):

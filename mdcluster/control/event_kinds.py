@@ -74,7 +74,7 @@ TITLES: Final[dict[str, str]] = {
     "writer_lost": "lost contact with the writer",
     "writer_stood_down": "writer role given up by",
 }
-"""Display text that precedes the array or node name. Other kinds are shown by their own name."""
+"""For each kind of event, the words that are displayed before the array's or node's name."""
 _UNLABELLED_FIELDS: Final = (
     "why",
     "how",
@@ -93,7 +93,6 @@ def title(kind: str) -> str:
 
 
 def format_fields(facts: Mapping[str, object]) -> str:
-    """Format an event's kind-specific fields for display."""
     if "what" in facts:
         return str(facts["what"])
     done, end = facts.get("complete_sectors"), facts.get("end_sectors")

@@ -3,15 +3,15 @@
 from typing import NamedTuple
 
 PAGE_MAX = 100
-"""The most entries in one reply. This many fit in a line even if every character is escaped."""
+"""The most events in one reply, chosen so that a fully escaped reply fits in `LINE_MAX_BYTES`."""
 TEXT_MAX = 1024
-"""The maximum length of an entry's `text`, in characters. Longer texts are truncated."""
+"""The maximum length of `HistoryEntry.text`, in characters. Longer texts are truncated."""
 NAME_MAX = 64
-"""The maximum length of an entry's other string fields."""
+"""The maximum length of each string in a `HistoryEntry`, except for `text`."""
 
 
 class HistoryEntry(NamedTuple):
-    """One recorded event. `number` counts from 1, with gaps only where entries could not be saved.
+    """One recorded event. `number` counts from 1, with gaps only where events could not be saved.
 
     `event` is a key of `KINDS`, and `time` is in UTC. `on` is the node that saw the event. `array`
     and `node` name its subject. `by` is the requester: USER@HOST, or a node's name if a daemon made
@@ -31,10 +31,7 @@ class HistoryEntry(NamedTuple):
 
 
 class HistoryData(NamedTuple):
-    """Up to `PAGE_MAX` entries that follow the requested number.
-
-    `first` and `last` number the oldest and newest entry that the daemon keeps, or are 0 if none.
-    """
+    """A page of events. `first` and `last` number the oldest and newest event kept, or are 0."""
 
     entries: tuple[HistoryEntry, ...]
     first: int

@@ -16,7 +16,7 @@ from mdcluster.control.errors import ProtocolError
 STR_MAX = 8192
 ITEMS_MAX = 4096
 INT_MAX = (1 << 64) - 1
-"""The largest accepted integer. Disk positions need all 64 unsigned bits."""
+"""The largest accepted integer. Sector numbers need all 64 unsigned bits."""
 
 T = TypeVar("T")
 _field_types: Callable[[type], dict[str, Any]] = cache(get_type_hints)
@@ -95,7 +95,6 @@ def _scalar(kind: type, raw: object, where: str) -> object:
 
 
 def _describe_value(raw: object) -> str:
-    """Describe an unexpected value briefly, for an error message."""
     if isinstance(raw, dict):
         return "an object"
     if isinstance(raw, list):

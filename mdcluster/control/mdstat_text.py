@@ -41,16 +41,15 @@ _CLUSTER_MARKER: Final = "super external:mdcluster "
 
 
 def mdstat(arrays: Sequence[MdstatArray], kernel: str = "") -> str:
-    """Return the whole mdstat text, ending in a newline.
+    """Return the whole mdstat text. `kernel` is the text of this host's /proc/mdstat.
 
-    `kernel` is the text of this host's own /proc/mdstat. Its non-cluster arrays come first,
-    unchanged. Its cluster arrays are replaced by the cluster's view of them.
+    The non-cluster arrays in `kernel` come first, unchanged. `arrays` replaces the others.
     """
     return MdstatRenderer().render(arrays, kernel)
 
 
 class MdstatRenderer:
-    """Renders mdstat repeatedly, and reuses the text of each array object that it saw last time."""
+    """Renders mdstat text, and caches the text of each array from one call to the next."""
 
     def __init__(self) -> None:
         self._kernel = self._text = ""
@@ -80,9 +79,9 @@ def _rendered(array: MdstatArray, second_lines: dict[str, str]) -> tuple[MdstatA
 
 
 def _device(array: MdstatArray, second_lines: dict[str, str]) -> str:
-    """Return the array's kernel name. Array 0 is `md_0` on a host that has or had its own `md0`.
+    """Return the array's kernel name, which is `md_N` if a non-cluster array has or had `mdN`.
 
-    `second_lines` maps each device in the kernel's file to the second line of its entry.
+    `second_lines` maps each device in /proc/mdstat to the second line of its description.
     """
     fallback = kernel_names(array.name)[-1]
     if not array.name or array.device == fallback:
@@ -92,7 +91,7 @@ def _device(array: MdstatArray, second_lines: dict[str, str]) -> str:
 
 
 def _parse_kernel_text(kernel: str, ours: Container[str]) -> tuple[list[str], list[str], str]:
-    """Parse the kernel's text into personalities, non-cluster array lines and the "unused" line."""
+    """Split /proc/mdstat into personalities, lines of non-cluster arrays and the "unused" line."""
     names: list[str] = []
     unused = f"{_TAIL} <none>"
     arrays: list[list[str]] = []
@@ -123,7 +122,7 @@ def _array_lines(array: MdstatArray) -> Iterator[str]:
     members = "".join(f" {_member(member)}" for member in array.members)
     yield f"{array.device} : {'' if running else 'in'}active{level}{members}"
     blocks = f"      {array.array_sectors // 2} blocks super 1.2"
-    # Print only fixed cause codes, since parsers search here for "resync", "recovery" and "check".
+    # Free text is unsafe here: monitoring tools search mdstat for "resync", "recovery" and "check".
     causes = ", ".join(cause for cause in array.causes if cause != "degraded" or not running)
     health = [f"      {array.health}: {causes} (see mdcadm --why)"] if causes else []
     if not running:
@@ -181,6 +180,6 @@ def sync_line(sync: SyncInfo) -> str:
 
 
 def _bitmap(bitmap: BitmapInfo) -> str:
-    """Format md's bitmap line. The count of pages in memory is per host, so it is shown as 0."""
+    """Format md's bitmap line. Pages in memory differ between hosts, so they are shown as 0."""
     pages = -(-bitmap.chunks // _BITS_PER_PAGE)
     return f"bitmap: 0/{pages} pages [0KB], {bitmap.chunk_sectors // 2}KB chunk"

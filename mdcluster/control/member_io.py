@@ -19,6 +19,6 @@ class NodeCounters(NamedTuple):
 
 
 class MemberIoData(NamedTuple):
-    """The counters of the nodes that answered in time."""
+    """The members' I/O counters from each node that answered in time."""
 
     nodes: tuple[NodeCounters, ...] = ()

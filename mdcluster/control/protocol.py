@@ -27,11 +27,11 @@ IN_FLIGHT_MAX = 16
 ID_MAX = (1 << 53) - 1
 """The largest request ID, which is the largest integer that every JSON parser keeps exact."""
 KEEPALIVE_S = 5.0
-"""The interval at which the daemon repeats the last `waiting` reply of a request."""
+"""How often the daemon repeats a request's last `waiting` reply, to show that it is alive."""
 SILENCE_MAX_S = 20.0
 """A client gives up on a daemon that has not sent a line for this long."""
 NO_ID = 0
-"""The ID in the reply to a line that has no readable request ID."""
+"""The ID that the daemon replies with if it cannot read the request's ID."""
 
 
 class ReplyState(StrEnum):
@@ -77,8 +77,6 @@ class Reply(NamedTuple):
 
 
 class EventLine(NamedTuple):
-    """A published event: its kind, and its fields as JSON values."""
-
     event: str
     fields: dict[str, Any]
 
@@ -90,7 +88,7 @@ def encode(message: Request | Reply | EventLine) -> bytes:
     else:
         raw = to_json(message)
         if isinstance(message, Request) and not message.dry_run:
-            del raw["dry_run"]  # Older daemons refuse this field, so send it only for a dry run.
+            del raw["dry_run"]  # Older daemons refuse a request that has this field.
         if isinstance(message, Reply) and message.code:
             raw["code"] = message.code
             if cures := cures_of(message.text):
@@ -108,7 +106,6 @@ def encode(message: Request | Reply | EventLine) -> bytes:
 
 
 def decode_request(line: bytes) -> Request:
-    """Parse a request line. Raise ProtocolError if it is malformed."""
     raw = _parse_object(line)
     number = request_id(raw)
     if number == NO_ID:
@@ -129,7 +126,6 @@ def decode_request(line: bytes) -> Request:
 
 
 def decode_daemon_line(line: bytes) -> Reply | EventLine:
-    """Parse a line from the daemon. Raise ProtocolError if it is neither a reply nor an event."""
     raw = _parse_object(line)
     kind = raw.get("event")
     if kind is not None:
@@ -164,7 +160,7 @@ def request_id(raw: object) -> int:
 
 
 def id_of_line(line: bytes) -> int:
-    """Return the ID of a possibly malformed line, so that the refusal can name the request."""
+    """Return the request ID in a possibly malformed line, or `NO_ID`, for use in an error reply."""
     try:
         return request_id(_parse_object(line))
     except ProtocolError:

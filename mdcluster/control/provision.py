@@ -1,6 +1,6 @@
 """Data that `mdcadm --setup` exchanges with `mdclusterd --provision` on each host.
 
-The host prints `GREETING` and its version, which must equal the client's. It then answers each
+The host prints `GREETING` and its version, which must equal mdcadm's. The host then answers each
 JSON line {"op": Op, "args": {...}} with the line {"result": ...} or {"error": text}.
 """
 
@@ -17,7 +17,7 @@ class SetupError(MdclusterError):
 
 
 class Op(StrEnum):
-    """The operations that a client can request. Each value names a method of `LocalHost`."""
+    """The operations that `mdcadm --setup` can request. Each names a method of `LocalHost`."""
 
     SURVEY = "survey"
     READ = "read"
@@ -45,7 +45,7 @@ class ConfigFile(StrEnum):
 class HostSurvey(NamedTuple):
     hostname: str
     addresses: tuple[str, ...] = ()  # excludes loopback and link-local addresses
-    node: str = ""  # the host's node name in its own clusterips; '' if it is not listed
+    node: str = ""  # the host's name in its own /etc/clusterips, or '' if it is not listed
     key: str = ""
     has_state: bool = False  # True if a daemon has ever run on the host
     running: bool = False
@@ -59,7 +59,7 @@ class DiskInfo(NamedTuple):
     size_bytes: int
     contents: str = ""  # a description of the data found; empty for a blank disk
     reservable: bool = False
-    witness: str = ""  # the witness ID if this is a quorum disk, otherwise empty
+    witness: str = ""  # the witness's ID if this disk is a witness, otherwise empty
     witness_used: bool = False
 
 

@@ -58,21 +58,19 @@ class ReplySink:
         self.finished = False
 
     def waiting(self, text: str, data: Any = None) -> None:
-        """Tell the client why the request is still waiting. `send_keepalive` repeats this reply."""
         assert not self.finished, "a final reply was given"
         self._last_wait = Reply(self._number, ReplyState.WAITING, text, data)
         self._send(self._last_wait)
 
     def done(self, text: str = "", data: Any = None) -> None:
-        """Send the final success reply. `data` is a reply record, JSON values or None."""
+        """Send the final success reply. `data` is a named tuple, JSON values or None."""
         self._finish(Reply(self._number, ReplyState.DONE, text, data))
 
     def refused(self, text: str) -> None:
-        """Send the final refusal. `text` gives the reason and the recommended action."""
         self._finish(Reply(self._number, ReplyState.REFUSED, text))
 
     def send_keepalive(self) -> None:
-        """Repeat the last `waiting` reply as a keep-alive."""
+        """Repeat the last `waiting` reply, so that the client does not time out."""
         if not self.finished:
             self._send(self._last_wait or Reply(self._number, ReplyState.WAITING))
 
@@ -85,8 +83,8 @@ class ReplySink:
 class ControlServer:
     """Serves one control socket between `start` and `close`.
 
-    `handler` runs in its own task for each request that passes `parse_args`, except for `events`.
-    The task is cancelled if the client disconnects, but a change that it has proposed continues.
+    `handler` runs in its own task for each valid request, except for the verb `events`. The task
+    is cancelled if the client disconnects, but a change that was already proposed continues.
     Members of the group `read_gid` may also connect, and may use the read-only verbs.
     """
 
@@ -145,7 +143,6 @@ class ControlServer:
         await self._server.start_serving()
 
     async def close(self) -> None:
-        """Stop listening, drop every client, and remove the socket file."""
         if self._server is None:
             return
         self._server.close()
@@ -161,7 +158,6 @@ class ControlServer:
         os.close(self._lock_fd)
 
     def wanted(self, kind: str) -> bool:
-        """Return whether any client has subscribed to this kind of event."""
         return any(client.is_subscribed(kind) for client in self._clients)
 
     def publish(self, kind: str, **fields: Any) -> None:
@@ -210,7 +206,7 @@ class _Client:
         keepalive_s: float,
         read_only_throttle: asyncio.Lock | None,
     ) -> None:
-        """`read_only_throttle` is the lock that throttles all read-only clients, or None for others."""
+        """`read_only_throttle` is the lock that all read-only clients share; None for others."""
         self.read_only = read_only_throttle is not None
         self.caller: access.Caller | None = None
         self._read_only_throttle = read_only_throttle
@@ -229,7 +225,7 @@ class _Client:
         return self._kinds is not None and (not self._kinds or kind in self._kinds)
 
     def send(self, reply: Reply) -> None:
-        """Queue a reply. If it cannot be encoded, for example for its length, queue a refusal."""
+        """Queue a reply, or a refusal in its place if the reply is too long or not valid JSON."""
         try:
             line = encode(reply)
         except ProtocolError as bad:
@@ -247,7 +243,6 @@ class _Client:
         self._lines.put_nowait(line)
 
     def drop(self, why: str) -> None:
-        """Abort the connection and discard any queued output."""
         if not self._dropped:
             log.info("control client dropped: %s", why)
         self._dropped = True
@@ -255,8 +250,7 @@ class _Client:
         self._reader.feed_eof()
 
     async def flush_and_close(self) -> None:
-        """Flush the queued output and close. Abort on a timeout, because a transport with unsent
-        data would stay open until the client reads it."""
+        """Flush and close. Abort on a timeout, since unsent data would keep the socket open."""
         transport = self._writer.transport
         transport.set_write_buffer_limits(0)  # Make `drain` wait until the buffer is empty.
         try:
@@ -377,10 +371,7 @@ class _Client:
 
 
 def _lock(path: Path) -> int:
-    """Lock the socket path for as long as the returned file descriptor is open.
-
-    Once the lock is held, any socket at the path must belong to a dead daemon.
-    """
+    """Return the descriptor of a lock on `path`. Any socket already there is a dead daemon's."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
         handle = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -7,10 +7,9 @@ from mdcluster.control.arrays import Health, WaitInfo
 
 
 class LinkInfo(NamedTuple):
-    """One link to a node. `rtt_us` is the round-trip time of the last ping, if it was measured.
+    """One network connection to a node. `rtt_us` is the round-trip time of the last ping, if any.
 
-    `refusal` is the reason if either end rejects the other. `key` is the node's public key if the
-    link is up and encrypted.
+    `refusal` says why one end rejects the other. `key` is the node's public key, if encrypted.
     """
 
     local: str
@@ -22,7 +21,7 @@ class LinkInfo(NamedTuple):
 
 
 class RefusalCount(NamedTuple):
-    """The mesh's refusals for one reason since the daemon started, and the latest example."""
+    """How many peer connections or messages this daemon has refused for one reason."""
 
     reason: str
     total: int
@@ -65,9 +64,9 @@ class QuorumInfo(NamedTuple):
 
 
 class WitnessInfo(NamedTuple):
-    """The witness's status. `uuid` and `kind` are '' until the witness has been committed.
+    """The witness's status. `uuid` and `kind` are '' until a commit has added the witness.
 
-    `usable` is True if this node sees the writer's heartbeats on the witness.
+    `usable` is True if this node can read the heartbeats that the writer stores on the witness.
     """
 
     uuid: str
@@ -92,9 +91,9 @@ class ClusterStatus(NamedTuple):
     nodes: tuple[NodeInfo, ...]
     waiting: tuple[WaitInfo, ...] = ()
     version: str = ""
-    feature_level: int = 2  # The default is 2 because daemons of that level omit the field.
-    to_upgrade: tuple[str, ...] = ()  # the nodes that keep the feature level from rising
-    keys: bool = False  # whether new connections need a key
+    feature_level: int = 2  # Daemons of feature level 2 omit this field.
+    to_upgrade: tuple[str, ...] = ()  # the nodes to upgrade before the feature level can rise
+    keys: bool = False  # whether nodes must authenticate with a key when they connect
     refused: tuple[RefusalCount, ...] = ()
     warnings: tuple[str, ...] = ()
     witness: WitnessInfo | None = None
@@ -105,10 +104,10 @@ class ClusterStatus(NamedTuple):
 
 
 class WhyData(NamedTuple):
-    """The blocked operations that `node` knows of. `writer` is '' while there is no writer."""
+    """The waits that `node` knows of. `writer` is '' while there is no writer."""
 
     waiting: tuple[WaitInfo, ...]
     node: str = ""
     writer: str = ""
-    answered: tuple[str, ...] = ()  # the other nodes whose waits are included
+    answered: tuple[str, ...] = ()  # the other nodes that have sent their waits for this reply
     problems: tuple[WaitInfo, ...] = ()  # health problems of arrays that `waiting` does not list

@@ -1,4 +1,4 @@
-"""The verbs of the control socket and their arguments.
+"""The verbs (request types) of the control socket, and their arguments.
 
 `ARGS` maps each verb to its argument class. The classes are named tuples because a dataclass takes
 seven times as long to define, and the client starts anew for each command.
@@ -16,7 +16,7 @@ from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.protocol import Request
 
 MISSING = "missing"
-"""The placeholder in `CreateArgs.devices` that leaves a role vacant."""
+"""mdadm's placeholder in the device list of `--create`, which leaves a role vacant."""
 
 
 class Verb(StrEnum):
@@ -87,7 +87,7 @@ class EventsArgs(NamedTuple):
 
 
 class HistoryArgs(NamedTuple):
-    """Requests the history entries numbered above `after`. 0 starts at the oldest entry."""
+    """Requests the recorded events numbered above `after`. 0 starts at the oldest event."""
 
     after: int = 0
 
@@ -99,8 +99,6 @@ class CheckupArgs(NamedTuple):
 
 
 class DiagnosticsArgs(NamedTuple):
-    """Requests one file of a support bundle from the daemon on `node`."""
-
     node: str
     file: str
 
@@ -130,8 +128,8 @@ class CreateArgs(NamedTuple):
     run: bool = False
     data_offset_sectors: int | None = None
     set_name: str = ""
-    exclusive: bool = False  # An exclusive array is activated on the node that gets the request.
-    write_mostly: tuple[str, ...] = ()  # the entries of `devices` to mark write-mostly
+    exclusive: bool = False  # True runs the array on one node at a time, at first on this node.
+    write_mostly: tuple[str, ...] = ()  # the subset of `devices` to mark write-mostly
 
 
 class AdoptArgs(NamedTuple):
@@ -176,7 +174,7 @@ class AssembleArgs(NamedTuple):
     run: bool = False
     readonly: bool = False
     scope: Scope | None = None
-    run_after_wait: bool = False  # Start degraded once members are missing for `degraded_wait_ms`.
+    run_after_wait: bool = False  # Start degraded after waiting `degraded_wait_ms` for members.
 
 
 class StopArgs(NamedTuple):
@@ -185,44 +183,38 @@ class StopArgs(NamedTuple):
     proposal: str
     array: str
     scope: Scope | None = None
-    force: bool = False  # Forget a snapshot even if a disconnected node has it assembled.
+    force: bool = False  # True drops a snapshot even if a disconnected node has it assembled.
 
 
 class ActivateArgs(NamedTuple):
-    """Starts an exclusive array on this node. `migrate` lets it run on the current owner too, and
-    `run` accepts a degraded array."""
+    """Starts an array that runs on one node at a time. With `migrate`, the node that now runs the
+    array may keep running it too. `run` accepts a degraded array."""
 
     proposal: str
     array: str
     migrate: bool = False
     run: bool = False
-    run_after_wait: bool = False  # Start degraded once members are missing for `degraded_wait_ms`.
+    run_after_wait: bool = False  # Start degraded after waiting `degraded_wait_ms` for members.
 
 
 class ExclusiveArgs(NamedTuple):
-    """Arguments of the verbs `deactivate`, `exclusive` and `shared`."""
-
     proposal: str
     array: str
 
 
 class ArrayModeArgs(NamedTuple):
-    """Arguments of the verbs `readonly`, `readwrite`, `pause` and `resume`."""
-
     proposal: str
     array: str
 
 
 class SyncActionName(StrEnum):
-    """The values of md's `sync_action` that an administrator may set."""
-
     CHECK = "check"
     REPAIR = "repair"
     IDLE = "idle"
 
 
 class ActionArgs(NamedTuple):
-    """Starts a check or repair of an array. The action `idle` cancels either."""
+    """Starts a check or repair of an array, or cancels one if `action` is `idle`."""
 
     proposal: str
     array: str
@@ -243,12 +235,10 @@ class GrowArgs(NamedTuple):
     devices: tuple[str, ...] = ()
     force: bool = False
     bitmap: str | None = None  # "internal" or "none"; cannot be combined with another change
-    bitmap_chunk_sectors: int | None = None  # Given without `bitmap`, this replaces the bitmap.
+    bitmap_chunk_sectors: int | None = None  # If `bitmap` is None, this recreates the bitmap.
 
 
 class MemberArgs(NamedTuple):
-    """Arguments of the verbs `fail`, `remove`, `add`, `readd` and `attach`."""
-
     proposal: str
     array: str
     device: str
@@ -285,14 +275,14 @@ class ManageArgs(NamedTuple):
 
 
 class ManageResult(NamedTuple):
-    """The completed steps of `manage`. A keyword such as `faulty` gives one step per device."""
+    """The completed steps of a `ManageArgs` request, with keywords expanded to single devices."""
 
     done: tuple[MemberStep, ...] = ()
 
 
 class SplitArgs(NamedTuple):
-    """Splits off `device`, by default the last role, as a snapshot. `force` allows the split even
-    if it leaves no redundancy."""
+    """Splits the member `device` (default: the one with the highest role) off as a snapshot.
+    `force` allows the split even if it leaves no redundancy."""
 
     proposal: str
     array: str
@@ -302,7 +292,7 @@ class SplitArgs(NamedTuple):
 
 
 class RejoinArgs(NamedTuple):
-    """Ends the snapshot named `array`. `force` overrides a disconnected node that still uses it."""
+    """Returns a snapshot's disk to its array, with `force` even if a disconnected node reads it."""
 
     proposal: str
     array: str
@@ -310,8 +300,8 @@ class RejoinArgs(NamedTuple):
 
 
 class ResolveForkArgs(NamedTuple):
-    """Keeps the half of a fork that holds the member at path `keep`. Without `force`, the request
-    is refused with a description of the data that would be lost."""
+    """Ends a split brain by keeping the copy of the array that includes the disk at path `keep`.
+    Without `force`, the request is refused with a description of the data that would be lost."""
 
     proposal: str
     array: str
@@ -331,14 +321,12 @@ class EraseArgs(NamedTuple):
 
 
 class NodeArgs(NamedTuple):
-    """Arguments of the verbs `transfer`, `fence_ack`, `fence_drill` and `admit`."""
-
     proposal: str
     node: str
 
 
 class ContinueWithoutArgs(NamedTuple):
-    """Arguments of `continue_without`. `force` accepts in-sync members that cannot be checked."""
+    """Lets this node go on without its only peer; with `force`, even if it may be out of date."""
 
     proposal: str
     node: str
@@ -346,7 +334,7 @@ class ContinueWithoutArgs(NamedTuple):
 
 
 class ReloadArgs(NamedTuple):
-    """Reloads the configuration. `force` revokes keys even if that may get this node fenced."""
+    """Reloads the configuration. `force` revokes node keys even if this node may then be fenced."""
 
     proposal: str
     force: bool = False
@@ -359,7 +347,7 @@ class ShutdownArgs(NamedTuple):
 
 
 class SyncSpeedArgs(NamedTuple):
-    """Overrides `[resync] speed_max_kib` on all voters. 0 means no limit, and None resets it."""
+    """Overrides `[resync] speed_max_kib` on all voters. 0 is unlimited; None ends the override."""
 
     proposal: str
     speed_max_kib: int | None = None
@@ -389,7 +377,7 @@ ChangeArgs = (
     | ShutdownArgs
     | SyncSpeedArgs
 )
-"""Arguments of the verbs that change something. A retry must carry the same proposal ID."""
+"""Arguments of the requests that change something. A retry must repeat the ID in `proposal`."""
 Args = NoArgs | ArrayArgs | EventsArgs | HistoryArgs | CheckupArgs | DiagnosticsArgs | ChangeArgs
 
 ARGS: dict[Verb, type[Args]] = {
@@ -443,7 +431,7 @@ ARGS: dict[Verb, type[Args]] = {
 
 
 PROPOSAL_MAX_BYTES: Final = 128
-"""IDs must be short, because each array keeps its last 64 and a vote carries every array's."""
+"""IDs must be short: each array stores its last 64, and a vote message carries every array."""
 
 
 def parse_args(request: Request) -> Args:
@@ -481,7 +469,7 @@ _FIRST_RELEASE_OPTIONAL_COUNTS: Final[dict[type, int]] = {
 def build_request(number: int, verb: Verb, args: Args, *, dry_run: bool = False) -> Request:
     assert isinstance(args, ARGS[verb]), (verb, args)
     given = to_json(args)
-    # An older daemon refuses unknown arguments, so omit newer arguments that have their default.
+    # An older daemon refuses unknown arguments, so omit each newer argument that is at its default.
     for name, default in list(args._field_defaults.items())[
         _FIRST_RELEASE_OPTIONAL_COUNTS.get(type(args), 0) :
     ]:

@@ -1,7 +1,7 @@
 """An HTTP server for GET /metrics that runs on the event loop, with bounded cost.
 
-The client library's own server starts a thread for each connection and never times one out. In
-this daemon those threads would run at real-time priority and compete with the heartbeats.
+prometheus_client's own server starts a thread for each connection and has no timeout. In this
+daemon those threads would run at real-time priority and compete with the heartbeats.
 """
 
 import asyncio
@@ -41,7 +41,6 @@ class MetricsServer:
         self._rendered_s = -math.inf
 
     async def run(self) -> None:
-        """Serve until cancelled."""
         server = await self._listen()
         log.info("serving metrics on %s port %d", *self._address)
         try:

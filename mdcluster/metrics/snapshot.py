@@ -92,9 +92,8 @@ def _cluster(status: ClusterStatus) -> Samples:
     for cause, since_ms in oldest.items():
         yield "waiting_seconds", {"cause": cause}, since_ms / 1000
     refused = {count.reason: count.total for count in status.refused}
-    for (
-        reason
-    ) in RefusalReason:  # Export zeros too, or Prometheus's increase() misses the first refusal.
+    # Export zeros too, or Prometheus's increase() misses the first refusal.
+    for reason in RefusalReason:
         yield "refusals_total", {"reason": reason.value}, refused.get(reason, 0)
 
 

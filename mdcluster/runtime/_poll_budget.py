@@ -1,18 +1,18 @@
-"""The share of a CPU that a background poll may take."""
+"""A limit on the CPU time that periodic background checks may use."""
 
 import time
 from typing import Final
 
 CPU_SHARE: Final = 0.02
-"""The daemon runs at real-time priority, so a poll takes this time from every other program."""
+"""The fraction of one CPU per periodic check. It is low, as the daemon has real-time priority."""
 
 
 class PollBudget:
-    """Measures one round of a poll, from the creation of this object."""
+    """Measures the CPU time of one run of a periodic check, from the creation of this object."""
 
     def __init__(self) -> None:
         self._began_s = time.process_time()
 
     def period_s(self, least_s: float, most_s: float) -> float:
-        """Return the period at which such rounds stay within `CPU_SHARE`."""
+        """Return the period at which runs of the measured cost stay within `CPU_SHARE`."""
         return max(least_s, min((time.process_time() - self._began_s) / CPU_SHARE, most_s))

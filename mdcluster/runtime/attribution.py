@@ -1,6 +1,6 @@
 """Attribution of requests to users, for events and `--history`.
 
-A proposal ID may begin with `USER@HOST/` (from mdcadm) or with a daemon's boot ID. Other nodes
+A request's ID (its "proposal") may begin with `USER@HOST/` or with a daemon's boot ID. Other nodes
 take the user from the ID, so the daemon checks the ID against the client's credentials.
 """
 
@@ -20,10 +20,7 @@ DEVICES_MAX_CHARS: Final = 256
 
 
 def proposer_of(proposal: str, names_by_boot_id: Mapping[str, str]) -> str:
-    """Return the `USER@HOST` or the node that made the proposal, or '' if the ID names neither.
-
-    `names_by_boot_id` maps boot IDs to node names.
-    """
+    """Return the `USER@HOST` or the node that the request ID `proposal` names, or ''."""
     who, slash, _ = proposal.partition("/")
     if slash and "@" in who:
         return who[:NAME_MAX_CHARS]
@@ -33,7 +30,7 @@ def proposer_of(proposal: str, names_by_boot_id: Mapping[str, str]) -> str:
 
 
 def verified_proposal_id(proposal: str, caller: Caller, is_known: Callable[[str], bool]) -> str:
-    """Return the proposal ID, or a substitute if the ID names a user other than the caller.
+    """Return the request ID `proposal`, or a substitute if it names a user other than `caller`.
 
     A retry gets the same substitute on every node.
     """

@@ -1,7 +1,7 @@
 """The `changed` event, which describes a commit in words.
 
-Only the writer emits `committed`. Every node emits `changed`, but only for commits that make a
-visible difference, which excludes sync checkpoints.
+Every node emits it, unlike the writer's `committed` event. Commits without a visible difference,
+such as those that only record a sync's progress, are skipped.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -17,10 +17,7 @@ DESCRIPTION_MAX_CHARS: Final = 768
 
 
 class ChangeReporter:
-    """Compares each commit with the previous commit of the same entry.
-
-    `names` returns the current names of nodes and devices. `boots` returns node names by boot ID.
-    """
+    """Describes how each commit differs from the previous commit of the same entry."""
 
     def __init__(
         self,
@@ -60,6 +57,6 @@ class ChangeReporter:
 
 
 def _new_proposal_ids(before: Entry | None, entry: Entry) -> list[str]:
-    """Return the proposal IDs that `entry` records and `before` does not."""
+    """Return the IDs of the requests that were committed after `before`, up to `entry`."""
     known = before.recent_proposals if before is not None else ()
     return [proposal for proposal in entry.recent_proposals if proposal not in known]

@@ -1,10 +1,8 @@
 """The ordered effect queue, which persists state before it sends the messages that rely on it.
 
-`mdcluster.core.effects` states the contract.
-
-* An effect queued behind a journal write waits until that write is durable. Urgent sends and the
-  effects in `_IMMEDIATE_EFFECTS` bypass the queue. Notifications are among them, because they matter most
-  when the disk fails.
+* An effect queued behind a journal write waits until that write is durable, as
+  `mdcluster.core.effects` requires. Heartbeats, their replies and `_IMMEDIATE_EFFECTS` bypass the
+  queue. That includes log notifications, which matter most when the disk fails.
 * One thread writes the journal. Waiting records share one fdatasync: persisting early is safe.
 * A failed write is retried with backoff, and blocks the queue. A write that misses its deadline
   counts as failed until it completes.
@@ -74,30 +72,30 @@ class EffectQueueFullError(MdclusterError):
 
 
 class Journal(Protocol):
-    """Durable storage for records, such as `Store`. It is called from the journal's thread."""
+    """Durable storage for the node's vote and commits, such as `Store`. One thread calls it."""
 
     def append(self, records: list[Record]) -> None: ...
 
 
 class EffectQueueOwner(Protocol):
-    """The callbacks of a `EffectQueue`. They run on the event loop's thread."""
+    """The callbacks of an `EffectQueue`. They run on the event loop's thread."""
 
     def carry_out(self, effect: Effect) -> None:
-        """Start an effect that has left the queue. This method must not block or raise."""
+        """Start an effect that no longer waits for the journal. This must not block or raise."""
 
     def persisted(self, effect: PersistHardState | PersistEntry) -> None:
-        """Note that the effect's record is durable, and that all earlier effects have started."""
+        """Called once `effect` is durable in the journal and all earlier effects have started."""
 
     def persist_failed(self, why: str) -> None: ...
 
     def persist_recovered(self) -> None: ...
 
     def broken(self, error: BaseException) -> None:
-        """Note that the queue has stopped permanently, because of a bug or an overflow."""
+        """Called when the effect queue has stopped for good, because of a bug or an overflow."""
 
 
 class EffectQueue:
-    """The queue that starts effects in order, each after all earlier records are durable."""
+    """Starts effects in order, each only after all earlier journal writes are durable."""
 
     def __init__(
         self,
@@ -114,11 +112,11 @@ class EffectQueue:
         self._owner = owner
         self._queued_max = queued_max
         self._waiting: deque[Effect | StartRecord] = deque()
-        self._unwritten: deque[Record] = deque()  # queued records not yet given to the thread
+        self._unwritten: deque[Record] = deque()  # journal records whose write has not begun
         self._durable_count = 0  # the number of records in `_waiting` that are already durable
         self._writing_count = 0
         self._deadline_s = deadline_s
-        self._deadline: asyncio.TimerHandle | None = None  # the timeout of the current write
+        self._deadline: asyncio.TimerHandle | None = None  # times out the current journal write
         self._failing = False
         self._closed = False
         self._draining = False
@@ -139,7 +137,6 @@ class EffectQueue:
 
     @property
     def persisting(self) -> bool:
-        """Whether the thread that writes the journal is still running."""
         return self._persister.alive
 
     @property
@@ -147,7 +144,6 @@ class EffectQueue:
         return len(self._waiting)
 
     def submit(self, effects: Iterable[Effect]) -> None:
-        """Start or queue the effects of one step of the core."""
         if self._closed:
             return
         for effect in effects:
@@ -165,14 +161,13 @@ class EffectQueue:
             self._drop_peer_messages()
 
     def persist(self, record: StartRecord) -> None:
-        """Queue a journal record that does not come from the core."""
         if not self._closed:
             self._waiting.append(record)
             self._unwritten.append(record)
             self._write_next()
 
     def _drain(self) -> None:
-        """Start the effects that wait for no write. Effects may add more, so do not recurse."""
+        """Start effects up to the first unfinished journal write. A nested call does nothing."""
         if self._draining:
             return
         self._draining = True
@@ -202,7 +197,7 @@ class EffectQueue:
         self._deadline = loop.call_later(self._deadline_s, self._on_write_timeout)
 
     def _on_written(self, error: BaseException | None) -> None:
-        """Handle the end of a write. `error` is None, or the bug that has ended the thread."""
+        """Handle the end of a journal write. `error` is None, or an unexpected, fatal exception."""
         if self._deadline is not None:
             self._deadline.cancel()
         if self._closed:
@@ -219,14 +214,14 @@ class EffectQueue:
             self._owner.persist_recovered()
 
     def _on_write_timeout(self) -> None:
-        """Report a write that missed its deadline. If it completes later, `_on_written` is called."""
+        """Report a journal write that has missed its deadline. It may still complete later."""
         self._on_write_error(
             f"the disk of the state directory has not answered for {self._deadline_s:g} s; this "
             "node neither votes nor acknowledges until it does: check the disk"
         )
 
     def _on_write_error(self, why: str) -> None:
-        """Report the first failure of a journal write. The thread keeps retrying."""
+        """Report a failed journal write once. `Persister` keeps retrying the write."""
         if not self._failing and not self._closed:
             self._failing = True
             self._owner.persist_failed(why)
@@ -299,7 +294,7 @@ class Persister:
         self._stopping.set()
         self._batches.put(None)
         if self.alive:
-            # The wait is limited, because a thread that hangs in the kernel may never exit.
+            # A thread that hangs in the kernel may never exit, so wait only briefly.
             await asyncio.to_thread(self._thread.join, CLOSE_TIMEOUT_S)
 
     def _run(self) -> None:
@@ -309,7 +304,7 @@ class Persister:
                 self._retrying(self._journal.append, batch)
             except StoreError:  # `close` has interrupted the retries.
                 return
-            except Exception as bug:  # noqa: BLE001 - the event loop gets it and stops the node
+            except Exception as bug:  # noqa: BLE001 - any other error must stop the node
                 error = bug
             self._call_in_loop(functools.partial(self._on_written, error))
             if error is not None:

@@ -30,7 +30,7 @@ QUEUED_LINES_MAX: Final = 1024
 CLOSE_TIMEOUT_S: Final = 1.0
 NUMBER_MAX: Final = 1 << 53
 _UNRECORDED_KINDS: Final = frozenset({"sync_moved", "committed", "health_changed"})
-"""Frequent events, which are not recorded. The `changed` event describes each commit instead."""
+"""Events that are too frequent to record. Commits appear as `changed` events instead."""
 _REPEATING_KINDS: Final = frozenset({"apply_failed", "fence_started", "refused", "waiting"})
 """Events that repeat while a condition lasts. Uninterrupted repetitions are recorded once."""
 RECENT_EVENTS_MAX: Final = 32
@@ -41,7 +41,7 @@ log = logging.getLogger("mdcluster.history")
 
 
 class History:
-    """An event sink that records events in a state directory, which the caller has locked."""
+    """Records events in memory and in the state directory, which the caller must have locked."""
 
     def __init__(self, state_dir: Path, term: Callable[[], int]) -> None:
         self._path = state_dir / FILE
@@ -57,7 +57,6 @@ class History:
         self._thread.start()
 
     def close(self) -> None:
-        """Wait up to `CLOSE_TIMEOUT_S` for the queued lines to be written."""
         self._lines.put(None)
         self._thread.join(CLOSE_TIMEOUT_S)
 
@@ -65,7 +64,6 @@ class History:
         return kind not in _UNRECORDED_KINDS
 
     def publish(self, kind: str, **fields: Any) -> None:
-        """Record an event. `fields` are the same as in a line of the event stream."""
         text = _text(fields)[:TEXT_MAX]
         if kind not in _REPEATING_KINDS:
             self._recent.clear()
@@ -94,7 +92,6 @@ class History:
         return False
 
     def entries_after(self, number: int) -> HistoryData:
-        """Return one page of the entries after `number`, and the range of available numbers."""
         found = [entry for entry in self._entries if entry.number > number][:PAGE_MAX]
         first = self._entries[0].number if self._entries else 0
         return HistoryData(tuple(found), first, self._number)
@@ -137,7 +134,7 @@ def stored_entries(state_dir: Path) -> list[HistoryEntry]:
 
 
 def _read(path: Path) -> Iterator[HistoryEntry]:
-    """Yield the file's entries, skipping lines that are torn or in an unknown format."""
+    """Yield the events in a history file, skipping lines that are torn or in an unknown format."""
     data = b""
     with suppress(OSError):
         data = read_bounded(path, 2 * FILE_MAX_BYTES, follow=False)

@@ -1,7 +1,7 @@
-"""The queue between the mesh and the core, which keeps heartbeats ahead of per-array work.
+"""The queue of messages from peers to the core, which lets heartbeats overtake other messages.
 
-Messages are handled in short slices. In between, the event loop reads its sockets and runs its
-timers, and heartbeats and vote requests bypass the queue. The protocol tolerates that
+Messages are handled in short time slices. In between, the event loop reads its sockets and runs
+its timers, and heartbeats and vote requests bypass the queue. The protocol tolerates that
 reordering, and the loss of messages when the queue is full.
 """
 
@@ -25,8 +25,8 @@ URGENT = (
     messages.PreVote,
     messages.RequestVote,
 )
-"""Messages that bypass the queue. Votes do not: each vote carries all entries, so surplus votes
-would delay the writer's first lease."""
+"""Messages that are delivered at once. `Vote` replies are not: each carries all entries, and
+handling more of them than a quorum needs would delay the new writer's first lease."""
 # An encoded message begins with a one-byte array header and its tag.
 _URGENT_TAGS = tuple(msgpack.packb(tag_of(kind)) for kind in URGENT)
 
@@ -50,7 +50,7 @@ class Inbox:
             self._size_bytes += len(payload)
 
     def flush(self, node: str) -> None:
-        """Deliver a departing peer's messages now, so that none counts for its next daemon."""
+        """Deliver a lost peer's messages now, so that none is attributed to its next daemon."""
         for item in [item for item in self._queue if item[0] == node]:
             self._deliver_queued(item)
 

@@ -1,4 +1,4 @@
-"""The interfaces through which the runtime uses the other components."""
+"""The interfaces that the runtime needs from the core, md, fencing, the watchdog and peers."""
 
 from typing import Protocol
 
@@ -18,8 +18,6 @@ class Core(Protocol):
 
 
 class Applier(Protocol):
-    """Brings the local md arrays to committed states, and stops them."""
-
     async def apply(self, state: ArrayState, before_run: BeforeRun) -> None:
         """Bring the array to `state`, or raise MdclusterError.
 
@@ -27,7 +25,7 @@ class Applier(Protocol):
         """
 
     def wants(self, state: ArrayState) -> bool:
-        """Return whether this node has to run the array in `state`."""
+        """Return whether `state` requires this node to run the array."""
 
     async def leave(self, array: ArrayId, *, force: bool) -> bool:
         """Stop the array, and return True if every write completed on every member.
@@ -38,7 +36,7 @@ class Applier(Protocol):
 
 
 class Fencing(Protocol):
-    """The ordered list of fence providers, implemented by `FenceChain`."""
+    """Fences a node by trying each configured method in turn. `FenceChain` implements it."""
 
     async def fence(self, ask: Fence) -> Fenced | FencePending: ...
 
@@ -52,7 +50,7 @@ class WatchdogFeeder(Protocol):
 
 
 class PeerMesh(Protocol):
-    """The part of `mdcluster.mesh.mesh.Mesh` that handles messages."""
+    """The connections to other nodes, implemented by `mdcluster.mesh.mesh.Mesh`."""
 
     def send(self, node: str, payload: bytes) -> bool: ...
 

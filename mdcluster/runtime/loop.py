@@ -1,9 +1,9 @@
 """The event loop, which steps the core with one event at a time and runs its effects.
 
-* The core's clock is CLOCK_BOOTTIME. Events wait in a queue until the core has started, because
-  it might otherwise vote too early, and while a step is running.
+* The core's clock is CLOCK_BOOTTIME. Events are queued during a step, and also until the core has
+  started, because the core might otherwise vote too early.
 * Effects go through `EffectQueue`, which orders them behind journal writes.
-* A peer's message reaches the core only if the codec accepts all of it.
+* A peer's message reaches the core only if the whole message is decoded and valid.
 * An exception in the core closes the write gate and stops the node.
 
 A step creates no tasks and reads no files, so an idle node costs only a few steps per heartbeat.
@@ -72,7 +72,6 @@ from mdcluster.write_gate import WriteGate, boottime_ms
 log = logging.getLogger(__name__)
 
 PENDING_EVENTS_MAX = 8192
-"""The most events that may be queued while one step is running."""
 PENDING_PROPOSALS_MAX = 1024
 NEVER_MS = 1 << 62
 
@@ -89,8 +88,6 @@ class CoreFaultError(MdclusterError):
 
 
 class EffectStarter(Protocol):
-    """The interface of `Executor`, which runs the slow effects."""
-
     def start(self, effect: Effect) -> None: ...
 
     async def close(self) -> None: ...
@@ -129,13 +126,9 @@ class Runtime:
         self.left_running: tuple[ArrayId, ...] = ()
         self.leave_records: tuple[LeaveRecord, ...] = ()
         self.persist_problem = ""
-        self.cluster_uuid = (
-            ""  # the cluster's UUID, or '' until this node has stored the cluster entry
-        )
+        self.cluster_uuid = ""  # empty until this node has stored the cluster entry
         self.on_bootstrapped: Callable[[], None] = lambda: None
-        self.on_cluster_stored: Callable[[], None] = lambda: (
-            None
-        )  # runs when the cluster entry is stored
+        self.on_cluster_stored: Callable[[], None] = lambda: None
         self.on_commit: Callable[[Entry], None] = lambda _: None
         self.on_effects: Callable[[list[Effect]], None] = lambda _: None
         self.access_witness: Callable[[AccessWitness], None] = lambda _: None
@@ -187,7 +180,6 @@ class Runtime:
         self._step_all()
 
     async def close(self) -> None:
-        """Close the write gate, then stop the timer, the journal's thread and the executor."""
         self.gate.close()
         self._timer.stop()
         self._inbox.clear()
@@ -203,22 +195,20 @@ class Runtime:
 
     @property
     def persisting(self) -> bool:
-        """Whether the journal may still be written. After `close`, True means a write is hung."""
+        """Whether the journal's thread is alive. After `close`, True means that a write hangs."""
         return self._effect_queue.persisting
 
     def persist(self, record: StartRecord) -> None:
-        """Persist a record that does not come from the core."""
         self._effect_queue.persist(record)
 
     def fall_silent(self, seconds: float) -> None:
-        """Drop the core's messages from and to other nodes, for a fence drill."""
+        """Drop the core's messages to and from other nodes, to test fencing (`--fence-drill`)."""
         self._silent_until_ms = self._clock_ms() + round(seconds * 1000)
 
     def _is_silent(self) -> bool:
         return bool(self._silent_until_ms) and self._clock_ms() < self._silent_until_ms
 
     def broken(self, error: BaseException) -> None:
-        """Handle a fatal error: close the write gate and stop the node."""
         self.gate.close()
         if self.fault is None:
             self.fault = error
@@ -250,7 +240,7 @@ class Runtime:
         return self.core.step(event, now_ms)
 
     def _report_stall(self, late_ms: int) -> None:
-        """Report that the core's timer is overdue, once for each missed deadline."""
+        """Report that this process was stalled, once for each missed deadline of the timer."""
         if self._reported_deadline_ms != self._timer.at_ms:
             self._reported_deadline_ms = self._timer.at_ms
             why = "this process was frozen, the machine suspended or overloaded"
@@ -268,7 +258,7 @@ class Runtime:
     def _on_timer(self) -> None:
         self.feed(Tick())
 
-    # --- callbacks of the mesh -----------------------------------------------------------
+    # --- callbacks for connections to other nodes ----------------------------------------
 
     def peer_up(self, node: str, boot_id: str, name: str, start: int, level: int = LEVEL) -> None:
         incarnation = Incarnation(NodeId(node), boot_id)
@@ -283,7 +273,7 @@ class Runtime:
         self.feed(PeerDown(NodeId(node)))
 
     def message(self, node: str, payload: bytes) -> None:
-        """Accept a connected peer's payload. An undecodable payload is counted and dropped."""
+        """Accept a connected peer's encoded message. An invalid message is counted and dropped."""
         if node in self.incarnations:
             self._inbox.put(node, payload)
 
@@ -313,10 +303,10 @@ class Runtime:
     def submit(
         self, event: ChangeRequested | DryRunRequested, sink: AnswerSink
     ) -> Callable[[], None]:
-        """Submit a proposal or a dry run, and return a function that unsubscribes `sink`.
+        """Submit a change or a dry run, and return a function that unsubscribes `sink`.
 
-        `sink` receives every answer. Raise MdclusterError if the request cannot be encoded for
-        other nodes, or if too many proposals are pending.
+        `sink` receives every reply of the core. Raise `MdclusterError` if the request cannot be
+        encoded for other nodes, or if too many requests are pending.
         """
         _check_encodable(event)
         proposal = event.proposal
@@ -324,7 +314,8 @@ class Runtime:
             raise MdclusterError(
                 Reason(
                     Code.BUSY,
-                    f"{PENDING_PROPOSALS_MAX} requests are already queued on this node; try again later",
+                    f"{PENDING_PROPOSALS_MAX} requests are already queued on this node; "
+                    "try again later",
                 )
             )
         self._answer_sinks.setdefault(proposal, []).append(sink)
@@ -342,7 +333,7 @@ class Runtime:
     # --- effects, and callbacks of the effect queue --------------------------------------
 
     def carry_out(self, effect: Effect) -> None:
-        """Start an effect that has left the effect queue, unless the node has failed."""
+        """Start an effect that `EffectQueue` lets through, unless there was a fatal error."""
         if self.fault is not None:
             return
         starter = self._starters.get(type(effect))
@@ -351,7 +342,7 @@ class Runtime:
                 starter(effect)
             elif self._executor is not None:
                 self._executor.start(effect)
-        except Exception as error:  # noqa: BLE001 - such as opening the write gate for an old term
+        except Exception as error:  # noqa: BLE001 - any failed effect must stop the node
             self.broken(error)
 
     def _send(self, effect: Send) -> None:
@@ -374,7 +365,7 @@ class Runtime:
         self._notify_commit(effect.entry)
 
     def _notify_commit(self, entry: Entry) -> None:
-        """Schedule `on_commit` separately, so that an observer cannot delay or break the commit."""
+        """Call `on_commit` later, so that the callback cannot delay or break the commit."""
         asyncio.get_running_loop().call_soon(self.on_commit, entry)
 
     def _answer(self, effect: ClientReply) -> None:
@@ -387,9 +378,9 @@ class Runtime:
         self.ended.set()
 
     def persisted(self, effect: PersistHardState | PersistEntry) -> None:
-        """Notify the observers when a cluster entry is durable, since it is never applied to md.
+        """Run the callbacks for a newly stored cluster entry, which gets no `Apply` effect.
 
-        `on_bootstrapped` is called after bootstrap, because HELLO carries the cluster's UUID.
+        `on_bootstrapped` reports a new cluster UUID, which the handshake with peers must carry.
         """
         if not isinstance(effect, PersistEntry) or not isinstance(effect.entry.state, ClusterState):
             return
@@ -401,7 +392,7 @@ class Runtime:
 
     def persist_failed(self, why: str) -> None:
         self.persist_problem = why
-        # The writer's replies are stuck in the effect queue, so tell the clients why they wait.
+        # The core's replies are stuck behind the failed write, so tell the clients why they wait.
         for proposal in list(self._answer_sinks):
             self._answer(ClientReply(proposal, "waiting", why))
         self.feed(PersistFailed(why))
@@ -430,7 +421,7 @@ def _encode(message: Message, level: int = LEVEL) -> bytes:
 
 
 def _check_encodable(event: ChangeRequested | DryRunRequested) -> None:
-    """Raise MdclusterError unless the codec can carry this client request to other nodes."""
+    """Raise `MdclusterError` unless this client request can be encoded for other nodes."""
     try:
         if isinstance(event, ChangeRequested):
             CODEC.encode(Propose(0, event.proposal, event.change, event.force))
@@ -448,7 +439,7 @@ def _if_unexpected(error: BaseException) -> BaseException | None:
 
 
 class CoreTimer:
-    """The core's single timer. Postponing it is cheap, because it is rearmed only when it fires."""
+    """The core's only timer. A later deadline is cheap: the timer is rearmed only when it fires."""
 
     def __init__(self, clock_ms: Callable[[], int], fire: Callable[[], None]) -> None:
         self._clock_ms = clock_ms
@@ -483,11 +474,10 @@ class CoreTimer:
         self._handle = self._loop.call_later(delay_s, self._on_expiry)
 
     def _on_expiry(self) -> None:
-        """Fire if the core's clock has reached the deadline, and otherwise rearm the timer."""
         self._handle = None
         if self._clock_ms() < self.at_ms:
             self._arm()
         else:
             self._fire()
-            if self._handle is None:  # The core set no new deadline, so none can be missed.
+            if self._handle is None:  # The core has set no new deadline.
                 self.at_ms = NEVER_MS

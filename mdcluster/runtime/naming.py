@@ -1,4 +1,4 @@
-"""Name lookups for logs and events, whose cost does not grow with the number of arrays."""
+"""Lookups of node and array names for logs and events, at a cost independent of the array count."""
 
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.node import Node
@@ -14,7 +14,6 @@ def name_of(node: Node, uuid: str) -> str | None:
 
 
 def names_by_boot_id(node: Node, runtime: Runtime) -> dict[str, str]:
-    """Return the names of this node and the connected nodes, by boot ID."""
     names = _node_names(node)
     incarnations = (runtime.me, *runtime.incarnations.values())
     return {
@@ -24,7 +23,7 @@ def names_by_boot_id(node: Node, runtime: Runtime) -> dict[str, str]:
 
 
 def commit_names(node: Node, registry: DeviceRegistry) -> DisplayNames:
-    """Return the names needed to describe a commit. They are not enough for a dry run."""
+    """Return node names and device paths for describing a commit. A dry run needs more names."""
     return DisplayNames("the writer", _node_names(node), registry.paths, ())
 
 

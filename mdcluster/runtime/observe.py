@@ -1,8 +1,8 @@
 """Distribution of notifications to the log, the event stream and the metrics.
 
-Notifications use one blinker signal, `notifications`. The sender is the event's kind, such as
-"writer_changed", and `facts` has its fields. The signal references receivers weakly, so their
-owners must keep them alive. No commit depends on a receiver, whose exceptions are only logged.
+Notifications use one signal of the blinker library. Its sender is the event's kind, such as
+"writer_changed", and `facts` has the event's fields. The signal references receivers weakly, so
+callers must keep them alive. No commit depends on a receiver, whose exceptions are only logged.
 """
 
 import json
@@ -33,7 +33,6 @@ notifications = Signal("something happened on this node")
 
 _LOG = logging.getLogger("mdcluster")
 _DEBUG_KINDS = frozenset({"sync_moved", "committed", "health_changed"})
-"""Frequent events, which are logged at debug level."""
 _WARNING_KINDS = frozenset(
     {
         "apply_failed",
@@ -59,7 +58,6 @@ _WARNING_KINDS = frozenset(
 
 
 def notify(kind: str, facts: EventFields) -> None:
-    """Pass a notification to all receivers."""
     for receiver in notifications.receivers_for(kind):
         try:
             receiver(kind, facts=facts)
@@ -79,7 +77,6 @@ class EventLogger:
         notifications.connect(self.receive)
 
     def set_node_name(self, node: NodeId, name: str) -> None:
-        """Show `name` in place of the node's UUID from now on."""
         self._names[node] = name
 
     def receive(self, kind: str, facts: EventFields) -> None:
@@ -97,7 +94,7 @@ class EventLogger:
         _LOG.log(level, kind, extra={"facts": named})
 
     def _rate_limit(self, what: tuple[object, ...]) -> int | None:
-        """Return None if the event is to be omitted, or else the number of repetitions omitted."""
+        """Return None to skip a repeated event, or else the number of repeats skipped before it."""
         now_s = time.monotonic()
         said_s, count = self._recent.pop(what, (-REPEAT_S, 0))
         quiet = now_s - said_s < REPEAT_S
@@ -108,7 +105,7 @@ class EventLogger:
 
 
 class EventSink(Protocol):
-    """A destination of the event stream, such as `ControlServer`."""
+    """A receiver of published events, such as `ControlServer` or `History`."""
 
     def wanted(self, kind: str) -> bool: ...
 
@@ -119,8 +116,7 @@ class EventStream:
     """Publishes notifications to a sink, such as the clients of the control socket.
 
     Each event gets the fields `time` (UTC) and `on` (this node's name). Nodes and arrays appear by
-    name, with their UUIDs in `node_uuid` and `array_uuid`. `name_of` returns the name for a UUID,
-    or None if the UUID is unknown.
+    name if `name_of` knows it, with their UUIDs in `node_uuid` and `array_uuid`.
     """
 
     def __init__(
@@ -147,14 +143,12 @@ class EventStream:
 
 
 class _Formatter(logging.Formatter):
-    """The base class of the text and JSON log formats."""
-
     def __init__(self, node: str) -> None:
         super().__init__()
         self.node = node
 
     def parts(self, record: logging.LogRecord) -> tuple[str, dict[str, Any]]:
-        """Return the event's name and fields. An ordinary log line is named after its module."""
+        """Return a log record's event name and fields. A non-event is named after its logger."""
         facts = getattr(record, "facts", None)
         if facts is not None:
             return record.getMessage(), facts
@@ -187,7 +181,6 @@ class JsonFormatter(_Formatter):
 
 
 def _format_value(value: object) -> str:
-    """Format a field's value, with quotes unless it is a single printable word."""
     text = str(value)
     plain = text and not any(c.isspace() or c in '"=' or not c.isprintable() for c in text)
     return text if plain else json.dumps(text, ensure_ascii=False)
@@ -215,14 +208,12 @@ class _ThreadedHandler(logging.Handler):
                     line = line[os.write(self._fd, line) :]
 
     def close(self) -> None:
-        """Wait up to `CLOSE_TIMEOUT_S` for the queued lines to be written."""
         self._lines.put(None)
         self._thread.join(CLOSE_TIMEOUT_S)
         super().close()
 
 
 def log_to_stderr(node: str, format_: str, level: str) -> None:
-    """Send this process's log to standard error. `format_` is "text" or "json"."""
     handler = (
         _ThreadedHandler(sys.stderr.fileno()) if sys.stderr is not None else logging.NullHandler()
     )

@@ -1,6 +1,6 @@
 """Remote calls to another node's daemon, for commands such as `mdcadm --doctor`.
 
-The calls bypass the core and the effect queue, so they need no writer. Results travel as JSON.
+The calls bypass the core, so they need neither a writer nor a working journal. Results are JSON.
 """
 
 import asyncio
@@ -21,11 +21,11 @@ from mdcluster.wire.schema import BYTES_MAX_BYTES
 log = logging.getLogger(__name__)
 
 RESULT_MAX_BYTES = LINE_MAX_BYTES * 3 // 4
-"""The size limit of a result, which must fit in a control reply."""
+"""The size limit of a remote call's result, which must fit in one reply on the control socket."""
 CONCURRENT_CALLS_MAX = 64
 
 Method = Callable[[NodeId, str], Awaitable[Any]]
-"""A remote method. It takes the calling node and an argument, and refuses by MdclusterError."""
+"""A function that peers may call. It gets the caller's ID, and may raise `MdclusterError`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Disk space of the state directory: the journal's reserve, and a warning when little is left."""
+"""Preallocation of disk space for the journal, and a warning when its file system is full."""
 
 import asyncio
 import ctypes
@@ -22,7 +22,7 @@ _LIBC: Final = ctypes.CDLL(None)
 
 
 def reserve(fd: int, length_bytes: int) -> None:
-    """Allocate the file's first blocks without changing its size, as far as that is possible."""
+    """Preallocate `length_bytes` without changing the file's size. Errors are ignored."""
     _LIBC.fallocate64(fd, _FALLOC_FL_KEEP_SIZE, ctypes.c_int64(0), ctypes.c_int64(length_bytes))
 
 
@@ -34,7 +34,7 @@ class SpaceWatch:
 
     async def run(self) -> None:
         while True:
-            with suppress(OSError, IoTimeoutError):  # The journal reports a failing disk itself.
+            with suppress(OSError, IoTimeoutError):  # Journal writes report a failing disk.
                 call = partial(os.statvfs, self._path)
                 found = await self._workers.run(str(self._path), int(CHECK_S * 1000), call)
                 full = found.f_bavail * found.f_frsize < RESERVE_BYTES and found.f_blocks > 0

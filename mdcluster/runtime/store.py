@@ -5,7 +5,7 @@ It is the append-only file `journal` in the state directory:
     head    "mdcjrnl", format number, space, version of the program that wrote it, newline
     frame   magic "MDCF", length u32, number u64, crc u32 (little endian), then the payload
 
-Each frame is one batch, and is synced before the next frame is written. Frames are numbered
+Each frame is a batch of records, and is synced before the next is written. Frames are numbered
 without gaps. An incomplete last frame was therefore torn by a crash and never acknowledged, so
 it is discarded. A bad frame is corruption if an intact frame follows it, or if it is complete
 but fails its checksum. A corrupt journal is refused, since a node that forgot its vote could
@@ -45,8 +45,8 @@ from mdcluster.wire.errors import LevelError, WireError
 
 JOURNAL = "journal"
 FORMAT = LEVEL
-"""The newest format. A journal stays in the oldest format that holds its records, so that the
-previous release can read it until the cluster's feature level rises."""
+"""The newest journal format. A journal keeps the oldest format that can hold its records, so that
+the previous release can read it until the cluster's feature level rises."""
 
 
 def _head(format_: int) -> bytes:
@@ -60,11 +60,11 @@ COMPACT_RECORDS = 4096
 PAYLOAD_MAX_BYTES = 4 * 1024 * 1024
 FILE_MAX_BYTES = 64 * 1024 * 1024
 BATCH_MAX = 32
-"""The most records in one frame. An entry takes a few KiB, or 64 KiB with long refusal texts."""
+"""The most records in one journal write. An entry takes a few KiB, or 64 KiB with long texts."""
 SECTOR = 512
 """The smallest unit that a disk writes atomically, in bytes."""
 FRAMES_MIN = 2
-"""The fewest frames in a valid journal. Every new file has a start record and a vote record."""
+"""The fewest frames (checksummed writes) in a journal: one `StartRecord` and one for the vote."""
 _HEAD = re.compile(rb"mdcjrnl([0-9]{1,9})(?: ([!-~]{1,64})\n)?")  # Format 1 had no version.
 _FRAME = struct.Struct("<4sIQI")
 
@@ -81,7 +81,7 @@ class HardStateRecord:
 
 @dataclass(frozen=True, slots=True)
 class EntryRecord:
-    """A stored entry. Every writable member's superblock has at least the version `on_members`."""
+    """A stored entry. `on_members` is a commit version that all writable members have reached."""
 
     entry: Entry
     on_members: CommitVersion
@@ -89,11 +89,11 @@ class EntryRecord:
 
 @dataclass(frozen=True, slots=True)
 class StartRecord:
-    """The number of daemon starts on this node, and the longest lease it may have acknowledged."""
+    """How often the daemon has started, and the longest writer lease it may have acknowledged."""
 
     start_count: int
     lease_ms: int
-    # The leave records of the latest incarnation that had any.
+    # The arrays that a daemon here stopped before it could commit that, from the latest such exit.
     leave_records: tuple[LeaveRecord, ...] = added((), since=5)
 
 
@@ -112,7 +112,7 @@ def _codec(format_: int) -> Codec:
 
 @dataclass(slots=True)
 class JournalState:
-    """The journal's contents in memory: the latest vote, start record and version of each entry."""
+    """The journal's contents in memory: the latest vote, `StartRecord` and state of each entry."""
 
     hard_state: HardState = field(default_factory=lambda: HardState(0, None))
     entries: dict[str, EntryRecord] = field(default_factory=dict)
@@ -175,7 +175,7 @@ class JournalState:
 class Store:
     """The journal of a state directory that the caller has locked. It is not thread-safe.
 
-    `contents` has the durable contents. `torn_warning` describes a torn frame discarded by `open`, or is ''.
+    `torn_warning` describes an incomplete last write that `open` has discarded, or is ''.
     """
 
     def __init__(self, state_dir: Path, contents: JournalState, torn_warning: str) -> None:
@@ -228,7 +228,7 @@ class Store:
 
     @property
     def previous_lease_ms(self) -> int:
-        """The longest lease that an earlier daemon may have acknowledged, or 0 if none has run."""
+        """The longest writer lease that an earlier daemon here may have acknowledged, or 0."""
         return self.contents.start.lease_ms
 
     def append(self, records: Sequence[Record]) -> None:
@@ -292,7 +292,7 @@ class Store:
         return _frame(self._frame_number, payload)
 
     def _write(self, data: bytes) -> None:
-        """Append the data and sync it. After a failed write, truncate the partial frame."""
+        """Append the data and sync it. After a failed write, cut off the partly written data."""
         try:
             _write_all(self._fd, data, self._end)
         except OSError:
@@ -322,10 +322,10 @@ class Store:
             self._rewrite(self.contents)
         except OSError:
             self._frame_number = number
-            # The old file has every record, and stays in use unless the rename succeeded.
+            # The old journal has every record, and stays in use unless it was already replaced.
             self._compact_at = max(self._compact_at, 2 * self._end)
             self._appended_records = 0
-            # The file must not outgrow the size that the next daemon start accepts.
+            # Force a rewrite long before the journal is too large to be loaded at the next start.
             self._rewrite_due |= self._end > FILE_MAX_BYTES // 4
 
     def _rewrite(self, state: JournalState) -> None:
@@ -357,7 +357,7 @@ class Store:
         self.close()
         self._fd, self._end, self._appended_records = fd, len(data), 0
         self._compact_at = max(COMPACT_BYTES, 2 * len(data))
-        self._rewrite_due = True  # The flag stays set if the directory cannot be synced.
+        self._rewrite_due = True  # If `sync_dir` fails, the next append rewrites the journal.
         sync_dir(self.path.parent)
         self._rewrite_due = False
         self.compactions += 1
@@ -393,7 +393,7 @@ def _read(path: Path) -> bytes:
 
 
 def _load(path: Path, data: bytes) -> tuple[JournalState, int, int, str]:
-    """Return the contents, the last frame's number and end offset, and a note on any torn tail."""
+    """Parse a journal. Return its state, last frame number, valid length and torn-write warning."""
     state, number, offset, frames, torn = JournalState(), 0, _parse_head(path, data)[1], 0, ""
     while offset < len(data):
         found = _frame_at(data, offset)
@@ -418,7 +418,7 @@ def _load(path: Path, data: bytes) -> tuple[JournalState, int, int, str]:
 
 
 def _parse_head(path: Path, data: bytes) -> tuple[int, int]:
-    """Return the journal's format and the offset of its first frame."""
+    """Return the journal's format number and the length of its header."""
     head = _HEAD.match(data)
     if head is None:
         raise StoreError(
@@ -440,7 +440,8 @@ def _apply_batch(path: Path, state: JournalState, payload: bytes, offset: int) -
             state.apply(record)
     except (WireError, StoreError) as bad:
         raise StoreError(
-            f"{path}: the record at byte {offset} cannot be used: {bad}. {_recovery_advice(path.parent)}"
+            f"{path}: the record at byte {offset} cannot be used: {bad}. "
+            f"{_recovery_advice(path.parent)}"
         ) from None
 
 
@@ -458,7 +459,7 @@ def _frame_at(data: bytes, offset: int) -> tuple[int, bytes] | None:
 
 
 def _refuse_corrupt_middle(path: Path, data: bytes, offset: int, number: int) -> None:
-    """Raise StoreError if an intact frame follows the bad one, which was then durable once."""
+    """Raise `StoreError` if an intact frame follows `offset`, since a crash tears only the last."""
     place = data.find(MAGIC, offset)
     while place >= 0:
         found = _frame_at(data, place)

@@ -13,7 +13,7 @@ SLOW_S = 0.25
 STALLED_S = 1.0
 """The disk is reported as slow as soon as one write has been running this long."""
 REPORT_EXPIRY_S = 90.0
-"""How long slow writes stay reported. It exceeds the interval between an idle array's commits."""
+"""How long a slow disk stays reported. It exceeds the interval between an idle array's commits."""
 
 
 class TimedJournal:

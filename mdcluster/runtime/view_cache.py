@@ -1,4 +1,4 @@
-"""A cache of the core's view, which is requested many times between two steps of the core."""
+"""A cache of `NodeView`, the read-only copy of the core's state, valid until the next step."""
 
 from mdcluster.core.node import Node
 from mdcluster.core.view import NodeView, view_of
@@ -6,7 +6,7 @@ from mdcluster.runtime.loop import Runtime
 
 
 class ViewCache:
-    """A callable that returns the core's current view, without the waits."""
+    """A callable that returns the core's current `NodeView`, leaving its `waiting` empty."""
 
     def __init__(self, node: Node, runtime: Runtime) -> None:
         self._node = node

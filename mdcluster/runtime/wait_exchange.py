@@ -1,7 +1,6 @@
-"""Exchange of wait reasons between nodes, on request for `mdcadm --why` and unasked for health.
+"""Exchange of waits between nodes: on request for `mdcadm --why`, and unasked for health reports.
 
-The exchange decides nothing, so it bypasses the core and the effect queue. It works without a
-writer and while a state directory hangs.
+The messages bypass the core, so they need no writer and work while a state directory hangs.
 """
 
 import asyncio
@@ -23,14 +22,12 @@ from mdcluster.core.model.ids import NodeId, Text
 DEADLINE_S = 1.0
 REPEAT_S = 1.5
 PEER_WAITS_EXPIRY_S = 10.0
-"""A peer's waits expire after this time, in case the announcement of their end is lost."""
+"""A peer's waits expire after this time, in case the message that they have ended is lost."""
 ANNOUNCEMENT_TOKEN = 0
-"""The token of a `WhyReply` that answers no request. Older daemons ignore such replies."""
-_WAIT_OVERHEAD_BYTES = (
-    200  # JSON overhead per wait. It also keeps the wait count below `shape.ITEMS_MAX`.
-)
+"""The request ID of a `WhyReply` that is sent unasked. Older daemons ignore such replies."""
+_WAIT_OVERHEAD_BYTES = 200  # JSON keys per wait; also keeps a reply's waits below `ITEMS_MAX`
 WAITS_MAX = 256
-"""The most waits in one answer, which must fit in one message and in one control reply."""
+"""The most waits sent to a peer, which must fit in one message and one control socket reply."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +39,7 @@ class WhyRequest:
 
 @dataclass(frozen=True, slots=True)
 class ShutdownRequest:
-    """Stops a daemon if `confirmed`, or else only checks. A `WhyReply` lists the obstacles."""
+    """Asks a daemon what prevents its shutdown, and also to shut down if `confirmed` is set."""
 
     SINCE: ClassVar[int] = 5
 
@@ -52,8 +49,6 @@ class ShutdownRequest:
 
 @dataclass(frozen=True, slots=True)
 class WaitRecord:
-    """The wire form of `WaitInfo`."""
-
     subject: Text
     reason: Text
     since_ms: int
@@ -91,7 +86,7 @@ class WaitExchange:
         self._announced: tuple[float, list[object]] = (0.0, [])
 
     def announce(self, nodes: Iterable[NodeId], waits: tuple[WaitInfo, ...]) -> None:
-        """Send this node's waits to the peers when they change, and periodically while any last."""
+        """Send this node's waits to `nodes` if they changed, and periodically if there are any."""
         now_s, keys = time.monotonic(), [wait.key for wait in waits]
         then_s, before = self._announced
         if keys != before or (keys and now_s - then_s >= REPEAT_S):
@@ -100,7 +95,6 @@ class WaitExchange:
                 self._reply(node, ANNOUNCEMENT_TOKEN, waits)
 
     def peer_waits(self, nodes: Container[NodeId]) -> dict[NodeId, list[WaitInfo]]:
-        """Return the latest waits received from these nodes."""
         oldest_s = time.monotonic() - PEER_WAITS_EXPIRY_S
         self._peer_waits = {
             n: x for n, x in self._peer_waits.items() if n in nodes and x[0] > oldest_s
@@ -152,7 +146,7 @@ class WaitExchange:
         self._reply(node, request.token, await self.on_shutdown(node, request))
 
     def _reply(self, node: NodeId, token: int, waits: tuple[WaitInfo, ...]) -> None:
-        # The codec rejects subclasses of `str`, such as `WaitCause`.
+        # The message encoder rejects subclasses of `str`, such as `WaitCause`.
         plain = (wait._replace(cause=str(wait.cause)) for wait in _oldest_waits(waits))
         self._send(node, WhyReply(token, tuple(WaitRecord(*wait) for wait in plain)))
 
@@ -162,14 +156,13 @@ def _token() -> int:
 
 
 def _oldest_waits(waits: tuple[WaitInfo, ...]) -> Iterable[WaitInfo]:
-    """Return at most `WAITS_MAX` waits, preferring the oldest."""
     if len(waits) <= WAITS_MAX:
         return waits
     return sorted(waits, key=lambda wait: -wait.since_ms)[:WAITS_MAX]
 
 
 def trim_to_fit_reply(waits: tuple[WaitInfo, ...]) -> tuple[WaitInfo, ...]:
-    """Drop waits, starting with the most frequent cause, until the rest fit in a control reply."""
+    """Drop waits, most frequent cause first, until the rest fit in one control socket reply."""
     while len(json.dumps(waits)) + _WAIT_OVERHEAD_BYTES * len(waits) > LINE_MAX_BYTES * 3 // 4:
         cause, count = Counter(wait.cause for wait in waits).most_common(1)[0]
         same = [wait for wait in waits if wait.cause == cause]

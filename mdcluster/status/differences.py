@@ -1,4 +1,4 @@
-"""Descriptions of the differences between two states of an entry. This module does no I/O."""
+"""Descriptions of the differences between two states of an array or of the cluster."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -76,7 +76,7 @@ def differences(
     *,
     checkpoints: bool = True,
 ) -> Iterator[str]:
-    """Yield one line per difference. `checkpoints` includes the progress of a resync."""
+    """Yield one line per difference. Resync progress counts only if `checkpoints` is set."""
     if isinstance(after, ClusterState):
         old = before.voters if isinstance(before, ClusterState) else ()
         yield from _voter_differences(old, after.voters)

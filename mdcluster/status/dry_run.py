@@ -1,7 +1,7 @@
 """Descriptions of dry runs: the steps that each node would take for a change.
 
-The md steps come from the real planner, `mdcluster.md.plan`. The other steps mirror the commit
-pipeline in `mdcluster.core.leader.commit.commits`. This module does no I/O.
+The md steps come from the planner that real changes use, `mdcluster.md.plan`. The other steps
+mirror `mdcluster.core.leader.commit.commits`. This module does no I/O.
 """
 
 from collections.abc import Iterator, Sequence
@@ -38,7 +38,7 @@ NO_SLOT = 0
 
 
 def describe_plan(changes: Sequence[Change], plan: DryRunPlan, names: DisplayNames) -> DryRunData:
-    """Describe the effects of the changes, from the `plan` that the writer's dry run returned."""
+    """Describe what `changes` would do, from the `plan` that the writer computed for them."""
     told = []
     for change, planned_change in zip(changes, plan.changes, strict=True):
         known = {new.device: new.path for new in _new_members(change)}
@@ -79,12 +79,11 @@ def _shrink_risk(before: ArrayState | None, after: ArrayState) -> Iterator[str]:
 
 
 def empty_plan(names: DisplayNames) -> DryRunData:
-    """Describe a request that needs no change."""
     return DryRunData(names.writer, ())
 
 
 def fence_ack_plan(node: str, names: DisplayNames) -> DryRunData:
-    """Describe `--fence-ack`, which commits nothing itself but ends all waits for the fencing."""
+    """Describe a dry run of `--fence-ack`, which declares `node` fenced and commits nothing."""
     goes_on = f"{node} is dropped from every array, and operations waiting for its fencing continue"
     risk = "data may be corrupted if the node can still write"
     return DryRunData(
@@ -101,7 +100,7 @@ def fence_ack_plan(node: str, names: DisplayNames) -> DryRunData:
 
 
 def reload_plan(names: DisplayNames) -> DryRunData:
-    """Describe `--reload`. The dry run does not read or validate the configuration files."""
+    """Describe a dry run of `--reload`, without reading the configuration files."""
     follow = (
         f"once a majority of voters have loaded the same clusterips, {names.writer} applies it: "
         "one voter"

@@ -1,4 +1,4 @@
-"""Assessment of array and cluster health, on which every health report is based. It does no I/O."""
+"""Rating of arrays and the cluster as healthy, degraded or blocked, for all health reports."""
 
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
@@ -20,20 +20,20 @@ from mdcluster.status.views import names_of
 from mdcluster.status.wait_ages import with_cures
 
 PROBLEMS_MAX: Final = 64
-"""The most problems in one reply. The worst problems are kept."""
+"""The most health problems in one reply. The least severe are dropped."""
 SHARED_AFTER_MS: Final = 500
-"""Shorter waits are part of normal operation, and are not sent to other nodes."""
+"""A wait is sent to other nodes only after this time, since brief waits are normal."""
 SLOW_MS: Final = 5000
 MIGRATION_MS: Final = 900_000
-"""A migration that takes this long has probably left a second owner behind by mistake."""
+"""After this time, an exclusive array that is still active on two nodes counts as a problem."""
 
 _NODE_WIDE: Final = frozenset({WaitCause.WRITER, WaitCause.LEASE, WaitCause.HUNG})
-"""The causes that affect every array on the reporting node."""
+"""The causes of waits that affect every array on the waiting node."""
 _BLOCKING: Final = _NODE_WIDE | {
     *(WaitCause.PATH, WaitCause.SUSPENDED, WaitCause.WRITES_BLOCKED, WaitCause.CATCHING_UP),
     *(WaitCause.LEAVING, WaitCause.LEFT, WaitCause.UNKNOWN, WaitCause.REQUESTS),
 }
-"""The causes that make I/O wait or fail on the reporting node."""
+"""The causes of waits during which I/O stalls or fails on the waiting node."""
 _DEGRADING: Final = frozenset(
     {
         WaitCause.FENCING,
@@ -75,15 +75,15 @@ def _is_problem(wait: WaitInfo) -> bool:
 
 
 def waits_for_peers(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
-    """Return the waits that other nodes need for their own health assessment."""
+    """Return the waits that other nodes need in order to rate the health of their arrays."""
     lasting = (w for w in waits if w.since_ms >= SHARED_AFTER_MS and w.cause != WaitCause.WRITER)
     return tuple(w for w in lasting if _is_problem(w) or w.cause == WaitCause.SLOW)
 
 
 class Assessment:
-    """A health assessment from this node's waits (`local`) and its peers' (`shared`, by name).
+    """Rates health from this node's waits (`local`) and its peers' waits (`shared`, by node name).
 
-    `absent` has the disks that this node no longer finds, so that no cure relies on them.
+    `absent` has the disks that this node no longer finds, which no recommended command may use.
     """
 
     def __init__(
@@ -134,7 +134,7 @@ class Assessment:
     def with_slow_members(
         self, waits: Iterable[WaitInfo], states: Iterable[ArrayState]
     ) -> tuple[WaitInfo, ...]:
-        """Return the waits, with all nodes' reports of a slow member merged into one entry."""
+        """Return `waits`, with all nodes' reports of the same slow member merged into one wait."""
         found = [wait for wait in waits if wait.cause != WaitCause.SLOW]
         for state in states if self._slow else ():
             for member in state.in_sync:
@@ -165,7 +165,7 @@ class Assessment:
         if state.active or state.sync_only:
             health = Health.BLOCKED if wanted_here or state.sync_only else Health.DEGRADED
             found += [(health, wait) for wait in self._node_wide]
-        # A problem of a serving node, such as a lost lease, degrades the array.
+        # A problem of any node that runs the array, such as a lost I/O lease, degrades the array.
         for name in serving:
             waits = (wait for _, wait in self._by_subject.get(name, ()))
             found += [(Health.DEGRADED, wait) for wait in waits if wait.cause in _NODE_WIDE]
@@ -196,13 +196,13 @@ class Assessment:
         return found
 
     def _findings_about(self, array: str) -> list[_Finding]:
-        """Return the findings about an array, excluding those about a node of the same name."""
+        """Return the problems of an array, excluding those of a node with the same name."""
         of_nodes = (WaitCause.STATE_DIRECTORY, WaitCause.VOTE)
         return [one for one in self._by_subject.get(array, ()) if one[1].cause not in of_nodes]
 
 
 def _rate_findings(findings: Iterable[_Finding], serving: tuple[str, ...] = ()) -> HealthReport:
-    """Rate the findings, worst first. Failing requests are listed after their possible causes."""
+    """Rate by the worst problem. List failing I/O after the problems that may have caused it."""
     ranked = sorted(findings, key=lambda x: (_ORDER.index(x[0]), x[1].cause == WaitCause.REQUESTS))
     problems = tuple(dict.fromkeys(with_cures(wait) for _, wait in ranked))[:PROBLEMS_MAX]
     return HealthReport(ranked[0][0] if ranked else Health.HEALTHY, problems, serving)
@@ -260,7 +260,7 @@ def _sync_prerequisite(state: ArrayState, level: int) -> str:
 
 
 def _slow_member(reports: Sequence[WaitInfo], serving: Sequence[str]) -> WaitInfo:
-    """Merge the reports. If only some nodes see the delay, blame their paths and not the disk."""
+    """Merge reports of one slow member. If only some nodes see the delay, blame their paths."""
     nodes = sorted({wait.by[0] for wait in reports})
     where, ends = ", ".join(nodes), "the disk or the path to it is faster"
     if unaffected := [node for node in serving if node not in nodes]:
@@ -298,7 +298,7 @@ def detail_with_health(detail: ArrayDetail, report: HealthReport) -> ArrayDetail
 
 
 def mdstat_with_health(array: MdstatArray, report: HealthReport | None) -> MdstatArray:
-    """Add the health to a row. An unchanged row is returned itself, so its text stays cached."""
+    """Add `report` to `array`. Return the same object if nothing changes, for the text cache."""
     report = report or HealthReport(Health.HEALTHY)
     causes = tuple(dict.fromkeys(str(wait.cause) for wait in report.problems))
     if (array.health, array.causes) == (report.health, causes):

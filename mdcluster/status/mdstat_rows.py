@@ -1,4 +1,4 @@
-"""The rows of the daemon's copy of mdstat, cached because every change refreshes the file."""
+"""A per-array cache for the mdstat file, which the daemon rewrites after every change."""
 
 from collections.abc import Mapping
 
@@ -28,7 +28,7 @@ class MdstatRows:
         scope: Scope,
         conditions: Mapping[ArrayId, HealthReport] | None = None,
     ) -> MdstatData:
-        """Return the current rows. Only the time, paths and device numbers of `local_state` are used."""
+        """Return all arrays' mdstat data. Only `local_state`'s time and device facts are used."""
         self._drop_outdated(view, local_state)
         states, rows = views.states_of(view), {}
         if any(state.sync for state in states):
@@ -36,7 +36,7 @@ class MdstatRows:
         for state in states:
             row = self._rows.get(state.uuid)
             if row is None or row[0] is not state or state.sync is not None:
-                # Resource agents assume that an array listed in /proc/mdstat runs on this host.
+                # Cluster managers assume that an array listed in /proc/mdstat runs on this host.
                 hidden = is_stopped_here(view, state, scope)
                 row = (
                     state,

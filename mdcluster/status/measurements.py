@@ -1,7 +1,4 @@
-"""Health findings from this node's recent measurements of each array. This module does no I/O.
-
-The rules look only at symptoms: a request has failed or stalled, or a member could not be read.
-"""
+"""Detection of failed or stalled I/O and of unreadable or slow members, from local samples."""
 
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -27,7 +24,7 @@ FAILURE_EXPIRY_MS: Final = 10_000
 
 
 class HeaderRead(NamedTuple):
-    """The result of one read of a member's header. `problem` is '' if the read was good."""
+    """One periodic read of a member's superblock and cluster area. `problem` is '' on success."""
 
     problem: str
     took_ms: float = 0
@@ -36,7 +33,7 @@ class HeaderRead(NamedTuple):
 @dataclass(slots=True)
 class _RequestHealth:
     last: RequestCounts = field(default_factory=RequestCounts)
-    # When reads, and other requests, last made progress. None means that none are in flight.
+    # The time of the last progress of [reads, other requests], or None if none are in flight.
     progressed_ms: list[int | None] = field(default_factory=lambda: [None, None])
     failed_ms: int | None = None
     has_succeeded: bool = False  # whether a request has succeeded since `failed_ms`
@@ -67,8 +64,6 @@ class _RequestHealth:
 
 
 class ArrayMeasurements:
-    """This node's recent measurements of one array."""
-
     def __init__(self) -> None:
         self._failed_reads: dict[DeviceId, tuple[int, str]] = {}
         self._requests = _RequestHealth()
@@ -83,7 +78,7 @@ class ArrayMeasurements:
         activity: ActivitySample | None,
         now_ms: int,
     ) -> None:
-        """Record the completed `probes`. `activity` is None unless this node runs the array."""
+        """Record header reads (`probes`) and I/O counts (`activity`, None if not running here)."""
         for device, read in probes.items():
             count, _ = self._failed_reads.pop(device, (0, ""))
             if read.problem:
@@ -103,12 +98,12 @@ class ArrayMeasurements:
         probes: Mapping[DeviceId, HeaderRead],
         counters: Mapping[DeviceId, IoCounters],
     ) -> None:
-        """Record each member's mean latency. Probes count as requests, so idle nodes have data."""
+        """Record each member's mean latency. The reads in `probes` give idle nodes some data."""
         before, self._counters, latencies_ms = self._counters, counters, {}
         for device in (m.device for m in state.in_sync if m.device in counters):
             now, old = counters[device], before.get(device, counters[device])
             requests, time_ms = now.requests - old.requests, now.time_ms - old.time_ms
-            if requests < 0 or time_ms < 0:  # Attaching the member again has reset its counters.
+            if requests < 0 or time_ms < 0:  # The member was re-attached, which reset its counters.
                 requests, time_ms = 0, 0
             if (read := probes.get(device)) and not read.problem:
                 requests, time_ms = requests + 1, time_ms + read.took_ms
@@ -133,7 +128,7 @@ class ArrayMeasurements:
     def waits(
         self, state: ArrayState, node: str, reappeared: Container[DeviceId]
     ) -> Iterator[WaitInfo]:
-        """Yield the problems. `reappeared` has the members that have reappeared as new block devices."""
+        """Yield the problems. `reappeared` has the members that are back as new block devices."""
         unread = {
             x: why for x, (count, why) in self._failed_reads.items() if count > FAILED_READS_MAX
         }
@@ -161,8 +156,8 @@ class ArrayMeasurements:
 def merge_measured_waits(
     waits: Sequence[WaitInfo], measured: Sequence[WaitInfo]
 ) -> tuple[WaitInfo, ...]:
-    """Merge the core's `waits` with the measured problems, `measured`. The core's entry for a cause
-    wins, except for path failures: only the measurements show that a last copy has returned."""
+    """Merge the core's `waits` with the `measured` ones. Of two duplicates, keep the core's, except
+    for a path failure: only the measured wait knows whether the lost disk has returned."""
     paths = {wait.key for wait in measured if wait.cause == WaitCause.PATH}
     kept = [wait for wait in waits if wait.key not in paths]
     told = {wait.key for wait in kept}

@@ -1,7 +1,7 @@
 """Detection of a slow member on one node, compared with its own history and with its mirrors.
 
-A member at a far site is slower than its mirror all the time, and load slows all members down.
-So only the growth of a member's latency counts, relative to the growth of its mirrors'.
+A member at a far site is always slower than its mirror, and load slows all members down. A member
+therefore counts as slow only if its latency has grown much more than its mirrors' latency.
 """
 
 from collections.abc import Collection, Mapping
@@ -13,7 +13,7 @@ from mdcluster.core.model.ids import DeviceId
 SLOW_MIN_MS: Final = 20.0
 SLOWDOWN_FACTOR: Final = 4.0
 USUAL_MIN_MS: Final = 1.0
-"""The floor for a member's usual latency. Lower values are mostly noise from the host."""
+"""The floor for a member's long-term mean latency. Lower values are mostly noise from the host."""
 CONFIRM_SAMPLES: Final = 5
 HISTORY_SAMPLES: Final = 600
 
@@ -23,7 +23,7 @@ class _LatencyHistory:
     usual_ms: float = 0
     samples: int = 0
     recent_ms: float = 0
-    score: int = 0  # +1 per suspicious sample, -1 per normal sample; 0 to `CONFIRM_SAMPLES`
+    score: int = 0  # +1 per slow sample, -1 per normal sample; from 0 to `CONFIRM_SAMPLES`
     is_slow: bool = False
 
     @property
@@ -39,8 +39,6 @@ class _LatencyHistory:
 
 
 class MemberLatencies:
-    """The latency history of one array's members."""
-
     def __init__(self) -> None:
         self._members: dict[DeviceId, _LatencyHistory] = {}
 

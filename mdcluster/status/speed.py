@@ -17,8 +17,6 @@ class _SyncSamples:
 
 
 class SyncSpeeds:
-    """The recent positions of each array's sync. `record` records them, and `kib_per_s` uses them."""
-
     def __init__(self) -> None:
         self._samples: dict[ArrayId, _SyncSamples] = {}
 
@@ -37,7 +35,7 @@ class SyncSpeeds:
             pipeline.seen.popleft()
 
     def kib_per_s(self, array: ArrayId, serial: int) -> int:
-        """Return the mean speed over roughly the last `AVERAGING_WINDOW_MS`, or 0 with too few samples."""
+        """Return the mean speed of the last `AVERAGING_WINDOW_MS`, or 0 with too few samples."""
         pipeline = self._samples.get(array)
         if pipeline is None or pipeline.serial != serial or len(pipeline.seen) < 2:
             return 0

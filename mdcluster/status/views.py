@@ -1,8 +1,4 @@
-"""The replies to `status`, `arrays`, `detail`, `mdstat` and `why`. This module does no I/O.
-
-The core's view supplies the committed and applied state. `LocalState` adds the facts that only this host
-knows, such as device paths and writes in flight.
-"""
+"""The replies to `status`, `arrays`, `detail`, `mdstat` and `why`, built without any I/O."""
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -79,12 +75,11 @@ WRITER = "writer"
 
 @dataclass(frozen=True, slots=True)
 class LocalState:
-    """The facts that only this host knows.
+    """The facts for reports that only this host knows, and that the core does not have.
 
-    `now_ms` is on the core's clock. `device_numbers` has major and minor device numbers. `former_paths`
-    has the last paths of missing members. `links` and `spectators` use node names. `connected_since_s` and
-    `updated_s` have the Unix times of each node's connection and each entry's latest commit.
-    `left_idle` has the nodes that ran no array when they disconnected.
+    `now_ms` is on the core's clock. `former_paths` has the last paths of missing members. `links`
+    and `spectators` use node names. `connected_since_s` and `updated_s` (each entry's last commit)
+    are Unix times. `left_idle` has the nodes that ran no array when they disconnected.
     """
 
     now_ms: int
@@ -100,25 +95,24 @@ class LocalState:
 
 
 def states_of(view: NodeView) -> tuple[ArrayState, ...]:
-    """Return each array's applied state, or its stored state if none is applied, sorted by name."""
+    """Return the arrays by name, each in the state last applied here, or else last stored here."""
     known = {e.state.uuid: e.state for e in view.entries if isinstance(e.state, ArrayState)}
     known |= {state.uuid: state for state in view.states}
     return tuple(sorted(map(reported_state, known.values()), key=attrgetter("name")))
 
 
 def versions_of(view: NodeView) -> dict[str, CommitVersion]:
-    """Return each entry's applied commit version, or its stored version if none is applied."""
+    """Return each entry's commit version that this node last applied, or else last stored."""
     return {e.key: e.version for e in view.entries} | dict(view.applied)
 
 
 def names_of(view: NodeView) -> dict[NodeId, str]:
-    """Return the names of this node, all voters and every node seen so far."""
     names = {v.node: v.name for v in view.cluster.voters if v.node is not None}
     return names | dict(view.names) | {view.me.node: view.name}
 
 
 def listed_incarnations(view: NodeView) -> set[Incarnation]:
-    """Return the incarnations that may still write to a member, in any stored or applied state."""
+    """Return the incarnations that may still write to a member, according to any local entry."""
     stored = (entry.state for entry in view.entries if isinstance(entry.state, ArrayState))
     listed = set(view.cluster.writers)
     for state in (*stored, *view.states):
@@ -171,8 +165,8 @@ def alive(view: NodeView) -> frozenset[NodeId]:
 
 
 def quorum_of(view: NodeView) -> QuorumInfo:
-    """Count the total, needed and available votes. Bootstrap needs every configured voter.
-    Afterwards, a configured node that has never been seen has no vote."""
+    """Count the total, needed and available votes. The cluster's first start needs every listed
+    voter. Afterwards, a listed node that has never connected has no vote."""
     voters, there = view.cluster.voters, alive(view)
     if not view.cluster.uuid:
         names = names_of(view)
@@ -186,7 +180,7 @@ def quorum_of(view: NodeView) -> QuorumInfo:
 
 
 def _nodes(view: NodeView, state: LocalState) -> Iterator[NodeInfo]:
-    """Yield the voters in order, then other connected or configured nodes, but no replaced ones."""
+    """Yield the voters in order, then the other connected or configured nodes, one per name."""
     there = alive(view)
     seen = sorted(names_of(view).items(), key=lambda pair: (pair[0] in there, pair[0]))
     nodes = {name: node for node, name in seen}  # If nodes share a name, the connected node wins.
@@ -205,7 +199,7 @@ def _nodes(view: NodeView, state: LocalState) -> Iterator[NodeInfo]:
 def _with_fenced(
     view: NodeView, state: LocalState, nodes: tuple[NodeInfo, ...]
 ) -> tuple[NodeInfo, ...]:
-    """Mark absent voters that no commit lists as fenced, unless this node's state may be stale."""
+    """Set `fenced` on each absent voter that runs no array, unless this node may be out of date."""
     absent = {voter.node for voter in view.cluster.voters} - alive(view) - state.left_idle - {None}
     is_current = _writer(view) and (view.role == "spectator" or not view.all_suspended)
     if not (absent and is_current):
@@ -269,7 +263,6 @@ def _two_owners(state: ArrayState, names: dict[str, str]) -> Iterator[WaitInfo]:
 
 
 def _paused_or_readonly_waits(state: ArrayState) -> Iterator[WaitInfo]:
-    """Yield a wait if the array is paused, and a wait if it is read-only."""
     if state.paused_since_s:
         since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(state.paused_since_s))
         text = f"paused since {since}: no resync, recovery or spare activation"
@@ -289,9 +282,8 @@ def why(
     refused_links: Sequence[LinkStatus] = (),
 ) -> WhyData:
     """Return all waits. `persist_problem` says why the journal cannot be written. `owned` has the
-    members seen on this node. `unknown_arrays` names the cluster arrays that md runs but this node has
-    no record of. `refused_links` has the links that either side has refused.
-    """
+    members seen on this node. `unknown_arrays` names cluster arrays that md runs without this node
+    having a record of them. `refused_links` has the connections that either end has refused."""
     found = (
         *waiting(view),
         *_unknown_array_waits(view, owned),
@@ -320,7 +312,6 @@ def why(
 
 
 def _adopted_member_waits(view: NodeView, owned: Sequence[OwnedMember]) -> Iterator[WaitInfo]:
-    """Yield a wait for each member that another cluster has adopted."""
     taken = {one.device: one.other_cluster for one in owned if one.other_cluster}
     for state in states_of(view) if taken else ():
         for member in (m for m in state.members if m.device in taken):
@@ -338,7 +329,7 @@ def _adopted_member_waits(view: NodeView, owned: Sequence[OwnedMember]) -> Itera
 
 def _unknown_array_waits(view: NodeView, owned: Sequence[OwnedMember]) -> Iterator[WaitInfo]:
     """Yield a wait for each unknown array whose members carry this cluster's name. Either this
-    node has lost its state directory, or all nodes have and the cluster was bootstrapped again."""
+    node has lost its state directory, or all nodes have and then formed a new cluster."""
     known = {state.uuid for state in states_of(view)} | {
         tombstone.array for tombstone in view.cluster.tombstones
     }
@@ -392,7 +383,7 @@ def detail(
 
 
 def details(view: NodeView, local_state: LocalState, speeds: SyncSpeeds) -> list[ArrayDetail]:
-    """Return the details of all arrays, without their waits."""
+    """Return the details of all arrays, leaving `waiting` empty."""
     versions = versions_of(view)
     return [_detail(view, local_state, state, speeds, versions) for state in states_of(view)]
 
@@ -526,7 +517,6 @@ def mdstat_array(
 
 
 def start_reply(view: NodeView, state: ArrayState, local: ArrayStatus | None = None) -> StartResult:
-    """Return the reply to a `create` or `assemble` request."""
     names, running = names_of(view), {incarnation.node for incarnation in state.running}
     absent = (voter for voter in view.cluster.voters if voter.node not in running)
     return StartResult(
@@ -604,7 +594,7 @@ def _bitmap(state: ArrayState) -> BitmapInfo | None:
 
 
 def sync_info(view: NodeView, state: ArrayState, speeds: SyncSpeeds) -> SyncInfo | None:
-    """Return the running or pending sync. Its position is most accurate on the writer."""
+    """Return the progress of the running or pending sync. It is most accurate on the writer."""
     sync, end = state.sync, sync_end_sectors(state)
     if sync is None or sync.background:
         due = needs_sync(state)
@@ -644,8 +634,8 @@ def _running_sync_info(
 
 
 def awaited_sync(view: NodeView, state: ArrayState, speeds: SyncSpeeds) -> SyncInfo | None:
-    """Return the sync that `--wait` waits for. A stopped, paused or read-only array has none.
-    A started array that no node runs at the moment keeps its sync, which will resume."""
+    """Return the sync that `--wait` waits for, or None if the array is stopped, paused or
+    read-only. A sync that was interrupted because no node runs the array still counts."""
     goes_on = state.active or state.sync_only or is_sync_due(state, view.cluster.level)
     return sync_info(view, state, speeds) if goes_on and not state.sync_blocked else None
 

@@ -1,4 +1,4 @@
-"""The age of each wait, counted from when it was first seen without interruption."""
+"""Tracking of how long each wait has lasted."""
 
 from collections.abc import Iterable
 
@@ -7,19 +7,17 @@ from mdcluster.core.model.cures import cures_of
 
 
 def with_cures(wait: WaitInfo) -> WaitInfo:
-    """Copy the recommended commands that are embedded in `wait.ends` to `wait.cures`."""
+    """Fill in `wait.cures` with the commands that the text `wait.ends` recommends."""
     cures = cures_of(wait.ends)
     return wait._replace(ends=str(wait.ends), cures=cures) if cures else wait
 
 
 class WaitAges:
-    """Remembers when each wait began. Call `with_ages` with all current waits after every event."""
-
     def __init__(self) -> None:
         self._since_ms: dict[tuple[str, str, tuple[str, ...]], int] = {}
 
     def with_ages(self, waiting: Iterable[WaitInfo], now_ms: int) -> tuple[WaitInfo, ...]:
-        """Fill in `since_ms` where it is 0. Waits that are not passed in count as ended."""
+        """Set each `since_ms` of 0 to the wait's age. Pass all waits: others count as ended."""
         found = tuple(map(with_cures, waiting))
         self._since_ms = {one.key: self._since_ms.get(one.key, now_ms) for one in found}
         return tuple(

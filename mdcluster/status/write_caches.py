@@ -7,7 +7,7 @@ from mdcluster.blockdev import attribute, sysfs_dir
 from mdcluster.control.arrays import ArrayDetail, MemberInfo
 
 READ_S = 1.0
-"""Queue attributes can block while the kernel freezes the queue of a hanging disk."""
+"""The timeout for sysfs reads, which block while the kernel freezes a hanging disk's queue."""
 
 
 async def with_caches(detail: ArrayDetail) -> ArrayDetail:

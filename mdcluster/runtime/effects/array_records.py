@@ -1,13 +1,13 @@
 """The last applied state of each local array, kept across stop and start.
 
-This process may restart an array after an abandoned stop or a failed attempt to apply a state.
+The daemon may restart an array after a cancelled stop or a failed attempt to apply a state.
 
-* Suspended ranges and pinned reads are restored before applications can use the array. An array
-  inherited from an earlier process stays wholly suspended until the core sets another range.
+* Suspended ranges and pinned reads (reads from one member only) are restored before applications
+  can use the array. An inherited array stays wholly suspended until the core sets another range.
 * Writes are unblocked after a restart only if they were before, and no member has failed since.
-* A prepared stop lasts until its writer commits it, abandons it or prepares new devices, or until
-  a later term commits anything. A prepared switch to read-only rejects writes in the same way.
-* After an unclean stop, the array stays down and refuses stop requests until the core leaves it.
+* A round may stop an array, or make it read-only, ahead of the commit. This "prepared stop" lasts
+  until its writer commits it, cancels it or prepares new devices, or a later term commits anything.
+* After an unclean stop, the array stays down and refuses stop requests until `LeaveArray`.
 * A failed restart is retried with backoff.
 
 Coroutines run in the array's queue. Ordinary methods take effect immediately.
@@ -49,41 +49,36 @@ def error_text(error: BaseException) -> str:
 
 @dataclass(slots=True, eq=False)
 class _ArrayRecord:
-    """The record of one array that this node runs, or is about to start or stop."""
+    """The settings to restore if this node restarts an array."""
 
     state: ArrayState | None = None  # the latest state that the core asked to apply
-    suspended_sectors: tuple[int, int] | None = (
-        0,
-        0,
-    )  # the suspended range; None means the whole array
+    suspended_sectors: tuple[int, int] | None = (0, 0)  # None suspends the whole array.
     pinned: bool = True
     avoided: tuple[DeviceId, ...] = ()
     activated: bool = False
-    takeover_done: bool = True  # False until the sync of an inherited array has been stopped
+    takeover_done: bool = True  # False until any sync left by an earlier daemon has been stopped
     clean: bool = True  # False once a stop has left a write unfinished
-    stopped_by: set[int] = field(default_factory=set)  # the operations that prepared a stop
-    read_only_by: set[int] = field(
-        default_factory=set
-    )  # the operations that prepared read-only mode
+    stopped_by: set[int] = field(default_factory=set)  # rounds that keep the array stopped
+    read_only_by: set[int] = field(default_factory=set)  # rounds that keep the array read-only
     tries: int = 0
     retry_timer: asyncio.TimerHandle | None = None
 
     def set_state(self, state: ArrayState) -> None:
-        """Record the next state. If it fails a member, writes stay blocked after a restart."""
+        """Store the next state. If a member has failed in it, a restart leaves writes blocked."""
         if self.state is not None and _writable_devices(self.state) - _writable_devices(state):
             self.activated = False
         self.state = state
 
     @property
     def target_state(self) -> ArrayState | None:
-        """The state to apply, made read-only while a switch to read-only is prepared."""
+        """The committed state, made read-only if a round has requested that ahead of its commit."""
         if self.state is None or not self.read_only_by:
             return self.state
         return replace(self.state, readonly=True)
 
 
 class ArrayRecords:
-    """The records of all local arrays. `put` appends work to an array's queue."""
+    """Applies commits to local arrays and restarts them. `put` adds work to an array's queue."""
 
     def __init__(
         self, driver: MdDriver, applier: Applier, put: Callable[[ArrayId, Work], None]
@@ -92,15 +87,14 @@ class ArrayRecords:
         self._applier = applier
         self._put = put
         self._records: dict[ArrayId, _ArrayRecord] = {}
-        self._stops: dict[int, ArrayId] = {}  # each prepared or refused stop, by operation number
+        self._stops: dict[int, ArrayId] = {}  # the array that each round asked to stop, by round ID
         self.all_suspended = False
 
     def inherit(self, array: ArrayId) -> None:
-        """Record an array that the driver has taken over with all of its writes suspended."""
+        """Record an array that was taken over from an earlier daemon, with all writes suspended."""
         self._records[array] = _ArrayRecord(suspended_sectors=None, takeover_done=False)
 
     def close(self) -> None:
-        """Drop all records and cancel the pending retries."""
         for array in list(self._records):
             self._drop(array)
 
@@ -108,7 +102,7 @@ class ArrayRecords:
         return array in self._driver.arrays()
 
     def has_ended(self, array: ArrayId) -> Callable[[], bool]:
-        """Return a test for whether the array has since stopped. A prepared stop is ignored."""
+        """Return a function that tells whether the array has since been stopped for good here."""
         one = self._records.get(array)
         return lambda: one is not None and self._records.get(array) is not one
 
@@ -135,21 +129,21 @@ class ArrayRecords:
             await self._driver.activate(array)
 
     async def apply(self, entry: Entry) -> None:
-        """Apply a committed state. Raise an exception in `EXPECTED_ERRORS` if that is impossible now."""
+        """Apply a committed state, or raise one of `EXPECTED_ERRORS` if that is impossible now."""
         state = entry.state
         assert isinstance(state, ArrayState)
         one = self._records.setdefault(state.uuid, _ArrayRecord())
         one.set_state(state)
         stopping = any(_term_of(op) >= entry.version.term for op in one.stopped_by)
         if (stopping or not one.clean) and self._applier.wants(state):
-            return  # The array stays stopped. A later restart will use the recorded state.
+            return  # The array stays stopped, and gets this state if it is restarted.
         self._forget_stops(state.uuid)
         if state.readonly or not any(_term_of(op) >= entry.version.term for op in one.read_only_by):
             self._forget(one.read_only_by)
         await self._apply_recorded(one)
 
     async def _apply_recorded(self, one: _ArrayRecord) -> None:
-        """Apply the recorded state. After a restart, unblock writes if they were unblocked."""
+        """Apply the latest state. If that restarts the array, unblock writes as they were."""
         state = one.target_state
         assert state is not None
         array, ran = state.uuid, self.runs(state.uuid)
@@ -164,7 +158,7 @@ class ArrayRecords:
         one.tries = 0
 
     async def _before_run(self, array: ArrayId) -> None:
-        """Restore suspended writes and pinned reads before applications can use the array.
+        """Restore suspended writes and read settings before applications can use the array.
         The driver already lists the array, so a concurrent `SuspendAllWrites` cannot miss it."""
         one = self._records[array]
         assert one.state is not None
@@ -192,17 +186,17 @@ class ArrayRecords:
         for op in [op for op, stopped in self._stops.items() if stopped == array]:
             del self._stops[op]
 
-    # --- prepared stops --------------------------------------------------------------------
+    # --- stopping an array, or making it read-only, ahead of the commit ----------------------
 
     def register_stop(self, op: int, array: ArrayId) -> bool:
-        """Register a stop operation for `abandon_stop`. Return False if there are too many."""
+        """Note that round `op` stops the array. Return False if too many such rounds are open."""
         if op not in self._stops and len(self._stops) >= PREPARED_STOPS_MAX:
             return False
         self._stops[op] = array
         return True
 
     async def prepare_stop(self, op: int, array: ArrayId) -> str:
-        """Stop the array and keep it stopped for `op`. Return an error message, or ''."""
+        """Stop the array until round `op` ends. Return an error message, or ''."""
         one = self._records.setdefault(array, _ArrayRecord())
         if self.runs(array):
             try:
@@ -215,7 +209,7 @@ class ArrayRecords:
         return ""
 
     async def prepare_read_only(self, op: int, array: ArrayId) -> str:
-        """Make the array read-only and keep it so for `op`. Return an error message, or ''."""
+        """Make the array read-only until round `op` ends. Return an error message, or ''."""
         one = self._records.setdefault(array, _ArrayRecord())
         if self.runs(array):
             try:
@@ -226,7 +220,7 @@ class ArrayRecords:
         return ""
 
     def abandon_stop(self, op: int) -> None:
-        """Undo the stop or read-only switch of `op`, unless another operation still needs it."""
+        """Undo the stop or read-only switch of round `op`, unless another round still needs it."""
         array = self._stops.pop(op, None)
         if array is not None:
             self._put(array, partial(self._resume, array, op))
@@ -238,7 +232,7 @@ class ArrayRecords:
             await self._restore(array)
 
     async def discard_stops(self, array: ArrayId) -> None:
-        """Drop the prepared stops. A new prepare round shows that the writer is done with them."""
+        """Forget the rounds that stopped the array. A new round shows that they have ended."""
         self._forget_stops(array)
 
     def _forget_stops(self, array: ArrayId) -> None:
@@ -285,5 +279,5 @@ def _writable_devices(state: ArrayState) -> set[DeviceId]:
 
 
 def _term_of(op: int) -> int:
-    """Return the term of the writer that issued this operation number (see `core/leader/commit/rounds.py`)."""
+    """Return the term in which round `op` began. The writer puts it in the high 32 bits."""
     return op >> 32

@@ -2,15 +2,15 @@
 
 Each queue runs its work in order, and different queues run concurrently.
 
-* Each array has a queue for `Apply`, `LeaveArray`, prepared stops and their cancellation,
-  `UnblockMembers`, `SampleMemberStates`, `ResumeWrites`, `PinReads`, the bitmap effects, `StartSync` and `StopSync`.
-* `SetSuspendedRange` and `LimitSync` start from the array's queue but do not block it: the writes that a
-  suspension drains may need the next `Apply`, and a copy takes long. Only `StartSync` waits for
-  the steps of the previous sync.
+* Each array has a queue for `Apply`, `LeaveArray`, `UnblockMembers`, `SampleMemberStates`,
+  `ResumeWrites`, `PinReads`, `StartSync`, `StopSync`, bitmap effects and rounds that stop it.
+* `SetSuspendedRange` and `LimitSync` start from the array's queue but do not block it: draining a
+  range may need the next `Apply`, and copying takes long. Only `StartSync` waits for the copying
+  of the previous sync.
 * Superblock writes, probes, prepare rounds and fencing have their own queues, so a slow device
   delays only the work that depends on it.
 
-An effect with a completion event gets exactly one, even on error, because the core counts them.
+An effect that has a completion event produces exactly one, even on error: the core counts them.
 """
 
 import asyncio
@@ -135,7 +135,7 @@ class Executor:
         self._queues = WorkQueues(on_fatal_error)
         self._arrays = ArrayRecords(driver, applier, self._queues.put)
         self._ownership = ownership
-        self._ownership_unchecked = set(inherited)  # Another cluster may have adopted these arrays.
+        self._ownership_unchecked = set(inherited)  # arrays not yet checked for foreign adoption
         # Writes to arrays that another cluster has adopted stay suspended until the arrays stop.
         self._adopted: set[ArrayId] = set()
         if ownership is not None:
@@ -149,12 +149,8 @@ class Executor:
                 driver.check_sources_with(ownership.find_foreign_write)
         for array in self._ownership_unchecked:
             self._arrays.inherit(array)
-        self._sync_start_errors: dict[
-            ArrayId, str
-        ] = {}  # the error of each array's last `StartSync`
-        self._sync_stop_counts: dict[
-            ArrayId, int
-        ] = {}  # counts `StopSync`s, which cancel queued sync steps
+        self._sync_start_errors: dict[ArrayId, str] = {}  # why the last `StartSync` failed
+        self._sync_stop_counts: dict[ArrayId, int] = {}  # A rise cancels queued `LimitSync`s.
         self.on_applied: Callable[[ArrayState], Awaitable[None]] | None = None
         self._starters = self._starter_table()
         driver.listen(self)
@@ -212,7 +208,7 @@ class Executor:
         starter(effect)
 
     def _starter_table(self) -> dict[type[Effect], Callable[[Any], None]]:
-        """Return the function that starts each type of effect, in the queue that it belongs to."""
+        """Map each type of effect to a function that puts the effect into the right work queue."""
         disks = self._members
         return {
             Apply: self._begin_apply,
@@ -299,7 +295,7 @@ class Executor:
         effect: E,
         answer: Callable[[str], Event],
     ) -> None:
-        """Queue `call`, which returns an error message or '', and feed `answer(message)`."""
+        """Queue `call`, which returns an error message or ''. The core gets `answer(message)`."""
 
         async def work(effect: E) -> Event:
             return answer(await call(effect))
@@ -307,7 +303,7 @@ class Executor:
         self._queue_for_event(key, work, effect, answer)
 
     def _start_in_array_order(self, array: ArrayId, key: Hashable, work: Work) -> None:
-        """Move `work` to the queue `key` once the array's queue has reached it."""
+        """Put `work` into the queue `key` after all work now queued for `array` has finished."""
 
         async def start() -> None:
             self._queues.put(key, work)
@@ -354,7 +350,7 @@ class Executor:
                 await self._gated_driver.add_gates(array)
 
     async def _leave(self, effect: LeaveArray) -> None:
-        """Stop the array. If a forced stop fails the node must exit, as its peers rely on it."""
+        """Stop the array. A failed forced stop is fatal, since peers assume that it has stopped."""
         try:
             clean = await self._arrays.leave(effect.array, force=effect.force)
         except EXPECTED_ERRORS as error:
@@ -368,14 +364,14 @@ class Executor:
         op, array = effect.op, effect.array
         if effect.check_unused:
             key = ("prepare", op)
-            if not self._queues.busy(key):  # The writer repeats its request while md is blocked.
+            if not self._queues.busy(key):  # The writer may repeat a request that is still running.
                 self._queue_for_error_text(
                     key, self._why_in_use, array, lambda why: Prepared(op, why, (), ())
                 )
         elif not effect.stopping and not effect.readonly:
             self._queues.put(array, partial(self._arrays.discard_stops, array))
             if self._queues.busy(("prepare", op)):
-                return  # A repeated request would queue another device scan.
+                return  # The writer has repeated its request, and the first scan is still running.
             self._queue_for_event(
                 ("prepare", op),
                 self._prepare,
@@ -388,7 +384,7 @@ class Executor:
             self._feed(Prepared(op, "too many stops are being prepared", (), ()))
 
     async def _prepare(self, effect: PrepareDevices) -> Prepared:
-        """Check that this node can use the claimed devices or, without claims, can reshape."""
+        """Check that this node can use the disks in `claims`, or can reshape if there are none."""
         array, reshape = effect.array, not effect.claims
         changes = reshape or any(claim.nonce for claim in effect.claims)
         if changes and self._runs(array):
@@ -422,7 +418,7 @@ class Executor:
             entry, effect.on_members, late_writes=effect.late_writes
         )
         if any(reason_of(why).code == Code.INVALID for _, why in failed):
-            # Check now, because the next periodic check may be many seconds away.
+            # A member may have been overwritten. The periodic check may be many seconds away.
             await self._check_ownership(ArrayId(entry.key))
         if adopted := [why for _, why in failed if reason_of(why).code == Code.CONFLICT]:
             self._on_adopted(ArrayId(entry.key), adopted[0])
@@ -458,7 +454,7 @@ class Executor:
             )
 
     def _begin_unblock(self, effect: UnblockMembers) -> None:
-        """Release the error gates in a separate queue: the array's queue may wait for their I/O."""
+        """Unblock error gates outside the array's queue, which may wait for the I/O they pause."""
 
         async def release_gates(driver: ErrorGateDriver) -> None:
             with self._logging_errors("release an error gate", effect.array):
@@ -487,7 +483,7 @@ class Executor:
         await self._retry_while_late("activate", effect.array, activate)
 
     def _begin_fail_early(self, effect: FailEarly) -> None:
-        """Bypass the array's queue, whose current work `FailEarly` is meant to end. Drop repeats."""
+        """Bypass the array's queue, since `FailEarly` must cut short the `Apply` running there."""
         key = (effect.array, "hasten")
         if not self._queues.busy(key):
             self._queues.put(key, partial(self._fail_early, effect))
@@ -511,7 +507,7 @@ class Executor:
                 self._queues.put((array, "resume"), partial(self._resume_writes, array))
 
     async def _resume_writes(self, array: ArrayId) -> None:
-        """Check ownership first: another cluster may have adopted the members during the outage."""
+        """Resume writes, unless another cluster adopted the members while they were suspended."""
         await self._check_ownership(array)
         self._queue_suspend_array(array)
 
@@ -519,14 +515,14 @@ class Executor:
         self._queues.put((array, "all"), partial(self._suspend_array, array))
 
     async def _suspend_array(self, array: ArrayId) -> None:
-        """Apply the latest `SuspendAllWrites`. The array may have started since this call was queued."""
+        """Apply the latest `SuspendAllWrites`, also to an array that has started meanwhile."""
         with self._logging_errors("suspend all writes", array):
             if self._runs(array):
                 on = self._arrays.all_suspended or array in self._adopted
                 await self._driver.hold_all(array, on)
 
     def _begin_allow_reads(self, effect: AllowReads) -> None:
-        """Use a separate queue, because the array's queue may be stuck on a missed commit."""
+        """Set the read lease outside the array's queue, which an earlier `Apply` may block."""
         allow = partial(self._driver.allow_reads, effect.array, effect.until_ms)
         insist = partial(self._retry_while_late, "block reads", effect.array, allow)
         self._queues.put((effect.array, "reads"), insist)
@@ -544,11 +540,11 @@ class Executor:
     async def _suspend_range(
         self, effect: SetSuspendedRange, has_ended: Callable[[], bool]
     ) -> None:
-        """Suspend a range. A stopped array succeeds at once, and gets the range when it starts."""
+        """Suspend writes to a range. A stopped array succeeds at once, and suspends it at start."""
         array, clean, problem, hung = effect.array, True, "", False
         count = None
         try:
-            if self._runs(array) and has_ended():  # The core would never resume this range.
+            if self._runs(array) and has_ended():  # The core has forgotten the request.
                 clean, problem = False, "the array was restarted"
             elif self._runs(array):
                 await self._driver.hold(array, effect.lo_sectors, effect.hi_sectors)
@@ -561,7 +557,8 @@ class Executor:
         )
 
     async def _is_clean(self, array: ArrayId) -> bool:
-        """Wait briefly for md's thread, which moving a range wakes and which may need this CPU."""
+        """Return whether md is idle and clean. Moving a suspended range briefly wakes md's thread,
+        which may need this CPU, so sleep between polls."""
         for _ in range(MD_THREAD_POLLS):
             if (status := self._driver.status(array)).thread_idle:
                 return status.clean
@@ -610,7 +607,7 @@ class Executor:
         array, serial = effect.array, effect.serial
         overwritten = await self._ownership.find_foreign_write(array) if self._ownership else ""
         if self._sync_stop_counts.get(array, 0) != stops:
-            return  # A later `StopSync` has cancelled this step.
+            return  # A later `StopSync` has cancelled this `LimitSync`.
         if why := self._sync_start_errors.get(array, overwritten):
             self._feed(SyncReached(array, serial, 0, 0, 0, 0, why))
             return
@@ -645,8 +642,8 @@ class Executor:
     async def _stop_sync(self, effect: StopSync) -> None:
         """Stop the sync, and report `SyncStopped` only once all copying has ended.
 
-        The report is queued behind the last sync step, which may need later work in the array's
-        queue to finish. If md hangs, the core is told, because all other nodes wait for this one.
+        The report is queued behind the last `LimitSync`, which may need later work in the array's
+        queue to finish. A hang of md is reported to the core, since all nodes wait for this node.
         """
         again_s, hung = STOP_RETRY_MIN_S, False
         while self._runs(effect.array):
@@ -686,12 +683,12 @@ class Executor:
             self._queues.put(key, read)
 
     async def _fence(self, effect: Fence) -> None:
-        """Report the result after this queue is idle, so that an immediate retry is not dropped."""
+        """Fence a node. Report only after this call ends, or a retry would count as a duplicate."""
         said = await self._fencing.fence(effect)
         asyncio.get_running_loop().call_soon(self._feed, said)
 
     async def _retry_while_late(self, what: str, array: ArrayId, call: Work) -> None:
-        """Retry `call` while md is slow. The core does not repeat it, and writes wait for it.
+        """Retry `call` while it times out, since writes wait for it and the core never repeats it.
 
         Later work in the same queue waits too, so the cluster notices a node whose md hangs.
         """
@@ -714,7 +711,7 @@ class Executor:
 
     @contextmanager
     def _logging_errors(self, what: str, array: ArrayId) -> Iterator[None]:
-        """Log and suppress an expected error of work that has no completion event."""
+        """Log and suppress `EXPECTED_ERRORS`, for effects that report no result to the core."""
         try:
             yield
         except EXPECTED_ERRORS as error:
@@ -724,8 +721,8 @@ class Executor:
 def why_writes_stay_blocked(status: ArrayStatus) -> str:
     """Return the reason why the array's writes must stay blocked, or '' if there is none.
 
-    md's write-pending state is no reason, since activation ends it. Neither is I/O on members
-    whose failure is committed.
+    md's write-pending state is no reason, since setting the array active ends that state. Neither
+    is I/O on members whose failure is committed.
     """
     for member in status.members:
         if member.blocked or (member.unacknowledged_errors and not member.faulty):

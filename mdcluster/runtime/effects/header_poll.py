@@ -1,7 +1,7 @@
 """Periodic reads of member headers, to detect adoption, foreign writes and unreadable members.
 
-Each node reads the members of its own arrays, since its md writes without asking the writer.
-The writer also reads the members of all other arrays.
+Each node reads the members of the arrays that it runs, since md writes data without asking the
+writer. The writer also reads the members of all other arrays.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ from mdcluster.workers import IoTimeoutError, Workers
 
 POLL_S: Final = 1.0
 _SLOWEST_POLL: Final = 10
-"""A host that is slow to run the poll may stretch `POLL_S` by up to this factor."""
+"""To limit CPU use, the polling period may grow to this multiple of `POLL_S`."""
 ARRAYS_PER_POLL: Final = 16
 BATCH_MS: Final = 250
 _BATCH_KEY: Final = "ownership poll"
@@ -41,14 +41,14 @@ _Overwritten = dict[DeviceId, str]
 
 
 class _PollResults(NamedTuple):
-    """The results for one array, filled in by the threads that read its members."""
+    """The results of reading one array's member headers, filled in by the reading threads."""
 
     overwritten: _Overwritten
     probes: dict[DeviceId, HeaderRead]
 
 
 class _PolledMember(NamedTuple):
-    """A member to read. `identity` is None unless md has the member open."""
+    """A member whose headers are to be read. `identity` is None unless md has the member open."""
 
     device: DeviceId
     path: str
@@ -58,9 +58,9 @@ class _PolledMember(NamedTuple):
 
 
 class OwnershipWatch:
-    """Polls the members. The executor sets `on_adopted`, `expected` and `on_overwritten`.
+    """Polls member headers. `writer_arrays` returns all arrays on the writer, and none elsewhere.
 
-    `as_writer` returns all arrays while this node is the writer, and no arrays otherwise.
+    `Executor` sets the callbacks `on_adopted`, `expected` and `on_overwritten`.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class OwnershipWatch:
         self._driver = driver
         self._registry = registry
         self._deadline_ms = deadline_ms
-        # These threads are separate, so that a slow read cannot fail a superblock write.
+        # The poll has its own threads, so that a slow read cannot make a superblock write time out.
         self._workers = Workers()
         self.on_adopted: Callable[[ArrayId, str], None] = lambda _array, _why: None
         self.expected: Callable[[ArrayId], Mapping[DeviceId, ExpectedMetadata]] = lambda _array: {}
@@ -90,7 +90,7 @@ class OwnershipWatch:
         ownership.on_refused = self._report_soon
 
     async def poll(self) -> None:
-        """Check the arrays in rotation until cancelled. Arrays with problems are in every poll."""
+        """Check a batch of arrays per period, forever. Every batch includes arrays with errors."""
         due: list[ArrayId] = []
         budget = PollBudget()
         while True:
@@ -110,13 +110,13 @@ class OwnershipWatch:
                     self._health_sampler.record_poll(array, probes)
 
     async def check(self, array: ArrayId) -> None:
-        """Read the members that md has open, and report any adoption before returning."""
+        """Check now whether another cluster has adopted a member, and call `on_adopted` if so."""
         await self._check_opened(array)
 
     async def find_foreign_write(self, array: ArrayId, sources: Collection[DeviceId] = ()) -> str:
-        """Check the array now, and return a description of any foreign write to a member, or ''.
+        """Return a description of any write by another program to a member's headers, or ''.
 
-        A member in `sources` must also answer in time, since a disk being formatted is slow.
+        A timeout on a member in `sources` also counts, since a disk being formatted is slow.
         """
         results = await self._check_opened(array)
         silent = (
@@ -127,7 +127,6 @@ class OwnershipWatch:
         return next(chain(results.overwritten.values(), silent), "")
 
     async def _check_opened(self, array: ArrayId) -> _PollResults:
-        """Read the members that md has open, waiting for each read up to its deadline."""
         results = _PollResults({}, {})
         opened = (one for one in self._members(array, results) if one.identity is not None)
         await asyncio.gather(*map(self._check_member, opened))
@@ -160,7 +159,7 @@ class OwnershipWatch:
                 yield _PolledMember(device, path, opened.get(device), expected.get(device), results)
 
     async def _check_batch(self, unread: deque[_PolledMember]) -> None:
-        """Read all members in one thread, since a hand-off costs more than a read. If a member
+        """Read all members in one thread, since a thread switch costs more than a read. If a member
         blocks that thread, each remaining member gets its own thread."""
 
         def read_all() -> None:
@@ -188,12 +187,12 @@ class OwnershipWatch:
             read = HeaderRead("it is gone")
         except MetadataError as error:
             read = HeaderRead(error.what)
-            self._is_adopted(member)  # The header may be readable although the superblock is not.
+            self._is_adopted(member)  # The cluster area may be readable even so.
         member.found.probes[member.device] = read
 
     def _examine(self, member: _PolledMember, front: tuple[bytes, list[bytes]]) -> str:
-        """Return why the device is not the expected member, or ''. Adoption of an open member and
-        foreign writes to it are not returned, but reported to the core."""
+        """Return why the device is not the expected member, or ''. If md has the member open, an
+        adoption or overwritten headers are reported to the core instead of being returned."""
         if self._is_adopted(member, front[1]):
             return "another cluster has adopted it" * (member.identity is None)
         why = find_foreign_write(member.path, member.expected, front) if member.expected else ""

@@ -1,7 +1,4 @@
-"""Application of committed states to this host's arrays.
-
-`mdcluster.md.plan` decides the steps, and `mdcluster.members` writes the metadata.
-"""
+"""Applying commits to this host's md arrays, by running the steps from `mdcluster.md.plan`."""
 
 from collections.abc import Iterable, Mapping
 
@@ -18,8 +15,6 @@ from mdcluster.members.slots import slot_offset_sectors
 
 
 class LocalArrays:
-    """The `Applier` that brings the driver's arrays to committed states."""
-
     def __init__(
         self,
         me: Incarnation,
@@ -30,10 +25,10 @@ class LocalArrays:
         known: Iterable[ArrayState] = (),
         overwritten: SectorBackups | None = None,
     ) -> None:
-        """`known` has the array states that were in the journal when this process started.
+        """`known` has the array states that were stored when this daemon started.
 
-        An earlier process of this incarnation may have used the bitmap slots in those states.
-        Such a slot is not cleared, because it may be the only record of the chunks that differ.
+        This incarnation's bitmap slots in those states are never cleared here: an earlier daemon
+        may have used them, and they may be the only record of the chunks that differ.
         """
         self._me = me
         self._driver = driver
@@ -54,7 +49,7 @@ class LocalArrays:
         try:
             await self._apply(state, before_run)
         except DriverError:
-            # md refuses some changes to a read-only array, such as more raid devices.
+            # md refuses some changes to a spectator's read-only array, so restart the array.
             runs = self._spectator and state.uuid in self._driver.arrays()
             if not runs or await self._driver.why_in_use(state.uuid):
                 raise
@@ -100,7 +95,7 @@ class LocalArrays:
         )
         new = difference(state.unreadable, status.unreadable if status else ())
         if self._driver.outlives_daemon and not any(m.bitmap_covered for m in state.writable):
-            new = ()  # md has already overwritten the new ranges, except in a re-add.
+            new = ()  # Kernel md has already overwritten newly unreadable ranges, unless re-adding.
         for device, path in paths.items() if self._overwritten else ():
             assert self._overwritten is not None
             spans = new if device in in_use else state.unreadable

@@ -19,12 +19,12 @@ log = logging.getLogger(__name__)
 
 POLL_S = 1.0
 POLL_PER_MEMBER_S = 0.05
-"""The polling period is at least this long per member, to limit the load with many members."""
+"""Each member adds this much to the polling period, to limit the load with many members."""
 _POLL_MAX_S = 30.0
 
 
 class MemberReservations:
-    """Reservation hooks for the executor and the registry. They skip unconfigured devices."""
+    """Registers this host's reservation key on the members listed in `[fence] reservations`."""
 
     def __init__(self, registrations: Registrations, registry: DeviceRegistry) -> None:
         self._registrations = registrations
@@ -34,7 +34,7 @@ class MemberReservations:
         registry.after_scan = self._after_scan
 
     async def _after_scan(self, seen: DeviceScan) -> DeviceScan | None:
-        """Register this host's key on a scanned member. Return None to have the device read again,
+        """Register this host's key on a scanned member. Return None to request another scan,
         since a reserved disk cannot be identified before this host has registered."""
         if not self._registrations.is_listed(seen.path):
             return seen
@@ -48,7 +48,7 @@ class MemberReservations:
         return None if locked else seen
 
     async def register(self, claims: Sequence[DeviceClaim], *, running: bool) -> str:
-        """Register this host's key on the claimed devices. Return an error message, or ''."""
+        """Register this host's reservation key on each device. Return an error message, or ''."""
         try:
             for claim in claims:
                 for path in self.paths_of([claim.device]):
@@ -64,7 +64,7 @@ class MemberReservations:
         users: Callable[[DeviceId], Collection[NodeId]] = lambda _: (),
         in_use: Callable[[], Iterable[DeviceId]] = tuple,
     ) -> None:
-        """Keep the `wanted` members reserved, and this node registered on the members `in_use`."""
+        """Keep a reservation on the `wanted` members, and this node's key on those `in_use`."""
         while True:
             mine, reserved = set(in_use()), set(wanted())
             devices = sorted(mine | reserved)

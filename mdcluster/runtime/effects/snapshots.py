@@ -1,7 +1,7 @@
-"""Assembly and stopping of snapshots on this node.
+"""Assembly and stopping of snapshots (members split off by `--split`) on this node.
 
-`--rejoin` does not overwrite a snapshot that has committed readers. A snapshot therefore starts
-only after the commit that adds this node as a reader, and stops before the commit that removes it.
+`--rejoin` does not overwrite a snapshot while the committed state lists a node as its reader. A
+snapshot therefore starts after the commit that lists this node, and stops before its removal.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ from mdcluster.status import views
 log = logging.getLogger(__name__)
 
 WAIT_S: Final = 20.0
-"""How long to wait for the effects of a commit. It is shorter than the client's reply timeout."""
+"""How long to wait for a commit to take effect. It is shorter than the client's reply timeout."""
 POLL_S: Final = 0.05
 
 
@@ -42,8 +42,6 @@ async def inherit_arrays(driver: MdDriver, known: Sequence[ArrayState]) -> tuple
 
 
 class LocalSnapshots:
-    """The local steps before and after the commit of a snapshot request."""
-
     def __init__(self, driver: MdDriver, disks: MemberDisks, view: Callable[[], NodeView]) -> None:
         self._driver = driver
         self._members = disks
@@ -54,7 +52,7 @@ class LocalSnapshots:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def before_commit(self, verb: Verb, args: Args) -> None:
-        """Run the steps that precede the commit. An exception prevents the commit."""
+        """Find a snapshot's disk, or stop the snapshot. An exception prevents the commit."""
         if (found := named_snapshot(args, self._view())) is None:
             return
         state, snapshot = found
@@ -67,7 +65,7 @@ class LocalSnapshots:
     async def after_commit(
         self, verb: Verb, args: Args, applied: Callable[[], bool]
     ) -> SnapshotInfo | StartResult | None:
-        """Return the reply's data. `applied` tells whether this node has applied the commit."""
+        """Finish a snapshot request once `applied` returns True, and return the reply's data."""
         if isinstance(args, SplitArgs):
             return await self._until_ready(args, applied)
         if named_snapshot(args, self._view()) is None:
@@ -81,7 +79,7 @@ class LocalSnapshots:
         return await asyncio.shield(self._start(*found))
 
     def stop_ended(self) -> None:
-        """Force-stop any local snapshot that the cluster ended while this node was disconnected."""
+        """Stop each local snapshot that was rejoined or forgotten while this node was away."""
         for array in self._running - self._assembled_here() if self._running else ():
             log.warning("snapshot %s has ended: stopping it; discard what was read from it", array)
             self._running.discard(array)

@@ -11,7 +11,7 @@ Work = Callable[[], Awaitable[None]]
 QUEUE_MAX = 1024
 KEYS_MAX = 16_384
 BURST_MAX = 8
-"""When more queues than this have work, their tasks start one per event loop iteration."""
+"""If more queues than this have work, only one queue's task starts per event loop iteration."""
 
 
 class QueueFullError(MdclusterError):
@@ -19,7 +19,7 @@ class QueueFullError(MdclusterError):
 
 
 class WorkQueues:
-    """The queues. Work must handle its expected errors: any exception is passed to `broken`."""
+    """Serial work queues by key. An exception that work raises is passed to `on_fatal_error`."""
 
     def __init__(self, on_fatal_error: Callable[[BaseException], None]) -> None:
         self._on_fatal_error = on_fatal_error
@@ -45,7 +45,6 @@ class WorkQueues:
         return key in self._work
 
     async def wait_idle(self, key: Hashable) -> None:
-        """Wait until the queue for this key is empty."""
         task = self._tasks.get(key)
         if task is not None:
             await asyncio.wait([task])
@@ -58,14 +57,14 @@ class WorkQueues:
             while waiting:
                 await waiting[0]()
                 waiting.popleft()
-        except Exception as error:  # noqa: BLE001 - the owner gets it and stops the node
+        except Exception as error:  # noqa: BLE001 - any error here must stop the node
             self._on_fatal_error(error)
         finally:
             del self._work[key], self._tasks[key]
 
     async def _wait_for_turn(self) -> None:
-        """Start one task per event loop iteration. A lost lease queues work for every array, and
-        starting it all at once would delay the heartbeats and lose the next lease too."""
+        """Start one task per event loop iteration. A lost I/O lease queues work for every array,
+        and starting all of it at once would delay heartbeats and lose the next lease too."""
         self._waiting_to_start += 1
         try:
             async with self._start_lock:
@@ -74,7 +73,6 @@ class WorkQueues:
             self._waiting_to_start -= 1
 
     async def close(self) -> None:
-        """Cancel the running work and wait for it to end."""
         tasks = list(self._tasks.values())
         for task in tasks:
             task.cancel()
