@@ -1,12 +1,12 @@
 """Effects: the actions that the core asks the runtime to perform.
 
-* Effects run in order, from one queue. An effect behind a `PersistHardState` or `PersistEntry` waits
-  until that record is durable, so a node never sends state that it could forget.
-* `SetTimer`, `OpenWriteGate`, `CloseWriteGate`, `AllowFeeding`, `AllowReads` and urgent sends bypass the
-  queue. Urgent messages, such as heartbeats and vote requests, promise nothing durable.
-* Slow effects (driver calls, fencing) start in order, and each ends with an event. Those of one
-  array run one at a time, except that later effects do not wait for `SetSuspendedRange` or `LimitSync`.
-  The first drains writes that may need the next `Apply`, and the second copies for a long time.
+* Effects run in order, from one queue. An effect behind a `PersistHardState` or `PersistEntry`
+  waits until that record is durable, so a node never sends state that it could forget.
+* `SetTimer`, `OpenWriteGate`, `CloseWriteGate`, `AllowFeeding`, `AllowReads` and urgent sends
+  bypass the queue. Urgent messages, such as heartbeats and vote requests, promise nothing durable.
+* Slow effects (driver calls, fencing) start in order, and each ends with an event. The slow effects
+  of one array run one at a time. The exceptions are `SetSuspendedRange`, which drains writes that
+  may need the next `Apply`, and `LimitSync`, which copies for a long time.
 * A `Send` to the node itself returns as `Received` when it reaches the head of the queue.
 """
 
@@ -55,8 +55,8 @@ class PersistEntry:
 class AccessWitness:
     """Write `record` and `snapshot` to the witness, if given, and then read all nodes' records.
 
-    `fetch` also reads the snapshot of the highest term. This effect does not wait for the journal,
-    and ends with `WitnessAccessed`.
+    `fetch` also reads the copy of all entries that was stored in the highest term. This effect does
+    not wait for the journal, and ends with `WitnessAccessed`.
     """
 
     witness: NodeId
@@ -90,7 +90,7 @@ class CloseWriteGate:
 
 @dataclass(frozen=True, slots=True)
 class ExtendWatchdog:
-    """Set the watchdog's timeout to `timeout_ms`, provided that feeding is currently allowed."""
+    """Set the watchdog's timeout to `timeout_ms`, unless the `AllowFeeding` deadline has passed."""
 
     timeout_ms: int
 
@@ -118,14 +118,14 @@ class AllowReads:
 
 @dataclass(frozen=True, slots=True)
 class WriteSuperblocks:
-    """Write the ring record, then the superblock, to every non-faulty member.
+    """Write the commit to the commit ring, and then the superblock, on every non-faulty member.
 
-    An in-sync or partly recovered member whose newest record is older than `on_members` is an old
-    copy. It is reported as failed, since writing it would make it look current
+    An in-sync or partly recovered member whose newest commit is older than `on_members` is
+    outdated. It is reported as failed, since writing to it would make it look current
     (`rules/old_copies.py` has the exception for a forced start). A released array gets plain
     superblocks and loses its cluster area. A member that is already plain counts as written.
 
-    `late_writes` means that a former writer may still write. A disk that it has claimed then fails
+    `late_writes` means that a former writer may still write, so a disk that it has claimed fails
     with `Code.BUSY`. A member that someone else has overwritten fails with `Code.INVALID`.
     """
 
@@ -136,10 +136,7 @@ class WriteSuperblocks:
 
 @dataclass(frozen=True, slots=True)
 class WriteNonces:
-    """Check that the devices are free and large enough, and write a nonce to each.
-
-    With `adopt`, the devices must still be the members of the plain array that it describes.
-    """
+    """Check that the devices are large enough and free (or match `adopt`), and write nonces."""
 
     op: int
     array: ArrayId
@@ -157,7 +154,7 @@ class DropNonces:
 
 @dataclass(frozen=True, slots=True)
 class EraseSuperblock:
-    """Erase md's and mdcluster's metadata from an unclaimed device. This ends with `Erased`.
+    """Erase md's and mdcluster's metadata from a device that is in no array, and report `Erased`.
 
     `force` also erases a device that belongs to another cluster.
     """
@@ -176,7 +173,7 @@ class EraseSuperblock:
 class PrepareDevices:
     """Open and verify devices, or prepare to stop or go read-only. This ends with `Prepared`.
 
-    Without `claims` or flags, the driver only checks that the array can be reshaped.
+    With no devices in `claims` and no flag set, the driver only checks that it can do a `--grow`.
     """
 
     op: int
@@ -198,8 +195,8 @@ class ForgetPrepared:
 class Apply:
     """Bring the local md array to the entry's state. This ends with `Applied`.
 
-    The array runs if the state lists this incarnation, and stops otherwise. md stops using failed
-    members, but blocked writes stay blocked until `UnblockMembers` and `ResumeWrites`.
+    The array runs if the entry lists this incarnation as running, and stops otherwise. md stops
+    using failed members, but blocked writes stay blocked until `UnblockMembers` and `ResumeWrites`.
     """
 
     entry: Entry
@@ -241,7 +238,7 @@ class ResumeWrites:
 
 @dataclass(frozen=True, slots=True)
 class SetSuspendedRange:
-    """Suspend writes in exactly this range, which may be empty, drain it, and report `RangeSuspended`."""
+    """Suspend and drain writes in exactly this range (may be empty); report `RangeSuspended`."""
 
     array: ArrayId
     lo_sectors: int
@@ -250,11 +247,11 @@ class SetSuspendedRange:
 
 @dataclass(frozen=True, slots=True)
 class FailEarly:
-    """Stop waiting for these failed members in the `Apply` that is in progress.
+    """Stop waiting for I/O to these failed members, so that a running `Apply` can finish.
 
-    A hung disk can delay requests for minutes, and all other nodes are dropping it too. `applied_everywhere`
-    means that they have finished. Writes that only these members refused may then complete, which
-    md may need before it can move a suspended range or stop a sync.
+    A hung disk can delay requests for minutes, and all other nodes are dropping it too.
+    `applied_everywhere` means that they have dropped it. Writes that failed only on these members
+    may then complete, which md may need before it can move a suspended range or stop a sync.
     """
 
     array: ArrayId
@@ -353,26 +350,26 @@ class StopSync:
 
 @dataclass(frozen=True, slots=True)
 class Fence:
-    """Ask the fence providers to fence an incarnation. This ends with `Fenced` or `FencePending`.
+    """Try the configured fencing methods on an incarnation, and report `Fenced` or `FencePending`.
 
     Times are on this node's clock. The resulting event repeats `last_request_ms`.
     """
 
     incarnation: Incarnation
     name: str  # the node's name in clusterips
-    last_request_ms: int  # no I/O lease request that could be granted has arrived since this time
+    last_request_ms: int  # when the node's last grantable request for an I/O lease arrived
     successor_seen_ms: int  # when a later incarnation of the node was first seen, or `NEVER`
     daemon_exited: bool = False  # the node's daemon has exited, but its host kept running
-    delay_ms: int = 0  # the remaining fence delay, during which providers may only observe
+    delay_ms: int = 0  # for this long, fencing methods may observe the node but not act on it
     deferred: bool = False  # the node is already fenced, except from members that were unreachable
-    restart_ms: int = 0  # the window of the node's announced restart, or 0
+    restart_ms: int = 0  # how long a daemon restart that the node announced may take, or 0
 
 
 @dataclass(frozen=True, slots=True)
 class ClientReply:
-    """Tell a local client that its proposal is 'done', 'refused' or still 'waiting', and why.
+    """Tell a local client that its proposal is 'done', 'refused' or 'waiting' (more will follow).
 
-    Another answer follows 'waiting'. `plan` is the result of a dry run.
+    `text` gives the reason, and `plan` is the result of a dry run.
     """
 
     proposal: str
@@ -385,8 +382,8 @@ class ClientReply:
 class ShutdownComplete:
     """Report that the shutdown is complete, so the process may exit.
 
-    The arrays in `running` are in use, so md keeps running them, without a sync. The runtime stores
-    the records in `leave_records` in the journal and then on the members, once no write is in flight.
+    The arrays in `running` are in use, so md keeps running them, without a sync. Once no write is
+    in flight, the runtime stores `leave_records` in the journal and then on the members.
     """
 
     running: tuple[ArrayId, ...] = ()
@@ -395,7 +392,7 @@ class ShutdownComplete:
 
 @dataclass(frozen=True, slots=True)
 class ReadLeaveRecords:
-    """Read leave records from the members of the arrays that list `incarnation`."""
+    """Read from the members whether `incarnation` stopped its arrays before its daemon exited."""
 
     incarnation: Incarnation
 

@@ -29,7 +29,7 @@ class NodeSpec:
 
 @dataclass(frozen=True, slots=True)
 class PeerUp:
-    """A peer has connected. `start_number` counts its daemon's starts, which reveals a daemon restart."""
+    """A peer has connected. `start_number` rises with each start of the peer's daemon."""
 
     incarnation: Incarnation
     name: str
@@ -60,8 +60,6 @@ class Tick:
 
 @dataclass(frozen=True, slots=True)
 class ClusteripsChanged:
-    """The clusterips file was reloaded."""
-
     node_specs: tuple[NodeSpec, ...]
     digest: str
 
@@ -75,21 +73,17 @@ class KeysRevoked:
 
 @dataclass(frozen=True, slots=True)
 class TimingChanged:
-    """The timings in this node's settings file were reloaded."""
-
     timing: Timing
 
 
 @dataclass(frozen=True, slots=True)
 class LimitsChanged:
-    """This node's limits on sync speed and window size were updated."""
-
     limits: SyncLimits
 
 
 @dataclass(frozen=True, slots=True)
 class SitesFound:
-    """The members that this node has found, each with the site that its settings give it."""
+    """The members that this node has found, each with its configured site (data centre)."""
 
     sites: tuple[tuple[DeviceId, str], ...]
 
@@ -133,7 +127,7 @@ class RestartRequested:
 
 @dataclass(frozen=True, slots=True)
 class PersistFailed:
-    """A write to the state directory has failed. The effects queued behind it have not run."""
+    """A write to the state directory has failed, so all later effects are still queued."""
 
     why: str
 
@@ -150,7 +144,7 @@ class PersistRecovered:
 class SuperblocksWritten:
     """The result of `WriteSuperblocks`.
 
-    `refused` says why no member could be tried. If the write gate was closed, `written`, `failed`
+    `refused` says why no write was attempted. If the write gate was closed, `written`, `failed`
     and `refused` are all empty.
     """
 
@@ -186,7 +180,7 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """The result of `Apply`. `member_lost` means that md has dropped a member the entry needs."""
+    """The result of `Apply`. `member_lost` means that md has dropped a member still in use."""
 
     key: str
     version: CommitVersion
@@ -197,7 +191,7 @@ class Applied:
 
 @dataclass(frozen=True, slots=True)
 class StoppedUncleanly:
-    """A prepared stop found that the members may differ. The node must now leave the array."""
+    """While preparing to stop, the driver found that members may differ. The node must leave."""
 
     array: ArrayId
 
@@ -212,7 +206,7 @@ class ArrayLeft:
 
 @dataclass(frozen=True, slots=True)
 class ArrayInUse:
-    """A stop without force found the array in use, so it keeps running. `why` names the user."""
+    """The array is in use, so a stop without force left it running. `why` says what uses it."""
 
     array: ArrayId
     why: str
@@ -222,7 +216,7 @@ class ArrayInUse:
 class RangeSuspended:
     """The range is suspended, and the writes that were in flight have drained.
 
-    The core may confirm the range only if `clean` is set: no member is blocked or has
+    The core may acknowledge this to the writer only if `clean` is set: no member is blocked or has
     unacknowledged errors, md's raid thread is idle, and the array is not `write-pending`. `hung`
     means that md will not recover before a reboot, so the node must be fenced.
     """
@@ -238,7 +232,7 @@ class RangeSuspended:
 
 @dataclass(frozen=True, slots=True)
 class MemberStatesSampled:
-    """The result of `SampleMemberStates`. `clean` means that no member failure is blocking writes."""
+    """The result of `SampleMemberStates`. `clean` means that no member failure blocks writes."""
 
     array: ArrayId
     clean: bool
@@ -249,9 +243,9 @@ class MemberStatesSampled:
 class SyncReached:
     """The sync has copied and flushed everything below `position_sectors`.
 
-    The planned, copied and mismatched counts cover only this step. A check counts compared sectors
-    as copied. `next_dirty_sectors` is the next position that needs copying, or the end of the
-    array. The clean range before that position needs no window.
+    The sector counts cover only the latest `LimitSync`. A check counts compared sectors as copied.
+    `next_dirty_sectors` is the next position that needs copying, or the end of the array. The clean
+    range before that position needs no window.
     """
 
     array: ArrayId
@@ -318,32 +312,32 @@ class MemberFailed:
 class Fenced:
     """The incarnation has certainly stopped, and none of its writes can still land.
 
-    `last_request_ms` repeats the request's value. The result is void if the node was heard after that.
+    `last_request_ms` is copied from `Fence`. The result is void if the node has been heard since.
     """
 
     incarnation: Incarnation
     how: str
     last_request_ms: int
-    deferred: bool = False  # the request was to complete a deferred fence
+    deferred: bool = False  # this completes the fence on members that were unreachable at first
 
 
 @dataclass(frozen=True, slots=True)
 class FencePending:
-    """No provider has fenced the incarnation yet. `why` says what each provider waits for."""
+    """The incarnation is not fenced yet. `why` says what each fencing method is waiting for."""
 
     incarnation: Incarnation
     why: str
     last_request_ms: int
-    retry_ms: int = 0  # the time until a provider's wait ends; 0 if unknown
+    retry_ms: int = 0  # the time until a fencing method's wait ends; 0 if unknown
     stopped: bool = False  # the host is off or reset, but its last writes may still land
     unreachable: tuple[DeviceId, ...] = ()  # members on which preemption met a path error
     locked_out: tuple[DeviceId, ...] = ()  # members on which the node's key is preempted
-    host_up: bool = False  # with `unreachable`, whether the host's kernel answers on the network
+    host_up: bool = False  # the host's kernel answers on the network; set only with `unreachable`
 
 
 @dataclass(frozen=True, slots=True)
 class FenceStarted:
-    """A provider has begun an irrevocable action on the host. `Fenced` or `FencePending` follows."""
+    """An irrevocable action to fence the host has begun. `Fenced` or `FencePending` follows."""
 
     incarnation: Incarnation
     what: str
@@ -351,7 +345,7 @@ class FenceStarted:
 
 @dataclass(frozen=True, slots=True)
 class AdoptedElsewhere:
-    """Another cluster has adopted a member that this array has not failed."""
+    """Another cluster has adopted a disk that is still a non-faulty member of this array."""
 
     array: ArrayId
     why: str
@@ -359,7 +353,7 @@ class AdoptedElsewhere:
 
 @dataclass(frozen=True, slots=True)
 class MembersOverwritten:
-    """All members of a running array that someone else has written to, each with the evidence."""
+    """Someone else has written to these members of a running array. Each comes with evidence."""
 
     array: ArrayId
     members: tuple[tuple[DeviceId, str], ...]
@@ -367,7 +361,7 @@ class MembersOverwritten:
 
 @dataclass(frozen=True, slots=True)
 class Preempted:
-    """A reservation locks this host out of a member, so its I/O errors prove no disk failure."""
+    """A reservation locks this host out of a member, so I/O errors do not mean a failed disk."""
 
     path: str
 
@@ -395,7 +389,7 @@ class WitnessAccessed:
 
 @dataclass(frozen=True, slots=True)
 class PeerWaived:
-    """An administrator declares the only other voter dead. The members were checked in `term`."""
+    """An administrator declares the only other voter dead, after checking the disks in `term`."""
 
     node: NodeId
     term: int

@@ -1,12 +1,12 @@
 """Committed timings, and the joint timings that are in force while they change.
 
-A change takes two commits: old to joint, and joint to new. Under joint timings, a node stops after
-the shorter of two spans and waits for the longer. That is safe next to nodes on the old timings and
-next to nodes on the new timings. The second commit waits until every node has stored the first, so
-the old and the new timings are never in force together.
+A change takes two commits: old to joint, and joint to new. Under joint timings, a node uses the
+shorter value for a lease that it holds, and the longer value when it waits for another node. That
+is safe whether the others use the old or the new timings. The second commit waits until every node
+has stored the first, so the old and the new timings are never in force together.
 
 `watchdog_ms` is not committed. It describes hardware that each daemon programs at its start, and
-HELLO refuses a peer with another value.
+the connection handshake refuses a peer with another value.
 """
 
 from dataclasses import dataclass, fields, replace
@@ -21,7 +21,7 @@ _MINIMISED_FIELDS = frozenset({"heartbeat_ms", "grace_ms", "hold_target_ms", "re
 
 @dataclass(frozen=True, slots=True)
 class JointTiming(Timing):
-    """Timings that are safe next to nodes that use either of the timings in `sides`."""
+    """Timings that are safe with peers on the old or the new timings, which `sides` holds."""
 
     sides: tuple[Timing, ...] = ()
 
@@ -43,7 +43,7 @@ class JointTiming(Timing):
 
     @property
     def expiry_ms(self) -> int:
-        """The time after which all leases and grace periods under either timings have ended."""
+        """How long until all leases and grace periods under the old and new timings have ended."""
         return max(
             self.on_any_clock(max(side.lease_ms, side.io_lease_ms) + side.grace_ms)
             for side in self.sides
@@ -63,7 +63,6 @@ def values_of(timing: Timing) -> TimingValues:
 
 
 def with_values(local: Timing, values: TimingValues) -> Timing:
-    """Return `local` with its timings replaced by the committed `values`."""
     return replace(local, **{name: value for name, value in values if name in _COMMITTED_FIELDS})
 
 

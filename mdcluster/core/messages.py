@@ -43,7 +43,7 @@ class PreVoteReply:
 
 @dataclass(frozen=True, slots=True)
 class RequestVote:
-    """A request for a vote. `transfer_term` is the term of the writer that named the sender, or 0."""
+    """A vote request. `transfer_term` is the term of a writer transferring its role, or 0."""
 
     term: U32
     clusterips_digest: str
@@ -59,14 +59,12 @@ class Vote:
     why: Text
     entries: tuple[Entry, ...]
     on_members: tuple[tuple[str, CommitVersion], ...]
-    total_entries: int = added(
-        0, since=4
-    )  # the number of entries in all parts of a split vote, or 0
+    total_entries: int = added(0, since=4)  # over all messages, if one vote needs several; else 0
 
 
 @dataclass(frozen=True, slots=True)
 class Transfer:
-    """Tell the successor to campaign now. The writer's write gate stays closed in this term."""
+    """Tell `target` to campaign now. The sender's write gate stays closed in this term."""
 
     term: U32
     target: NodeId
@@ -79,8 +77,8 @@ class Transfer:
 class Heartbeat:
     """The writer's heartbeat to every node.
 
-    `granted_request` is the number of the receiver's I/O lease request that is granted, or 0. `behind`
-    means that the receiver's daemon has not caught up yet, or that a pending change may list it.
+    `granted_request` is the number of the receiver's granted I/O lease request, or 0. `behind`
+    means that the receiver's daemon may lack a commit, or that a pending change may list it.
     """
 
     TAG: ClassVar[str] = "Beat"
@@ -93,10 +91,10 @@ class Heartbeat:
 
 @dataclass(frozen=True, slots=True)
 class HeartbeatAck:
-    """The reply to a heartbeat, which is also I/O lease request number `lease_request`.
+    """The reply to a heartbeat. It also requests an I/O lease, under the number `lease_request`.
 
-    `digest` is a hash of the commit versions that the sender has applied. `storage_error` says why the
-    sender cannot write its state directory, which delays all its non-urgent messages.
+    `digest` is a hash of the commit versions that the sender has applied. `storage_error` says why
+    the sender cannot write its state directory, which delays all its non-urgent messages.
     """
 
     TAG: ClassVar[str] = "BeatAck"
@@ -106,15 +104,14 @@ class HeartbeatAck:
     digest: int
     clusterips_digest: str
     storage_error: Text = ""
-    writing: bool = added(False, since=6, optional=True)  # the sender has a gated write in flight
+    # A write that has passed the sender's write gate is still in flight.
+    writing: bool = added(False, since=6, optional=True)
 
 
 @dataclass(frozen=True, slots=True)
 class WitnessReport:
-    """A node's view of the witness, sent to the writer.
-
-    Its settings name the witness `wanted`, and it sees the writer's heartbeats on `verified`.
-    """
+    """Tell the writer which witness is configured here (`wanted`) and which one shows its
+    heartbeats (`verified`)."""
 
     SINCE: ClassVar[int] = 3
     term: U32
@@ -124,8 +121,6 @@ class WitnessReport:
 
 @dataclass(frozen=True, slots=True)
 class ReportRequest:
-    """The writer's request for a `NodeReport`, sent to each node that has not reported in this term."""
-
     TAG: ClassVar[str] = "Query"
     term: U32
 
@@ -141,7 +136,7 @@ class SuspendedRangeReport:
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """A node's arrays, commit versions and suspended ranges, sent once its own copying has ended.
+    """A node's arrays, commit versions and suspended ranges, sent once the node copies no data.
 
     Of the nodes that set `serial_suspend`, only one at a time may move a suspended range. Kernels
     before 6.7 drain writes with the array's `reconfig_mutex` held (`mddev_suspend` in
@@ -154,9 +149,7 @@ class NodeReport:
     running: tuple[ArrayId, ...]
     suspended_ranges: tuple[SuspendedRangeReport, ...]
     serial_suspend: bool
-    uses_reservations: bool = added(
-        False, optional=True
-    )  # the sender has a reservation key on its members
+    uses_reservations: bool = added(False, optional=True)  # the sender has a key on the members
 
 
 # --- commits -----------------------------------------------------------------------------
@@ -231,23 +224,21 @@ class Prepare:
     claims: tuple[DeviceClaim, ...]
     stopping: bool = False  # stop the array, or refuse if it is in use
     readonly: bool = False  # admit no more writes, or refuse if the array is in use
-    paths_are_local: bool = (
-        False  # the user gave the paths on the receiver, so each must lead to its device
-    )
+    paths_are_local: bool = False  # the user typed the paths on the receiver, so they must match
     check_unused: bool = added(False)  # change nothing, but refuse if the array is in use
     size_sectors: int = added(0, since=5)  # for a reshape, the size that every member must have
 
 
 @dataclass(frozen=True, slots=True)
 class PrepareReply:
-    """The reply to `Prepare`. `found` has each device's commit version, or `ZERO_VERSION` if it is new."""
+    """The reply to `Prepare`. `found` has each device's commit version (`ZERO_VERSION` if new)."""
 
     term: U32
     op: int
     problem: Text
     found: tuple[tuple[DeviceId, CommitVersion], ...]
     missing: tuple[tuple[DeviceId, Text], ...]
-    pause_ms: int = added(0, since=4, optional=True)  # how long a split paused the sender's writes
+    pause_ms: int = added(0, since=4, optional=True)  # how long --split paused the sender's writes
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,11 +250,11 @@ class Abandon:
 
 
 class PeerProgress(StrEnum):
-    """How far the other nodes are in applying an entry. This decides on the `FailEarly` effect."""
+    """How far the other nodes are in applying an entry. `BEHIND` rules out a `FailEarly` effect."""
 
     BEHIND = ""
     APPLYING = "at it"
-    """All other nodes are applying the same state, however long that takes."""
+    """All other nodes have begun to apply the same state, but may take long to finish."""
     DONE = "done"
 
 
@@ -271,8 +262,8 @@ class PeerProgress(StrEnum):
 class ApplyEntry:
     """Tell a node to apply a committed entry.
 
-    The superblock of every non-faulty member has at least version `on_members`. `peer_progress` is the
-    progress of the array's other nodes with this commit and all earlier commits.
+    The superblock of every non-faulty member has at least version `on_members`. `peer_progress`
+    says how far the array's other nodes are with this commit and all earlier commits.
     """
 
     term: U32
@@ -289,17 +280,15 @@ class ApplyAck:
     key: str
     version: CommitVersion
     problem: Text
-    in_progress: CommitVersion = (
-        ZERO_VERSION  # the version still being applied, which a slow disk can delay for long
-    )
+    in_progress: CommitVersion = ZERO_VERSION  # still being applied, perhaps delayed by a slow disk
 
 
 @dataclass(frozen=True, slots=True)
 class UnblockWrites:
     """Unblock writes, because every node that runs the array has applied `version` or is fenced.
 
-    With `early`, some node has done neither but can no longer complete a write. Writes that a
-    member failure blocked continue, but ranges stay suspended, as that node's copying may yet land.
+    `early` means that some node has done neither, but can no longer complete a write. Writes
+    blocked by a member failure continue. Ranges stay suspended, as its sync writes may still land.
     """
 
     TAG: ClassVar[str] = "Release"
@@ -347,7 +336,7 @@ class SuspendRange:
 
 @dataclass(frozen=True, slots=True)
 class SuspendRangeAck:
-    """The reply to `SuspendRange`. `problem` is '' on success, or 'failure pending' if a write failed."""
+    """The reply to `SuspendRange`. `problem` is '', or 'failure pending' if a write has failed."""
 
     TAG: ClassVar[str] = "HoldAck"
     term: U32
@@ -364,9 +353,9 @@ class SuspendRangeAck:
 
 @dataclass(frozen=True, slots=True)
 class ConfirmFence:
-    """An administrator's confirmation that `incarnation` is dead (--fence-ack), relayed to the writer.
+    """Tell the writer that an administrator has confirmed `incarnation` as dead (--fence-ack).
 
-    It names an incarnation, so that a late message cannot end the node's next incarnation.
+    Naming the incarnation keeps a late message from ending the node's next incarnation.
     """
 
     TAG: ClassVar[str] = "Vouch"

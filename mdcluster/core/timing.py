@@ -7,8 +7,8 @@ The only assumption about clocks (a node's CLOCK_BOOTTIME, a watchdog, a device'
 each runs within `drift_ppm` of the true rate. They share no origin, and messages may be delayed
 without limit. Therefore:
 
-* A node that must *stop* in time counts `shrink(span)`, which is at most `span` of true time.
-* A node that must *wait* long enough counts `stretch(span)`, which is at least `span` of true time.
+* A node that must *stop* in time counts `shorten_for_drift(span)`: at most `span` of true time.
+* A node that must *wait* counts `lengthen_for_drift(span)`: at least `span` of true time.
 
 The layout follows the proof in sanlock's `timeouts.h`. docs/reference/TIMEOUTS.md has it in prose.
 """
@@ -22,13 +22,13 @@ CLOCK_TICK_MS = 1
 """Clocks are read in whole milliseconds, so a span may seem this much longer than it was."""
 
 SPREAD_MIN_MS = 100
-"""The smallest range of election timeouts. It covers a vote round on a LAN, with its fsync."""
+"""The smallest range of election timeouts. It is enough for an election on a LAN, with fsync."""
 
 WATCHDOG_PERIODS = 3
-"""How many watchdog periods may pass between the last feed within the lease and the reset."""
+"""Up to this many watchdog timeouts pass between a node's last permitted feed and its reset."""
 
 FEED_MAX_MS = 500
-"""Frequent feeding leaves a paused daemon nearly the whole watchdog timeout to recover in."""
+"""Feeding at least this often leaves a paused daemon nearly the whole watchdog timeout."""
 
 WATCHDOG_STEP_MS = 1000
 """Linux sets a watchdog in whole seconds (WDIOC_SETTIMEOUT, Documentation/watchdog)."""
@@ -65,7 +65,7 @@ class Timing:
     fence_delay_ms: int = 6500
 
     def shorten_for_drift(self, span_ms: int) -> int:
-        """Return a clock reading within which at most `span_ms` of true time passes."""
+        """Return how long a clock may count so that at most `span_ms` of true time passes."""
         return span_ms * (PPM - self.drift_ppm) // PPM
 
     def lengthen_for_drift(self, span_ms: int) -> int:
@@ -97,7 +97,7 @@ class Timing:
 
     @property
     def witness_lease_ms(self) -> int:
-        """The length of a long lease on the witness, which outlasts a storage path failover."""
+        """The length of an extended writer lease on the witness. It outlasts a path failover."""
         return self.write_deadline_ms + 2 * self.lease_ms
 
     @property
@@ -117,9 +117,9 @@ class Timing:
     def watchdog_fence_ms(self) -> int | None:
         """How long until a silent node counts as fenced by its watchdog; None without a watchdog.
 
-        The writer counts from the node's last request that it may have granted, or from its own
-        election. Three watchdog periods can pass (docs/adr/0010). A node that freezes between its
-        lease check and the feed can feed up to one period late. Up to one period after that, the
+        The writer counts from the node's last I/O lease request that may have been granted, or from
+        the election. Three watchdog periods can pass (docs/adr/0010). A node that freezes between
+        its lease check and the feed can feed up to one period late. Up to one period later, the
         process may exit, and the kernel feeds again as it closes the device (`watchdog_release` in
         drivers/watchdog/watchdog_dev.c). The third period ends in the reset.
         """
@@ -137,7 +137,6 @@ class Timing:
 
     @property
     def watchdog_feed_ms(self) -> int:
-        """The interval between two feeds of the watchdog."""
         return min(self.watchdog_ms // 4, FEED_MAX_MS)
 
     @property
@@ -168,7 +167,7 @@ LEVEL_2_DEFAULTS = {
     "checkpoint_ms": 1000,
     "hold_target_ms": 100,
 }
-"""The timings of feature level 2, with its defaults. HELLO depends on them, so never edit them."""
+"""Feature level 2's timings and defaults. Never edit them: the peer handshake depends on them."""
 
 _MINUTE_MS = 60_000
 _LIMITS: dict[str, tuple[int, int]] = {
@@ -185,7 +184,6 @@ _DEFAULT_LIMITS = (1, 60 * _MINUTE_MS)
 
 
 def limits(field: str) -> tuple[int, int]:
-    """Return the lowest and highest allowed value of a `Timing` field."""
     return _LIMITS.get(field, _DEFAULT_LIMITS)
 
 
@@ -208,13 +206,11 @@ class TimingRule:
     needs_watchdog: bool = False
 
     def is_satisfied(self, timing: Timing) -> bool:
-        """Return whether the rule is satisfied. Watchdog rules always are without a watchdog."""
         if self.needs_watchdog and timing.watchdog_ms == 0:
             return True
         return self.left_ms(timing) <= self.right_ms(timing)
 
     def describe(self, timing: Timing) -> str:
-        """Return the inequality as text, such as `3 x heartbeat_ms = 360 <= lease_ms = 500`."""
         return (
             f"{self.left_text} = {self.left_ms(timing)} <= "
             f"{self.right_text} = {self.right_ms(timing)}"
@@ -478,7 +474,7 @@ def proof(timing: Timing) -> list[str]:
 
 
 def digest(timing: Timing) -> str:
-    """Return a SHA-256 hash of the timings of feature level 2, which peers compare in HELLO."""
+    """Return a hash of feature level 2's timings, which peers compare when they connect."""
     text = "".join(f"{name}={getattr(timing, name)}\n" for name in LEVEL_2_DEFAULTS)
     return hashlib.sha256(f"mdcluster timing 1\n{text}".encode()).hexdigest()
 

@@ -26,7 +26,7 @@ from mdcluster.tools.inspection.verdicts import ArrayVerdicts, judge_members, pr
 
 EXTENTS_PRINTED: Final = 16
 EXTENTS_MAX: Final = 1024
-"""Extents listed per slot in `--json`. An alternating bit pattern would produce millions."""
+"""The most extents that `--json` lists per bitmap slot. Alternating bits would give millions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,6 @@ class SlotBits:
 
 
 def bitmaps(found: ScanResult) -> Report:
-    """Report the dirty chunks of each member's slots, and their union over the in-sync members."""
     report = Report(problems=problems_of(found))
     for array in found.arrays:
         _array_bitmaps(array, report)
@@ -108,18 +107,17 @@ def _array_bitmaps(array: ArrayMembers, report: Report) -> None:
 
 
 class _SlotOwners:
-    """The owners of the bitmap slots, from the newest commit or else the newest node table."""
+    """The owner of each bitmap slot, from the newest commit or else the cluster area's header."""
 
     def __init__(self, header: AreaHeader, newest: RingCommit | None) -> None:
         self.header = header
         self._state = newest.array if newest is not None else None
 
     def is_in_use(self, slot: int) -> bool:
-        """Return whether the slot's bits count. A slot that the commit does not list is ignored."""
+        """Return whether the newest commit assigns this bitmap slot; True without a commit."""
         return self._state is None or any(one.index == slot for one in self._state.slots)
 
     def owner_name(self, slot: int) -> str:
-        """Return the name of the slot's owner, or "-" if the slot is free."""
         nodes = self.header.nodes
         if self._state is None:
             names = [node.name for node in nodes if node.bitmap_slot == slot]
@@ -133,7 +131,6 @@ class _SlotOwners:
 
 
 def _slot_owners(array: ArrayMembers, judged: ArrayVerdicts) -> _SlotOwners | None:
-    """Return the slot owners, or None if no member has a cluster area."""
     headers = [device.header for device in array.all_members if device.header is not None]
     if not headers:
         return None
@@ -146,7 +143,7 @@ def read_slots(
     problems: list[MetadataError],
     wanted: Callable[[int], bool] = lambda _: True,
 ) -> Iterator[SlotBits]:
-    """Yield the slots that have an owner or a set bit. Read errors are appended to `problems`."""
+    """Yield the bitmap slots that have an owner or a set bit. Append read errors to `problems`."""
     owned = {node.bitmap_slot for node in header.nodes}
     area = header.area
     try:
@@ -162,7 +159,7 @@ def read_slots(
 def _read_slot(
     device: DeviceReader, at_bytes: int, size_bytes: int, problems: list[MetadataError]
 ) -> tuple[bytes, bytes] | None:
-    """Return two consecutive reads of a slot, or None on an error. An empty slot is read once."""
+    """Read a bitmap slot twice (once if it is empty). Return both reads, or None on an error."""
     try:
         bits = strip_header(device.read(at_bytes, size_bytes))
         return bits, strip_header(device.read(at_bytes, size_bytes)) if any(bits) else bits

@@ -37,7 +37,7 @@ _IGNORED_FIELDS: Final = frozenset({"utime"})
 
 @dataclass(frozen=True, slots=True)
 class RingCommit:
-    """A ring record and its location. `entry` is None if this version cannot decode the record.
+    """A commit read from a commit ring. `entry` is None if this program cannot decode it.
     `problem` says why the decoded array state is invalid, or is "" if it is valid."""
 
     where: DeviceLocation
@@ -53,7 +53,6 @@ class RingCommit:
 
 
 def commits_of(device: scan.ScannedDevice) -> list[RingCommit]:
-    """Return all intact records in the member's rings."""
     if device.header is None:
         return []
     return [_commit(device, record) for ring in device.rings for record in ring.records]
@@ -87,11 +86,8 @@ def newest_commit(array: ArrayMembers) -> RingCommit | None:
     return max(found, key=lambda one: (one.record.version, one.array is not None), default=None)
 
 
-# --- consistency checks ---------------------------------------------------------------
-
-
 def check_states(commits: Sequence[RingCommit]) -> Iterator[MetadataError]:
-    """Report commits whose state is undecodable, invalid, or at odds with its ring record."""
+    """Report commits that are undecodable, invalid, or stored under the wrong key or version."""
     for commit in commits:
         record, entry = commit.record, commit.entry
         if entry is None:
@@ -118,20 +114,20 @@ def check_conflicts(commits: Sequence[RingCommit]) -> Iterator[MetadataError]:
         if _state(commit) != _state(other):
             yield ForkedError(
                 commit.where,
-                f"commit {commit.record.version} of {commit.record.entry_key} differs from the copy at "
-                f"{other.where}",
+                f"commit {commit.record.version} of {commit.record.entry_key} differs from the "
+                f"copy at {other.where}",
                 "two writers in one term, or another program wrote to the disk; do not modify "
                 "any member",
             )
 
 
 def _state(commit: RingCommit) -> object:
-    """Return the state to compare, ignoring entry fields that may be trimmed to fit a record."""
+    """Return the state to compare. The entry's other fields may be trimmed to fit on disk."""
     return commit.record.payload if commit.entry is None else commit.entry.state
 
 
 def check_superblock_ahead(device: scan.ScannedDevice) -> Iterator[MetadataError]:
-    """Report a superblock that is newer than the member's rings. The rings are written first."""
+    """Report a superblock newer than the member's commit rings, which are always written first."""
     one, header = device.superblock, device.header
     if one is None or header is None or not one.has_guard_bit:
         return
@@ -147,7 +143,6 @@ def check_superblock_ahead(device: scan.ScannedDevice) -> Iterator[MetadataError
 
 
 def check_superblock_behind(device: scan.ScannedDevice) -> Iterator[MetadataError]:
-    """Report a superblock that is older than a commit in the same member's rings."""
     one = device.superblock
     if one is None or not one.has_guard_bit or device.newest_version <= (one.term, one.seq):
         return
@@ -159,7 +154,7 @@ def check_superblock_behind(device: scan.ScannedDevice) -> Iterator[MetadataErro
 
 
 def check_superblocks_match(array: ArrayMembers) -> Iterator[MetadataError]:
-    """Report superblocks that differ from the superblock derived from their commit."""
+    """Report each superblock that differs from what the writer would build from its commit."""
     known: dict[tuple[int, int], ArrayState] = {}
     for device in array.all_members:
         for commit in commits_of(device):
@@ -194,13 +189,11 @@ def _check_superblock(path: str, one: Superblock, state: ArrayState) -> Iterator
 
 
 def differing_fields(one: Superblock, other: Superblock) -> list[str]:
-    """Return the names of the fields that differ, ignoring the update time."""
     names = [field.name for field in fields(Superblock) if field.name not in _IGNORED_FIELDS]
     return [name for name in names if getattr(one, name) != getattr(other, name)]
 
 
 def committed_member(device: scan.ScannedDevice, newest: RingCommit | None) -> Member | None:
-    """Return the member's state in `newest`, or None if no commit lists the member."""
     state = newest.array if newest is not None else None
     return None if state is None else state.member(DeviceId(str(device.device_uuid)))
 

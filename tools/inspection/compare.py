@@ -1,4 +1,4 @@
-"""`mdcinspect compare`: differences between an array's members, and a verdict on each member."""
+"""`mdcinspect compare`: how an array's members differ, and which of them have current data."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _PER_MEMBER_FIELDS: Final = frozenset(
 
 
 def compare(found: ScanResult) -> Report:
-    """Report verdicts and differences per array. Members of several arrays count as a problem."""
+    """Report each array's differences and current members. Mixing arrays counts as a problem."""
     report = Report(problems=problems_of(found))
     for array in found.arrays:
         judged, differing = judge_members(array), differences(array)
@@ -43,7 +43,7 @@ def compare(found: ScanResult) -> Report:
 
 
 def differences(array: ArrayMembers) -> dict[str, list[object]]:
-    """Map each field that differs to its values, in the order of `array.members`."""
+    """Map each metadata field in which the members differ to its values, one per member."""
     facts = [_comparable_fields(device) for device in array.members]
     names = dict.fromkeys(name for one in facts for name in one)
     table = {name: [one.get(name) for one in facts] for name in names}
@@ -68,9 +68,6 @@ def _comparable_fields(device: ScannedDevice) -> dict[str, object]:
     if device.superblock.has_guard_bit:
         facts["newest_commit"] = list(device.newest_version)
     return facts | {"device_size_bytes": device.size_bytes}
-
-
-# --- tables and JSON output -----------------------------------------------------------
 
 
 def _verdict_section(array: ArrayMembers, judged: ArrayVerdicts) -> Section:

@@ -21,17 +21,17 @@ STEP_SECTORS: Final = 8192
 
 
 class ExtractError(MdclusterError):
-    """The extraction failed and left no image."""
+    """`mdcinspect extract` failed and left no image file."""
 
 
 class UnreadableSectorsError(MetadataError):
-    """The image was written, but lacks sectors that no member could supply."""
+    """The image file was written, but lacks sectors that no member could supply."""
 
     kind = "unreadable-sectors"
 
 
 def extract(found: ScanResult, output: str) -> Report:
-    """Write the image to `output`. On failure, remove it and raise MdclusterError."""
+    """Copy the array's data to the new file `output`. On failure, remove the file and raise."""
     state, paths = _sources(found)
     size_bytes = visible_array_sectors(state) * SECTOR
     try:

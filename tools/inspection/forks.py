@@ -1,4 +1,4 @@
-"""Detection of forked arrays from the commits on their members."""
+"""Detection of forks (split brain: halves of an array used separately) from the commit rings."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -17,7 +17,7 @@ ADVICE: Final = (
 
 
 def forks_in_array(members: Sequence[ScannedDevice]) -> dict[str, ForkedError]:
-    """Map each path in a fork to its error. `members` are of one array and include their rings."""
+    """Return an error per path in a split brain. Pass one array's members, with commit rings."""
     commits = [(device, commit) for device in members if (commit := last_commit(device))]
     if not commits:
         return {}
@@ -40,7 +40,7 @@ def forks_in_array(members: Sequence[ScannedDevice]) -> dict[str, ForkedError]:
 
 
 def find_forks(members: Sequence[ScannedDevice]) -> Iterator[ForkedError]:
-    """Yield the forks among members of any arrays. Rings are read only if role tables differ."""
+    """Yield each split brain among `members`. Commit rings are read only if `dev_roles` differ."""
     arrays: dict[object, list[ScannedDevice]] = {}
     for device in members:
         if device.superblock is not None and device.superblock.has_guard_bit:

@@ -23,8 +23,7 @@ JsonValue = None | bool | int | float | str | list["JsonValue"] | dict[str, "Jso
 
 
 def committed_state(payload: bytes, location: DeviceLocation) -> JsonValue:
-    """Decode the state with field names, or as raw msgpack if its format is unknown.
-    Raise DamagedError if both fail."""
+    """Decode a commit's state with field names, or else as raw msgpack, or raise DamagedError."""
     try:
         state = ENTRY_CODEC.decode_as(Entry, payload).state
         return _to_json_value(to_json(state), DEPTH_MAX, STATE_KEYS)
@@ -79,7 +78,6 @@ def _key(key: object) -> str:
 
 
 def outline(value: JsonValue, indent: str = "") -> list[str]:
-    """Format `value` as indented lines, with one scalar per line."""
     if isinstance(value, dict):
         pairs = [(f"{key}:", item) for key, item in value.items()]
     elif isinstance(value, list):
@@ -97,7 +95,6 @@ def outline(value: JsonValue, indent: str = "") -> list[str]:
 
 
 def _scalar(value: JsonValue) -> str:
-    """Format a scalar on one line, escaping control characters."""
     if isinstance(value, bool) or value is None:
         return {True: "yes", False: "no", None: "-"}[value]
     text = str(value)

@@ -1,4 +1,4 @@
-"""The report structure of `mdcinspect`, and text that several views share."""
+"""The report structure of `mdcinspect`, and text that several subcommands share."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from mdcluster.tools.inspection.verdicts import TRUNCATED_TEXT, AbsentMember
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """A title, lines of text and an optional table. The printer escapes control characters."""
+    """A title, lines of text and an optional table. Control characters are escaped on output."""
 
     title: str
     lines: tuple[str, ...] = ()
@@ -23,7 +23,7 @@ class Section:
 
 @dataclass(slots=True)
 class Report:
-    """One view's result: `sections` for text, `data` for JSON, `problems` for the exit code."""
+    """A subcommand's result: `sections` for text, `data` for JSON, `problems` for the exit code."""
 
     sections: list[Section] = field(default_factory=list)
     data: list[dict[str, object]] = field(default_factory=list)
@@ -32,14 +32,12 @@ class Report:
 
 
 def array_title(array: ArrayMembers) -> str:
-    """Format "Array UUID NAME:", with the name from the newest superblock."""
     superblock = array.freshest.superblock
     name = superblock.set_name if superblock else ""
     return f"Array {md_uuid(array.set_uuid)} {name}".rstrip() + ":"
 
 
 def describe_unassigned(device: ScannedDevice) -> str:
-    """Describe a device that the scan could not assign to any array."""
     if device.array_uuid is None:
         return "not a member of an array"
     uuid = md_uuid(device.array_uuid)
@@ -53,7 +51,6 @@ def format_optional(value: int | None, none: str = "-") -> str:
 
 
 def absent_lines(members: Iterable[AbsentMember]) -> Iterator[str]:
-    """Yield a warning line for each member that the command line did not name."""
     for one in members:
         role = f"role {one.role}" if one.role >= 0 else "no role"
         if one.device is None:
@@ -70,7 +67,6 @@ def absent_data(members: Iterable[AbsentMember]) -> list[dict[str, object]]:
 
 
 def plain_member_note(device: ScannedDevice) -> list[Section]:
-    """Return a note if the device is a member of a plain md array, which has no cluster area."""
     if device.superblock is None or device.superblock.has_guard_bit:
         return []  # The scan has already reported why the cluster area is missing.
     return [Section(f"{device.path}: a member of a plain md array, without a cluster area")]

@@ -1,10 +1,10 @@
-"""Verdicts on which members hold an array's current data, shared by all `mdcinspect` views.
+"""Verdicts on which members hold an array's current data, for all `mdcinspect` subcommands.
 
 The rules match the daemon's. For a cluster array, the newest commit on any member says which
 members are in sync, regardless of the superblocks. A member that lacks that commit is refused as
-an old copy (`members/area.py`, `core/leader/commit/round_planner.py`). For a plain array, the event counts
-decide, as in mdadm and `--adopt` (`metadata/scan.py`). While a resync is unfinished, only the
-first member of each mirror set is read.
+outdated (`members/area.py`, `core/leader/commit/round_planner.py`). For a plain array, the event
+counts decide, as in mdadm and `--adopt` (`metadata/scan.py`). While a resync is unfinished, only
+the first copy of each block is read.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _MIRROR_LEVELS: Final = frozenset({1, 10})
 
 
 class Verdict(NamedTuple):
-    """The assessment of one member. `wins` means that the array would read data from it."""
+    """Whether and why one member's data is current. `wins` means that md would read from it."""
 
     wins: bool
     word: str
@@ -48,7 +48,7 @@ class Verdict(NamedTuple):
 
     @property
     def in_sync(self) -> bool:
-        """Whether the member is in sync, apart from an unfinished resync, so its bitmaps count."""
+        """Whether the member is in sync or being resynced, so that its bitmaps are valid."""
         return self.word in _IN_SYNC_VERDICTS
 
 
@@ -62,8 +62,8 @@ class AbsentMember(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ArrayVerdicts:
-    """An array's verdicts, by member path. `rule` explains how they were reached. `newest` is the
-    deciding commit, or None if event counts decided. `absent` members may hold newer metadata."""
+    """A `Verdict` for each member's path. `rule` explains how they were reached. `newest` is the
+    commit used, or None if event counts were used. `absent` members may hold newer metadata."""
 
     rule: str
     newest: commits.RingCommit | None
@@ -73,7 +73,7 @@ class ArrayVerdicts:
 
 
 def judge_members(array: ArrayMembers) -> ArrayVerdicts:
-    """Judge the members of one array. They must have been read with their rings."""
+    """Decide which members have current data. The scan must have read their commit rings."""
     newest = _deciding_commit(array)
     if newest is None:
         return _judge_by_events(array)
@@ -97,7 +97,7 @@ def judge_members(array: ArrayMembers) -> ArrayVerdicts:
 
 
 def problems_of(found: ScanResult) -> list[MetadataError]:
-    """Return the scan's problems, plus an error for each forked or outdated member."""
+    """Return the scan's problems, plus an error for each split-brain or outdated member."""
     outdated = [problem for array in found.arrays for problem in judge_members(array).problems]
     return [*found.problems, *outdated]
 
@@ -114,7 +114,7 @@ def _deciding_commit(array: ArrayMembers) -> commits.RingCommit | None:
 
 
 def _read_roles_by_commit(newest: commits.RingCommit) -> frozenset[int] | None:
-    """Return the roles that are read during a resync, or None if no resync is needed."""
+    """Return the roles that md reads from during a resync, or None if no resync is needed."""
     state = newest.array
     assert state is not None
     if state.resync_sectors is None and not any(slot.dirty for slot in state.slots):
@@ -126,7 +126,7 @@ def _read_roles_by_commit(newest: commits.RingCommit) -> frozenset[int] | None:
 def _first_role_per_set(
     level: int, layout: int, raid_disks: int, roles: frozenset[int]
 ) -> frozenset[int]:
-    """Return the first available role of each mirror set."""
+    """Return the first role in `roles` from each group of roles that mirror the same data."""
     if level not in _MIRROR_LEVELS or not 0 < raid_disks <= MAX_DEVS:
         return roles
     orders = copy_orders(level, layout, raid_disks)
@@ -149,8 +149,8 @@ def _judge_by_commit(
         return Verdict(
             False,
             "behind",
-            f"its newest commit is {device.newest_version}: it will be updated if {at} had not reached "
-            "every member; otherwise it is an old copy, refused without --force",
+            f"its newest commit is {device.newest_version}: it will be updated if {at} had not "
+            "reached every member; otherwise it is an old copy, refused without --force",
         )
     if known.state is MemberState.SPARE:
         return Verdict(False, "spare", f"commit {at} gives it no role; it has no data")
@@ -224,7 +224,7 @@ def _judge_by_events(array: ArrayMembers) -> ArrayVerdicts:
 
 
 def _absent_roles(array: ArrayMembers, top: Superblock) -> Iterator[AbsentMember]:
-    """Yield the active roles whose members were not given. They may be newer than `top`."""
+    """Yield the active roles in superblock `top` whose disks the command line did not name."""
     here = {
         one.display_superblock.dev_number
         for one in array.all_members

@@ -44,7 +44,7 @@ _AREA_HEADER_END: Final = AREA_OFFSET_BYTES + HEADER_COPIES * HEADER_BYTES
 
 @dataclass(slots=True)
 class Findings:
-    """One member's problems, grouped by `PARTS`. `checked_parts` holds the parts that were checked."""
+    """One member's problems, grouped by the part of its metadata (a name in `PARTS`)."""
 
     path: str
     checked_parts: set[str] = field(default_factory=set)
@@ -64,7 +64,6 @@ class Findings:
 
 
 def verify(found: ScanResult) -> Report:
-    """Report all problems, with a table of the checked parts of each member."""
     report = Report()
     for device in found.others:
         findings = _scan_findings(device)
@@ -124,7 +123,6 @@ def _data(
 
 
 def _scan_findings(device: ScannedDevice) -> Findings:
-    """Return the problems that the scan already found while reading the member."""
     findings = Findings(device.path)
     findings.add("device", [])
     if device.superblock is not None:
@@ -170,7 +168,7 @@ def _member_findings(device: ScannedDevice) -> Findings:
     findings.add("area", checks.check_area_matches(one, header, device.path))
     findings.add("area", checks.check_node_table(header, device.path))
     findings.add("rings", commits.check_states(commits.commits_of(device)))
-    if not findings.count("rings"):  # A damaged ring would already explain a missing commit.
+    if not findings.count("rings"):  # A damaged commit ring already explains a missing commit.
         findings.add("rings", commits.check_superblock_ahead(device))
     findings.add("superblock", commits.check_superblock_behind(device))
     findings.add("bitmaps", _slot_problems(device))
@@ -195,7 +193,6 @@ def _bitmap_head(
 
 
 def _bad_blocks(scanned_device: ScannedDevice, one: Superblock) -> Iterator[MetadataError]:
-    """Report a non-empty md bad block log."""
     try:
         with DeviceReader(scanned_device.path) as device:
             extents = plain_md.bad_extents(device, one)
@@ -213,7 +210,7 @@ def _bad_blocks(scanned_device: ScannedDevice, one: Superblock) -> Iterator[Meta
 
 
 def _slot_problems(device: ScannedDevice) -> list[MetadataError]:
-    """Report unreadable slots and bits beyond the last chunk. Bits in free slots are harmless."""
+    """Report unreadable bitmaps and bits past the last chunk. Bits in free slots are harmless."""
     header = device.header
     assert header is not None
     problems: list[MetadataError] = []

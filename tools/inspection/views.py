@@ -1,4 +1,4 @@
-"""The `superblock`, `checkpoint` and `rings` views of `mdcinspect`."""
+"""The `superblock`, `checkpoint` and `rings` subcommands of `mdcinspect`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def superblocks(found: ScanResult) -> Report:
     """
     report = Report(problems=list(found.problems))
     for array in found.arrays:
-        if not _is_guarded(array):  # Judging a cluster array needs commits, which this view skips.
+        if not _is_guarded(array):  # In a cluster array, only commits show what is outdated.
             report.problems += array.outdated
     for device in found.all_members:
         one, header = examine_member(device), device.header
@@ -154,8 +154,7 @@ def checkpoints(found: ScanResult) -> Report:
 
 
 def _resync_state(one: Superblock | None, newest: RingCommit | None) -> str:
-    """Return the resync state: "done", "position" (in sync up to a checkpoint), or "bitmap"
-    (ended incarnations left dirty chunks)."""
+    """Return "done", "position" (resynced up to a checkpoint) or "bitmap" (dirty chunks remain)."""
     state = newest.array if newest is not None else None
     if state is None:
         return "done" if one is None or one.in_sync else "position"
@@ -165,7 +164,6 @@ def _resync_state(one: Superblock | None, newest: RingCommit | None) -> str:
 
 
 def _position(sectors: int | None, whole: int) -> str:
-    """Format progress as "81920 of 122880 sectors (66.7%)", or "done" if `sectors` is None."""
     if sectors is None:
         return "done"
     share = 100.0 * min(sectors, whole) / whole if whole else 0.0
@@ -206,7 +204,7 @@ def _checkpoint_data(path: str, superblock: Superblock, verdict: Verdict) -> dic
 
 
 def rings(found: ScanResult) -> Report:
-    """Report the commits in each voter's ring, oldest first, and the newest state in full."""
+    """Report the commits in each commit ring, oldest first, and the newest state in full."""
     report = Report(problems=list(found.problems))
     for device in found.all_members:
         if device.header is None:

@@ -1,8 +1,8 @@
 """`mdcinspect quorum-disk` for array members: the voters, their newest commits, and nonces.
 
 Members cast no votes and store no votes or leases. `quorum_disk.py` handles real quorum disks.
-A member's header lists the voters and the incarnation in which each ran the array, and each voter
-writes its commits to its own ring. A nonce identifies a new device until it has a superblock.
+The header of the cluster area lists the voters and the incarnation in which each ran the array.
+Each voter has its own commit ring. A nonce identifies a new device until it has a superblock.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ from mdcluster.tools.inspection.report import (
 
 
 def quorum(found: ScanResult) -> Report:
-    """Report each array's voters, incarnations and newest commits, and each device's nonce."""
     report = Report(problems=list(found.problems))
     nonces = _nonces(found, report.problems)
     for array in found.arrays:
@@ -74,7 +73,6 @@ def _author_name(record: RingRecord, header: AreaHeader) -> str:
 
 
 def _members_with_commit(array: ArrayMembers, record: RingRecord) -> list[str]:
-    """Return the paths of the members that have this exact commit in any ring."""
     wanted = (record.entry_key, record.version, record.payload)
     return [
         device.path
@@ -112,7 +110,7 @@ def _has_ring(node: NodeEntry, header: AreaHeader) -> bool:
 
 
 def _commits_of(array: ArrayMembers, node: NodeEntry) -> list[RingRecord]:
-    """Return the array commits that `node` itself wrote to its ring, from all members."""
+    """Return the array commits that `node` itself wrote to its commit ring, from all members."""
     return [
         record
         for device in array.all_members
@@ -178,9 +176,6 @@ def _voter_data(array: ArrayMembers, header: AreaHeader, node: NodeEntry) -> dic
         "commits": len({record.version for record in commits}),
         "newest": _newest_data(array, header, last),
     }
-
-
-# --- nonces ---------------------------------------------------------------------------
 
 
 def _nonces(found: ScanResult, problems: list[MetadataError]) -> dict[str, Nonce]:

@@ -40,11 +40,11 @@ _CRITICAL: Final = (
 )
 _WARNING: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember")
 _REQUESTED_CAUSES: Final = ("paused", "readonly")
-"""Wait causes that an administrator requested, which raise no Waiting alert."""
+"""An administrator has requested these states, so waiting for them raises no `Waiting` alert."""
 _CAUSES_WITH_ALERT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
-"""Wait causes that have a dedicated alert: NodeLost, NoWriter, Forked or SlowMember."""
+"""The causes of waits that have their own alert: NodeLost, NoWriter, Forked or SlowMember."""
 _IMMEDIATE_CAUSES: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
-"""If only these causes block an array, alert at once, because no failover can explain them."""
+"""An array blocked only by these causes raises an alert at once, as no failover explains them."""
 _SPARE: Final = (MemberStateName.SPARE, MemberStateName.RECOVERING)
 
 
@@ -69,13 +69,11 @@ class Alert(NamedTuple):
 
     @property
     def third_argument(self) -> str:
-        """The alert program's third argument: the member, or a space and `extra` (Monitor.c)."""
+        """The third argument for mdadm's `--program`: the member, or a space and `extra`."""
         return self.member or (f" {self.extra}" if self.extra else "")
 
 
 class ClusterPoll(NamedTuple):
-    """The state of the cluster and its arrays at one poll."""
-
     status: ClusterStatus
     arrays: tuple[MdstatArray, ...]
 
@@ -101,7 +99,7 @@ class AlertDetector:
     def __init__(self, options: MonitorOptions) -> None:
         self._options = options
         self._last: ClusterPoll | None = None
-        self._last_with_writer: ClusterStatus | None = None  # the latest status that had a writer
+        self._last_with_writer: ClusterStatus | None = None
         self._no_writer_since_ms: int | None = None
         self._no_writer_reported = False
         self._waits_reported: frozenset[object] = frozenset()
@@ -119,7 +117,6 @@ class AlertDetector:
         return bool(untold or self._blocked_since_ms.keys() - self._blocked_reported)
 
     def on_poll(self, poll: ClusterPoll, now_ms: int) -> list[Alert]:
-        """Record a poll and return the alerts for the changes since the previous poll."""
         before, self._last = self._last, poll
         alerts = list(self._daemon_back(poll))
         if self._options.scan:
@@ -146,7 +143,6 @@ class AlertDetector:
         return alerts
 
     def on_poll_failed(self, why: str, now_ms: int) -> list[Alert]:
-        """Record a failed poll. Return a DaemonLost alert once, after `DAEMON_LOST_MS`."""
         if self._lost_since_ms is None:
             self._lost_since_ms = now_ms
         if self._lost_reported or now_ms - self._lost_since_ms < DAEMON_LOST_MS:
@@ -159,8 +155,6 @@ class AlertDetector:
         if self._lost_reported:
             yield Alert("DaemonBack", poll.status.name, poll.status.node, local=True)
         self._lost_since_ms, self._lost_reported = None, False
-
-    # --- cluster alerts ---------------------------------------------------------------
 
     def _cluster(self, poll: ClusterPoll, now_ms: int) -> Iterator[Alert]:
         status, name = poll.status, poll.status.name
@@ -200,13 +194,11 @@ class AlertDetector:
             reasons = "; ".join(wait.reason for wait in status.waiting)
             yield Alert("NoWriter", status.name, extra=reasons)
 
-    # --- array alerts -----------------------------------------------------------------
-
     def _blocked(
         self, arrays: list[MdstatArray], node: str, now_ms: int, *, first: bool
     ) -> Iterator[Alert]:
-        """Yield this node's Blocked and Unblocked alerts. The first poll skips the grace period,
-        because `--oneshot` polls only once."""
+        """Yield this node's Blocked and Unblocked alerts. The first poll does not wait for
+        `BLOCKED_MS`, because `--oneshot` polls only once."""
         blocked = {x.uuid: x for x in arrays if x.health is Health.BLOCKED}
         self._blocked_since_ms = {
             uuid: self._blocked_since_ms.get(uuid, now_ms) for uuid in blocked
@@ -226,7 +218,7 @@ class AlertDetector:
     def _unhealthy(
         self, poll: ClusterPoll, arrays: list[MdstatArray], now_ms: int, *, first: bool
     ) -> Iterator[Alert]:
-        """Yield Unhealthy for each problem without a dedicated alert, and Healthy afterwards."""
+        """Yield Unhealthy for each problem without an alert of its own, and Healthy afterwards."""
         status, problems = poll.status, dict[tuple[str, str], str]()
         reasons = {(wait.subject, wait.cause): wait.reason for wait in reversed(status.problems)}
         for array in arrays:
@@ -263,7 +255,6 @@ class AlertDetector:
         yield from self._redundancy_alerts(array)
 
     def _redundancy_alerts(self, array: MdstatArray) -> Iterator[Alert]:
-        """Yield DegradedArray and SparesMissing for an array that is newly seen running."""
         device = device_of(array.name)
         in_sync = {m.role for m in array.members if m.state is MemberStateName.IN_SYNC}
         if len(in_sync) < array.raid_disks:
@@ -303,7 +294,7 @@ class AlertDetector:
 
 
 def _causes_without_alert(array: MdstatArray) -> list[str]:
-    """Return the causes of the array's degraded health that have no dedicated alert."""
+    """Return the reasons for the array's degraded health that no other alert reports."""
     out = (member for member in array.members if member.state is not MemberStateName.IN_SYNC)
     in_sync = {member.role for member in array.members if member.state is MemberStateName.IN_SYNC}
     lacks_member = len(in_sync) + sum(bool(member.snapshot) for member in out) < array.raid_disks
@@ -325,7 +316,7 @@ def _slow_members(
 def _forks(
     before: ClusterPoll | None, poll: ClusterPoll, arrays: list[MdstatArray]
 ) -> Iterator[Alert]:
-    """Yield Forked alerts. They are local, because the writer may not see the fork's other half."""
+    """Yield split-brain alerts. Every node sends its own, as the writer may see only one half."""
     told = {wait.key for wait in before.status.waiting} if before is not None else set()
     names = {array.name for array in arrays}
     for wait in poll.status.waiting:
@@ -364,7 +355,6 @@ def _is_active(array: MdstatArray) -> bool:
 
 
 def _percent(array: MdstatArray) -> int | None:
-    """Return the sync's progress in percent, or None if no sync has started."""
     sync = array.sync
     if sync is None or (sync.state is not SyncState.RUNNING and not sync.position_sectors):
         return None
@@ -392,7 +382,7 @@ class Outbox:
     def take_due(
         self, alerts: list[Alert], status: ClusterStatus | None, now_ms: int
     ) -> list[Alert]:
-        """Return the new and kept alerts to send now. `status` is None if the poll failed."""
+        """Return the new and held-back alerts to send now. `status` is None if the poll failed."""
         send = [alert for alert in alerts if alert.local or self._everywhere]
         self._kept.extend((now_ms, alert) for alert in alerts if alert not in send)
         if status is None:

@@ -27,8 +27,6 @@ _PRIORITY: Final = {
 
 
 class AlertChannels(NamedTuple):
-    """The configured delivery channels. An empty string disables a channel."""
-
     program: str = ""
     mail: str = ""
     mail_from: str = ""
@@ -41,7 +39,7 @@ class AlertChannels(NamedTuple):
 
 
 class AlertSender:
-    """Delivers alerts. The `mdstat` callback supplies the array status that ends each mail."""
+    """Delivers alerts. The `mdstat` callback supplies the array status for the end of each mail."""
 
     def __init__(
         self, channels: AlertChannels, host: str, mdstat: Callable[[], str], output: Output
@@ -63,7 +61,6 @@ class AlertSender:
             syslog.syslog(_PRIORITY[alert.severity], message(alert))
 
     def show(self, alert: Alert, *, json: bool) -> None:
-        """Print the alert on stdout, in mdadm's format or as JSON."""
         if json:
             self._output.print_json_line({"time": format_utc(time.time()), **as_dict(alert)})
             return
@@ -114,7 +111,6 @@ def message(alert: Alert) -> str:
 
 
 def as_dict(alert: Alert) -> dict[str, str]:
-    """Return the alert's fields for `--monitor --json`."""
     found = {"event": alert.event, "severity": alert.severity, "device": alert.device}
     return found | {k: v for k, v in (("member", alert.member), ("extra", alert.extra)) if v}
 

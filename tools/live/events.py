@@ -19,7 +19,7 @@ READER_CHECK_S = 1.0
 
 
 def run(command: Command, path: str, output: Output) -> int:
-    """Print events until interrupted, until stdout is closed, or until the daemon stays away."""
+    """Print events until interrupted, stdout is closed, or the daemon is unreachable for long."""
     kinds = parse_kinds(command.options.get("kinds", ""))
     wanted = resolve_names(command.named_devices, path)
     subscription = EventSubscription(path, kinds)
@@ -39,7 +39,6 @@ def run(command: Command, path: str, output: Output) -> int:
 
 
 def parse_kinds(text: str) -> tuple[str, ...]:
-    """Parse comma-separated event kinds (empty means all). Raise UsageError for an unknown kind."""
     kinds = tuple(dict.fromkeys(filter(None, text.split(","))))
     unknown = [kind for kind in kinds if kind not in KINDS]
     if unknown:
@@ -58,7 +57,7 @@ def resolve_names(given: tuple[str, ...], path: str) -> frozenset[str]:
 
 
 def matches_arrays(line: EventLine, arrays: Collection[str]) -> bool:
-    """Return whether an event passes the `arrays` filter. Stream status events always pass."""
+    """Return whether to print the event. Events about the connection itself are always printed."""
     if not arrays or line.event in (BEGUN, LOST, RESUMED):
         return True
     return line.fields.get("array") in arrays

@@ -7,7 +7,7 @@ from mdcluster.control.member_io import MemberIoData
 
 
 class Latency(NamedTuple):
-    """One node's I/O to one member (a UUID). `latency_ms` is the mean, or None without I/O."""
+    """One node's I/O statistics for one member. `latency_ms` is the mean, or None without I/O."""
 
     member: str
     node: str

@@ -28,9 +28,8 @@ from mdcluster.write_gate import boottime_ms
 
 DELAY_S: Final = 60
 BUSY_POLL_S: Final = 2.0
-"""Poll interval while an alert is pending, or while there is no writer or no daemon."""
+"""Poll interval while a problem may soon raise an alert, or there is no writer or no daemon."""
 MIN_POLL_S: Final = 1.0
-"""Minimum pause between two polls."""
 INCREMENT_PERCENT: Final = 20
 _KINDS: Final = (
     *("array_left", "committed", "node_down", "node_fenced", "node_up", "node_restarted"),
@@ -40,7 +39,6 @@ _KINDS: Final = (
 
 
 def run(command: Command, path: str, output: Output) -> int:
-    """Monitor until terminated, or poll once with `--oneshot`. Return the exit code."""
     conf = mdadmconf.load(command.options.get("config"))
     channels = AlertChannels(
         command.options.get("program", conf.program),
@@ -147,7 +145,7 @@ class _Monitor:
 
 
 def _exit_now(command: Command) -> NoReturn:
-    """Exit without raising SystemExit, which Python would discard inside a finalizer."""
+    """Exit without raising SystemExit, which is lost if the signal arrives inside `__del__`."""
     _remove_pid_file(command)
     os._exit(0)
 

@@ -1,6 +1,6 @@
 """A full-screen terminal display that redraws only the lines that changed.
 
-The Live class of rich redraws every line each time, which is noticeable on a slow connection.
+`rich.live.Live` redraws every line each time, which is noticeable on a slow connection.
 """
 
 from __future__ import annotations
@@ -39,9 +39,8 @@ class Screen:
             self._saved_mode = termios.tcgetattr(self._keys)
             mode = termios.tcgetattr(self._keys)
             mode[_LOCAL_FLAGS] &= ~(termios.ICANON | termios.ECHO)
-            mode[_CONTROL_CHARS][termios.VSUSP] = (
-                b"\0"  # Ctrl-Z would leave the terminal unrestored.
-            )
+            # Disable Ctrl-Z, which would suspend the program without restoring the terminal.
+            mode[_CONTROL_CHARS][termios.VSUSP] = b"\0"
             termios.tcsetattr(self._keys, termios.TCSADRAIN, mode)
         self._console.set_alt_screen(True)
         self._console.show_cursor(False)
@@ -103,7 +102,7 @@ class Screen:
             self._out.flush()
 
     def _render(self, line: Text, columns: int) -> str:
-        """Render a line and clear the rest of its row. Clearing a full row would erase a cell."""
+        """Render a line, and clear to the end of the row unless that would erase its last cell."""
         with self._console.capture() as capture:
             self._console.print(line, end="", no_wrap=True, overflow="ignore", crop=False)
         return capture.get() + ("\x1b[K" if line.cell_len < columns else "")

@@ -33,8 +33,8 @@ class HasFileno(Protocol):
 class EventSubscription:
     """A subscription to the events in `kinds`, or to all events if `kinds` is empty.
 
-    It raises ControlError if the daemon is unreachable at the start or for `GIVE_UP_S`. A `patient`
-    stream never gives up, because the monitor must keep running to report a missing daemon.
+    It raises ControlError if the daemon is unreachable at the start or for `GIVE_UP_S`.
+    `retry_forever` prevents that, because `--monitor` must keep running to report a missing daemon.
     """
 
     def __init__(
@@ -54,7 +54,7 @@ class EventSubscription:
             self._client.subscribe(kinds)
         self._subscribed = False
         self._last_heard_s = now_s()
-        self._lost_since_s: float | None = None  # when the stream was lost, or None outside a gap
+        self._lost_since_s: float | None = None  # None unless the connection has been lost
         self._lost_reason = ""
         self._backoff_s = RETRY_MIN_S
         self._retry_at_s = 0.0
@@ -64,7 +64,6 @@ class EventSubscription:
 
     @property
     def is_subscribed(self) -> bool:
-        """Whether the daemon has confirmed the subscription on the current connection."""
         return self._subscribed
 
     def step(
@@ -114,7 +113,7 @@ class EventSubscription:
         return EventLine(RESUMED, {"time": format_utc(time.time()), "gap_ms": gap_ms})
 
     def _on_lost(self, why: str) -> list[EventLine]:
-        """Close the connection and schedule a retry. Return a `LOST` event only once per gap."""
+        """Close the connection and schedule a retry. Return a `LOST` event once per outage."""
         self._client.close()
         self._connected = self._subscribed = False
         self._lost_reason = why

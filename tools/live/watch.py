@@ -33,7 +33,7 @@ from mdcluster.tools.output import Output, discard_stdout
 from mdcluster.tools.render.history import latest
 
 MIN_POLL_S: Final = 0.5
-"""Minimum interval between polls, used after an event has arrived."""
+"""After an event, the next poll comes this long after the previous poll."""
 BUSY_POLL_S: Final = 1.0
 """Poll interval during a sync or a wait. After failed polls, it doubles up to `IDLE_POLL_S`."""
 IDLE_POLL_S: Final = 5.0
@@ -44,7 +44,7 @@ _HIDDEN_EVENTS: Final = frozenset({"sync_moved", "committed", "health_changed", 
 
 
 def run(command: Command, path: str, output: Output) -> int:
-    """Watch until the user quits or stdout closes. Raise ControlError if the daemon stays away."""
+    """Watch until the user quits or stdout closes. Raise ControlError if the daemon is gone."""
     signal.signal(signal.SIGTERM, _exit_on_signal)
     signal.signal(signal.SIGHUP, _exit_on_signal)
     watch = _Watch(path)
@@ -70,8 +70,6 @@ def _exit_on_signal(number: int, frame: object) -> NoReturn:
 
 
 class _Watch:
-    """The latest polled state, and the schedule for the next poll."""
-
     def __init__(self, path: str) -> None:
         self._stream = EventSubscription(path)
         self._client = Client(path, silence_timeout_s=REPLY_TIMEOUT_S, reconnect_timeout_s=0)
@@ -89,8 +87,6 @@ class _Watch:
     def close(self) -> None:
         self._stream.close()
         self._client.close()
-
-    # --- output modes ------------------------------------------------------------------------
 
     def show(self, screen: Screen) -> None:
         self._load_history()
@@ -131,8 +127,6 @@ class _Watch:
         }
         return json.dumps(to_json(document), separators=(",", ":")) + "\n"
 
-    # --- polling -----------------------------------------------------------------------------
-
     def _scene(self) -> WatchState:
         events = tuple(reversed(self._events))
         return WatchState(
@@ -162,7 +156,7 @@ class _Watch:
 
     def _serving(self) -> dict[str, int]:
         counts = {x.name: x.serving for x in self._arrays if x.serving is not None}
-        if len(counts) < len(self._arrays):  # Older daemons only count nodes listed as running.
+        if len(counts) < len(self._arrays):  # Older daemons lack `serving`, so use `running`.
             briefs = self._client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
             return {brief.name: brief.running for brief in briefs} | counts
         return counts
@@ -174,7 +168,6 @@ class _Watch:
         self._counters, self._latencies = now, tuple(latencies(self._counters, now))
 
     def _load_history(self) -> None:
-        """Fill the event list from the daemon's history, if the daemon is new enough to have it."""
         with suppress(ControlError):
             for entry in latest(self._client, EVENTS_MAX):
                 about = {"array": entry.array, "node": entry.node, "by": entry.by}
@@ -205,7 +198,7 @@ class _Watch:
 
 
 def change_key(state: WatchState) -> object:
-    """Return a key for detecting changes. It ignores timers and rounds syncs to whole percents."""
+    """Return `state` without timers and fractions of a percent, to detect changes worth showing."""
     status = state.status
     if status is not None:
         status = status._replace(
@@ -226,7 +219,7 @@ def change_key(state: WatchState) -> object:
 
 
 def _mask_numbers(wait: WaitInfo) -> WaitInfo:
-    """Mask the wait's age and numbers, so that a running counter does not count as a change."""
+    """Blank out the wait's age and all digits, so that a ticking counter is not a change."""
     reason, ends = (re.sub(r"\d+", "#", text) for text in (wait.reason, wait.ends))
     return wait._replace(since_ms=0, reason=reason, ends=ends)
 

@@ -43,7 +43,7 @@ _HINT: Final = "q:quit"
 _HIDDEN_FIELDS: Final = (
     *("time", "on", "array", "array_uuid", "node", "node_uuid", "name", "by", "seq", "serial"),
 )
-"""Event fields omitted from the details, because they are shown elsewhere or add nothing."""
+"""These fields are left out of an event's line, as they are shown elsewhere or add nothing."""
 _MEMBER: Final = {
     MemberStateName.IN_SYNC: ("in sync", ""),
     MemberStateName.RECOVERING: ("recovering", "yellow"),
@@ -78,7 +78,7 @@ class WatchState(NamedTuple):
 
 
 class ScreenSection(NamedTuple):
-    """A titled part of the display. `weight` is its weight when spare lines are distributed."""
+    """A titled part of the display. Sections get spare screen lines in proportion to `weight`."""
 
     title: Text
     blocks: list[Block]
@@ -86,7 +86,7 @@ class ScreenSection(NamedTuple):
 
 
 def layout_screen(state: WatchState, width: int, height: int) -> list[Text]:
-    """Lay out the scene in `width` by `height` cells, with a count of the items that do not fit."""
+    """Lay out the display in `width` by `height` cells. Items that do not fit are only counted."""
     lines = list(_head(state, width))
     hint = Text(_HINT, "dim")
     if lines and lines[0].cell_len + 2 + hint.cell_len <= width:
@@ -105,7 +105,6 @@ def layout_screen(state: WatchState, width: int, height: int) -> list[Text]:
 
 
 def snapshot(state: WatchState) -> str:
-    """Format the whole scene as plain text, without a size limit."""
     lines = list(_head(state))
     for section in _sections(state):
         if section.blocks:
@@ -114,12 +113,11 @@ def snapshot(state: WatchState) -> str:
 
 
 def _min_height(section: ScreenSection) -> int:
-    """Return a section's minimum height: its title and up to two lines."""
     return 1 + min(sum(map(len, section.blocks)), 2)
 
 
 def allocate_lines(wants: Sequence[tuple[int, int, int]], room: int) -> list[int]:
-    """Divide `room` lines among sections given as (wanted, minimum, share), weighted by share."""
+    """Divide `room` lines among sections, each given as (wanted lines, minimum, weight)."""
     got = [least for _, least, _ in wants]
     while True:
         before = sum(got)
@@ -130,7 +128,7 @@ def allocate_lines(wants: Sequence[tuple[int, int, int]], room: int) -> list[int
 
 
 def fit_blocks(blocks: Sequence[Block], room: int) -> list[Text]:
-    """Fit whole blocks into `room` lines and count the rest. Only the first block may be cut."""
+    """Fit groups of lines into `room` lines, ending with "N more". Only the first group is cut."""
     if sum(map(len, blocks)) <= room:
         return [line for block in blocks for line in block]
     lines: list[Text] = []
@@ -142,9 +140,6 @@ def fit_blocks(blocks: Sequence[Block], room: int) -> list[Text]:
         shown += 1
     more = f"  ... {len(blocks) - shown} more" if shown < len(blocks) else "  ..."
     return [*lines[: room - 1], Text(more, "dim")] if room > 0 else []
-
-
-# --- header and sections -------------------------------------------------------------------------
 
 
 def _head(state: WatchState, width: int = WIDTH_MAX) -> Iterator[Text]:
@@ -243,7 +238,6 @@ def _node(node: NodeInfo, local_uuid: str) -> Text:
 
 
 def _array_sort_key(array: MdstatArray) -> tuple[int, str]:
-    """Return a sort key that puts unhealthy arrays first and inactive arrays last."""
     running = array.state is not ArrayStateName.INACTIVE
     good = count_in_sync(array) == array.raid_disks and array.sync is None
     if array.health is not Health.HEALTHY:
@@ -252,7 +246,6 @@ def _array_sort_key(array: MdstatArray) -> tuple[int, str]:
 
 
 def count_in_sync(array: MdstatArray) -> int:
-    """Count the roles that have an in-sync member."""
     return len({m.role for m in array.members if m.state is MemberStateName.IN_SYNC})
 
 
@@ -298,7 +291,6 @@ def _member(member: MemberInfo) -> Text:
 
 
 def progress(sync: SyncInfo) -> str:
-    """Format a progress bar with speed and time left, or the state of a waiting sync."""
     if sync.state is not SyncState.RUNNING:
         return f"{sync.kind}: {sync.state}"
     milli = min(sync.position_sectors * 1000 // max(sync.end_sectors, 1), 1000)
@@ -310,7 +302,6 @@ def progress(sync: SyncInfo) -> str:
 
 
 def format_duration(seconds: int) -> str:
-    """Format a duration as "0:07" or "3:20:00"."""
     minutes, rest = divmod(seconds, 60)
     if minutes < 60:
         return f"{minutes}:{rest:02d}"

@@ -1,1 +1,1 @@
-"""The data types that the core shares with the shells."""
+"""The data types that the core shares with the rest of the program."""

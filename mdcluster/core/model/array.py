@@ -1,6 +1,6 @@
 """The committed state of an array. A sector has 512 bytes.
 
-Messages, the journal and the members' rings store these fields by position, so field order is part
+Messages, the journal and the commit rings store these fields by position, so field order is part
 of the protocol (docs/internals/PROTOCOL.md).
 """
 
@@ -28,7 +28,6 @@ class MemberState(StrEnum):
 
     @property
     def label(self) -> str:
-        """The state as human-readable text."""
         return self.value.replace("_", " ")
 
 
@@ -45,21 +44,18 @@ class Member:
     recovery_sectors: int = 0  # a recovering member's data is valid below this position
     # The bitmaps cover all writes that the member has missed, so a re-add copies only dirty chunks.
     bitmap_covered: bool = False
-    replacement: bool = False  # the member recovers in a role whose old member is still in sync
-    version_at_failure: CommitVersion = (
-        ZERO_VERSION  # the disk had at least this commit version when the member last failed
-    )
+    replacement: bool = False  # the member is recovering to replace a member that is still in sync
+    version_at_failure: CommitVersion = ZERO_VERSION  # the disk had at least this when it failed
     io_error: bool = added(False, since=4)  # the member failed by an error, not by a command
     full_recovery: bool = added(False, since=5)  # a re-add cannot rely on the bitmaps alone
-    resume_sectors: int = added(0, since=5)  # a full recovery copies only dirty chunks below this
-    unverified: bool = added(False, since=5)  # unfinished writes may differ without a bitmap bit
+    resume_sectors: int = added(0, since=5)  # an interrupted full recovery had got this far
+    # After a crash, the member may differ from its mirrors in chunks that no bitmap marks.
+    unverified: bool = added(False, since=5)
     last_role: int = added(-1, since=5)  # the role to which a failed raid10 member must return
-    site_loss: bool = added(False, since=5)  # the member failed together with a node or a site link
+    site_loss: bool = added(False, since=5)  # the member failed with a node or an inter-site link
     site: str = added("", since=5)
     write_mostly: bool = added(False, since=5)
-    version_at_re_add: CommitVersion = added(
-        ZERO_VERSION, since=5
-    )  # the superblocks' version at the last re-add
+    version_at_re_add: CommitVersion = added(ZERO_VERSION, since=5)  # of the array's superblocks
     bad_sectors: Ranges = added((), since=5)  # array sectors whose read errors failed the member
 
 
@@ -72,7 +68,7 @@ class SyncKind(StrEnum):
 
 
 SCRUB_KINDS = frozenset({SyncKind.CHECK, SyncKind.REPAIR})
-"""The kinds of sync that only scrub. They yield to any resync or recovery that the array needs."""
+"""The syncs that only look for mismatches. They yield to any resync or recovery."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,18 +77,16 @@ class ActiveSync:
 
     serial: int  # rises with every sync of this array
     kind: SyncKind
-    # The sync is complete and flushed below this checkpoint. It counts sectors of each member, so
-    # it is converted for the superblocks of a raid10, where md counts a resync in array sectors.
+    # The sync is complete and flushed below this offset into each member. raid10 superblocks need
+    # a converted value, because md counts a raid10 resync in array sectors.
     position_sectors: int
     started_s: int = added(0)  # Unix time at which a check or repair started; 0 if unknown
     background: bool = added(False, since=5)  # an automatic repair, after a crash or of bad sectors
-    span: Ranges = added((), since=5)  # the one range of bad sectors to repair; () means everything
+    span: Ranges = added((), since=5)  # the one range of bad sectors to repair; () for all sectors
 
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """The result of a completed check or repair."""
-
     kind: SyncKind
     started_s: int
     mismatched_sectors: int
@@ -114,8 +108,8 @@ class SyncLimits:
 class BitmapSlot:
     """A write-intent bitmap slot and the incarnation that owns it.
 
-    The slot is `dirty` if the incarnation has ended and left bits behind. An incarnation may leave
-    an array and join it again, so `join_epoch` numbers the array's joins, starting at 1.
+    The slot is `dirty` if the incarnation has ended and left bits behind. `join_epoch` counts up
+    from 1 whenever a node starts the array, and so tells two runs by one incarnation apart.
     """
 
     index: int
@@ -132,7 +126,7 @@ class BitmapMode(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A raid1 member that was split off. It is listed as faulty, and its role stays reserved."""
+    """A raid1 member split off as a frozen copy. It counts as faulty, and its role is reserved."""
 
     uuid: ArrayId
     name: str
@@ -146,8 +140,6 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class ArrayState:
-    """The whole committed state of one array."""
-
     uuid: ArrayId
     name: str
     level: int  # 1 or 10
@@ -168,19 +160,17 @@ class ArrayState:
     next_dev_number: int
     paused_since_s: int = 0  # Unix time since which syncs and spare activation are paused; 0 if not
     released: bool = False  # the array is being converted to plain md, or has been (--release)
-    released_at: CommitVersion = (
-        ZERO_VERSION  # the commit of --release; every plain superblock gets this version
-    )
+    released_at: CommitVersion = ZERO_VERSION  # the --release commit; the plain superblocks get it
     slot_count: int = 64  # the number of bitmap slots, which determines the cluster area's layout
-    slot_pages: int = 1  # the number of 4 KiB bitmap pages per slot, as first laid out
+    slot_pages: int = 1  # the 4 KiB pages in each bitmap slot, fixed when the array is set up
     mismatched_sectors: int = 0  # md's `mismatch_cnt` for the latest check or repair, so far
     old_size_sectors: int | None = None  # the old component size, until all nodes have the new size
     last_join_epoch: int = 0  # how many times an incarnation has joined the array
     readonly: bool = False  # applications cannot write to the array on any node
-    removed: tuple[Member, ...] = ()  # removed faulty members that the bitmaps still cover
+    removed: tuple[Member, ...] = ()  # removed members that can still be re-added by the bitmaps
     set_name: str = ""  # the name in the superblocks, such as HOST:NAME, if it differs from `name`
-    # An absent member may have bits in these bitmap slots that no other member has. The slots stay
-    # reserved until that member has recovered by the bitmap, or no longer can.
+    # An absent member may have bits in these bitmap slots that no other member has. No node gets
+    # these slots until that member has been re-added by the bitmaps, or needs a full recovery.
     reserved_slots: tuple[int, ...] = ()
     started_on: tuple[NodeId, ...] = added(())  # if not empty, only these nodes may run the array
     stopped_on: tuple[NodeId, ...] = added(())  # the nodes that must not run the array
@@ -188,21 +178,18 @@ class ArrayState:
     last_check: CheckResult | None = added(None)
     snapshot: Snapshot | None = added(None, since=4)
     exclusive: bool = added(False, since=4)  # the array runs only on the node that activated it
-    repair_sectors: int | None = added(None, since=5)  # where the repair after a crash continues
+    repair_sectors: int | None = added(None, since=5)  # progress of a repair needed after a crash
     block_bytes: int = added(512, since=5)  # the logical block size, kept when members change
-    forced_at: CommitVersion = added(
-        ZERO_VERSION, since=5
-    )  # a forced start's commit, until all members have it
-    # The outdated members that the forced start accepted, each with the commit version it had.
+    # The commit of an `--assemble --force`, kept until that commit has reached all members.
+    forced_at: CommitVersion = added(ZERO_VERSION, since=5)
+    # The outdated members that `--assemble --force` accepted, each with its commit version then.
     old_copies: tuple[tuple[DeviceId, CommitVersion], ...] = added((), since=5)
-    # Lost incarnations, each with a failed member that its writes may still reach.
+    # Each pair is a silent incarnation and a failed member from which it is not fenced yet.
     deferred_fences: tuple[tuple[Incarnation, DeviceId], ...] = added((), since=5)
-    suspect_ranges: Ranges = added(
-        (), since=5
-    )  # array sectors that need a repair after a read error
+    suspect_ranges: Ranges = added((), since=5)  # array sectors to repair after a read error
     unreadable: Ranges = added((), since=5)  # array sectors that no in-sync member can supply
-    sync_only: bool = added(False, since=5)  # an unowned exclusive array runs only to be synced
-    kept_stopped: bool = added(False, since=5)  # after --stop, the writer starts no unowned sync
+    sync_only: bool = added(False, since=5)  # the writer runs the array only to sync it
+    kept_stopped: bool = added(False, since=5)  # after --stop, the array is not even run to sync it
 
     def is_split(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device
@@ -212,7 +199,7 @@ class ArrayState:
         return self.snapshot is not None and not self.snapshot.ready
 
     def is_started_on(self, node: NodeId) -> bool:
-        """Return whether `node` should run the array. `running` lists the nodes that do."""
+        """Return whether `node` should run the array, whether or not it currently does."""
         if self.started_on:
             return node in self.started_on
         return self.active and node not in self.stopped_on
@@ -234,7 +221,6 @@ class ArrayState:
         return replace(self, members=members)
 
     def removed_member(self, device: DeviceId) -> Member | None:
-        """Return the removed member with this UUID, if it may still be re-added."""
         return next((m for m in self.removed if m.device == device), None)
 
     @property
@@ -268,7 +254,6 @@ class ArrayState:
 
     @property
     def sync_blocked(self) -> bool:
-        """Whether syncs are forbidden, because the array is read-only or paused."""
         return self.readonly or self.paused_since_s > 0
 
     def slot_of(self, incarnation: Incarnation) -> BitmapSlot | None:
@@ -277,7 +262,7 @@ class ArrayState:
 
 @dataclass(frozen=True, slots=True)
 class LeaveRecord:
-    """A record that a daemon stopped an array and exited before its departure was committed."""
+    """A daemon's note on disk that it stopped an array, but exited before that was committed."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -286,7 +271,7 @@ class LeaveRecord:
     clean: bool  # the daemon left no dirty bits in its bitmap slot
 
     def applies_to(self, state: ArrayState) -> bool:
-        """Return whether `state` still lists the incarnation under the join that has ended."""
+        """Return whether `state` still shows the run of the array that this record ended."""
         slot = state.slot_of(self.incarnation)
         listed = state.uuid == self.array and self.incarnation in state.running
         return listed and slot is not None and slot.join_epoch == self.join_epoch

@@ -51,25 +51,25 @@ class CreateArray:
     now_s: int
     set_name: str = ""
     bitmap: bool = added(True)
-    owner: NodeId | None = added(None, since=4)  # if set, the array is exclusive and active there
+    owner: NodeId | None = added(None, since=4)  # if set, the array runs exclusively on this node
     slot_count: int = added(64, since=5)  # fewer than 64 if the data offset leaves too little room
-    unreadable: Ranges = added((), since=6)  # sectors lost by an earlier array on these members
+    unreadable: Ranges = added((), since=6)  # sectors that an earlier array left poisoned
 
 
 @dataclass(frozen=True, slots=True)
 class AdoptArray:
-    """Take over a plain md array as its superblocks describe it (--adopt).
+    """Convert a plain md array to a cluster array, as its superblocks describe it (--adopt).
 
     `paths` has the user's path for each of `state.members`, in order. `events` is the members'
-    highest event count, which the array's commit versions must exceed. A stopped `state` is the
-    other half of a forked array, and replaces that array (`rules/forks.py`).
+    highest event count, which the array's commit versions must exceed. If `state` is stopped, it
+    describes the split-brain half of an existing array, and replaces that array (`rules/forks.py`).
     """
 
     array: ArrayId
     state: ArrayState
     paths: tuple[str, ...]
     events: int
-    clustered: bool = added(False)  # an md-cluster array, whose bitmaps older writers would lose
+    clustered: bool = added(False)  # made by the kernel's md-cluster; old releases lose its bitmaps
 
     @property
     def members(self) -> tuple[NewMember, ...]:
@@ -89,7 +89,7 @@ class ReleaseArray:
 
 @dataclass(frozen=True, slots=True)
 class StartArray:
-    """Mark the array as started (--assemble). Each live node then joins it as soon as it can."""
+    """Mark the array as started (--assemble). Each live node then runs it as soon as it can."""
 
     array: ArrayId
     force: bool = False
@@ -98,10 +98,10 @@ class StartArray:
     omit: tuple[DeviceId, ...] = added(())  # members that the user did not list count as missing
     node: NodeId | None = added(None)  # the only node to start on; None means all nodes
     exclusive: bool = added(False, since=4)  # refuse the change unless the array is exclusive
-    migrate: bool = added(False, since=4)  # an exclusive array may be active on one other node
+    migrate: bool = added(False, since=4)  # let an exclusive array run on two nodes, to move a VM
     # After waiting `degraded_wait_ms` for missing members, start the array degraded.
     run_after_wait: bool = added(False, since=5, optional=True)
-    sync_only: bool = added(False, since=5)  # the writer starts an unowned array only to sync it
+    sync_only: bool = added(False, since=5)  # the writer starts the array only to sync it
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ class StopArray:
 
 @dataclass(frozen=True, slots=True)
 class SetExclusive:
-    """Make the array exclusive and stop it on all nodes but `node`, or make it shared again."""
+    """Restrict the array to one node at a time, starting with `node`, or make it shared again."""
 
     SINCE: ClassVar[int] = 4
     array: ArrayId
@@ -121,17 +121,17 @@ class SetExclusive:
 
 
 class FailureKind(StrEnum):
-    """The kind of a local member failure, which decides whether other nodes may overrule it."""
+    """How a member failed on this node. A node that alone sees a failure may have to leave."""
 
     NONE = ""
     MISSED_WRITES = "missed"
-    """md set the member faulty by itself, and may have acknowledged writes that it lacks."""
+    """md set the member faulty by itself, and may have acknowledged writes that the disk lacks."""
     REWRITTEN = "rewritten"
-    """md copied a mirror's data to the member past the write gate, so it needs a full recovery."""
+    """md copied data to the member without passing the write gate, so it needs a full recovery."""
     UNREACHABLE = "unreachable"
-    """The member is unreachable and its error gate holds I/O. The node waits for a last copy."""
+    """The member's error gate has paused I/O. If it has the only copy, the node waits for it."""
     REFUSED = "refused"
-    """The member answers, but refused a request. On a last copy, only that request fails."""
+    """The member answers, but refused a request. If it has the only copy, the request fails."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,11 +156,11 @@ class FailMember:
     array: ArrayId
     device: DeviceId
     why: Text
-    seen_by: NodeId | None = None  # the reporting node; None if no other node may overrule it
+    seen_by: NodeId | None = None  # the reporting node; None fails the member without a probe
     rewritten: bool = False  # the member needs a full recovery (`FailureKind.REWRITTEN`)
     io_error: bool = added(False, since=4, optional=True)  # an I/O error allows an automatic re-add
-    unreachable: bool = added(False, since=5, optional=True)  # the member's error gate holds I/O
-    site_loss: bool = added(False, since=5)  # the writer's value for `Member.site_loss`
+    unreachable: bool = added(False, since=5, optional=True)  # the member's error gate pauses I/O
+    site_loss: bool = added(False, since=5)  # the member failed with a node or an inter-site link
     bad_sectors: Ranges = added((), since=5, optional=True)  # array sectors whose reads failed
 
 
@@ -186,7 +186,7 @@ class ReAddMember:
     device: DeviceId
     path: str
     automatic: bool = added(False, since=4)  # an automatic re-add finds the disk by UUID, not path
-    snapshot: ArrayId | None = added(None, since=4)  # the snapshot that --rejoin ends
+    snapshot: ArrayId | None = added(None, since=4)  # for --rejoin, the snapshot on this member
     write_mostly: bool | None = added(None, since=5)  # None keeps the member's setting
 
 
@@ -215,7 +215,7 @@ class CompleteSplit:
 
 @dataclass(frozen=True, slots=True)
 class SetSnapshotReader:
-    """Record that `node` is about to assemble the snapshot, or has stopped it."""
+    """Record that `node` is about to assemble a snapshot (`on`), or has stopped using it."""
 
     SINCE: ClassVar[int] = 4
     array: ArrayId
@@ -244,7 +244,7 @@ class ReplaceMember:
 
 @dataclass(frozen=True, slots=True)
 class AddRunningNode:
-    """Give a bitmap slot to an incarnation that has opened the members, and let it run."""
+    """Let an incarnation that has opened the members run the array, and give it a bitmap slot."""
 
     TAG: ClassVar[str] = "JoinRunner"
     array: ArrayId
@@ -255,7 +255,7 @@ class AddRunningNode:
 class RemoveRunningNode:
     """Remove an incarnation that has stopped the array cleanly, leaving no dirty bits.
 
-    `join_epoch` names the join that ended, as the proposal may arrive after a rejoin. 0 matches any join.
+    A late proposal is ignored unless `join_epoch` is 0 or matches the incarnation's bitmap slot.
     """
 
     TAG: ClassVar[str] = "LeaveRunner"
@@ -271,11 +271,10 @@ class EndIncarnation:
     TAG: ClassVar[str] = "EndLife"
     array: ArrayId
     incarnation: Incarnation
-    join_epoch: int = 0  # the number of the join that ended; 0 matches any join
-    lost_bits: bool = added(False, since=5)  # writes may have reached the disks before their bits
-    unsent_failures: tuple[DeviceId, ...] = added(
-        (), since=5
-    )  # failures never sent to the incarnation
+    join_epoch: int = 0  # must match the incarnation's bitmap slot; 0 matches any
+    lost_bits: bool = added(False, since=5)  # data may have reached disk before its bitmap bits
+    # The failed members of whose failure the incarnation was never told.
+    unsent_failures: tuple[DeviceId, ...] = added((), since=5)
 
 
 @dataclass(frozen=True, slots=True)
@@ -290,7 +289,7 @@ class DeferFence:
 
 @dataclass(frozen=True, slots=True)
 class CompleteFence:
-    """End a deferred fence, once no write of `incarnation` can reach a failed member any more."""
+    """Record that `incarnation` is now also fenced from the members that `DeferFence` failed."""
 
     TAG: ClassVar[str] = "SettleFence"
     SINCE: ClassVar[int] = 5
@@ -300,7 +299,7 @@ class CompleteFence:
 
 @dataclass(frozen=True, slots=True)
 class CompactRoles:
-    """Move a raid1's members into its lowest roles, so that a returning member follows them."""
+    """Move a raid1's members into its lowest roles, so that a re-added member gets a later role."""
 
     TAG: ClassVar[str] = "CloseRanks"
     SINCE: ClassVar[int] = 5
@@ -309,8 +308,6 @@ class CompactRoles:
 
 @dataclass(frozen=True, slots=True)
 class SetSites:
-    """Record the site of each member, as the writer's settings give it."""
-
     SINCE: ClassVar[int] = 5
     array: ArrayId
     sites: tuple[tuple[DeviceId, str], ...]
@@ -320,9 +317,9 @@ class SetSites:
 class BeginSync:
     array: ArrayId
     kind: SyncKind
-    now_s: int = added(0)  # the requester's wall clock, for the record of a check or repair
+    now_s: int = added(0)  # Unix time, recorded as the start of a check or repair
     background: bool = added(False, since=5)  # an automatic repair, which the writer proposes
-    ranged: bool = added(False, since=5)  # a background repair of only the first suspect range
+    ranged: bool = added(False, since=5)  # repair only the first of the array's `suspect_ranges`
 
 
 @dataclass(frozen=True, slots=True)
@@ -341,12 +338,12 @@ class EndSync:
     serial: int
     slots: tuple[Incarnation, ...] = ()
     mismatched_sectors: int = 0
-    unreadable: Ranges = added((), since=5)  # sectors of a ranged repair that no member could read
+    unreadable: Ranges = added((), since=5)  # bad sectors that the repair could read on no member
 
 
 @dataclass(frozen=True, slots=True)
 class NoteBadSectors:
-    """Record array sectors that need a repair or, with `unreadable`, that no member can supply."""
+    """Record array sectors that need a repair. `unreadable` means that no member can read them."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -364,7 +361,7 @@ class CancelScrub:
 
 @dataclass(frozen=True, slots=True)
 class CancelRepair:
-    """Cancel the repair after a crash. The writer proposes this if that repair is disabled."""
+    """Cancel the automatic repair that follows a crash, because the writer's settings forbid it."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -372,8 +369,6 @@ class CancelRepair:
 
 @dataclass(frozen=True, slots=True)
 class RaiseBlockSize:
-    """Record the larger logical block size that md has given the array on some node."""
-
     SINCE: ClassVar[int] = 5
     array: ArrayId
     block_bytes: int
@@ -381,7 +376,7 @@ class RaiseBlockSize:
 
 @dataclass(frozen=True, slots=True)
 class BumpEventCount:
-    """Raise only the commit version, so that older copies of the members can be recognised."""
+    """Commit an unchanged state, so that an older image of a member can be recognised."""
 
     TAG: ClassVar[str] = "MarkMembers"
     array: ArrayId
@@ -389,7 +384,7 @@ class BumpEventCount:
 
 @dataclass(frozen=True, slots=True)
 class RestoreSuperblocks:
-    """Rewrite the superblocks of members on which they were overwritten (--assemble --force)."""
+    """Rewrite superblocks that something else has overwritten (--assemble --force)."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -413,7 +408,7 @@ class SetSize:
 
     array: ArrayId
     size_sectors: int
-    data_sizes: tuple[tuple[DeviceId, int], ...] = added((), since=5)  # sectors of enlarged disks
+    data_sizes: tuple[tuple[DeviceId, int], ...] = added((), since=5)  # grown disks, in sectors
 
 
 @dataclass(frozen=True, slots=True)
@@ -426,8 +421,6 @@ class CompleteResize:
 
 @dataclass(frozen=True, slots=True)
 class SetBitmap:
-    """Add or remove the write-intent bitmaps (--grow --bitmap)."""
-
     SINCE: ClassVar[int] = 3
     array: ArrayId
     on: bool
@@ -445,7 +438,7 @@ class TrustBitmap:
 
 @dataclass(frozen=True, slots=True)
 class BindVoter:
-    """Bind a voter's name to a UUID, when the node is first seen or after it lost its state."""
+    """Record a voter's node UUID, when the node is first seen or has lost its state directory."""
 
     name: str
     node: NodeId
@@ -475,8 +468,8 @@ class SetWitness:
 class ForgetArray:
     """Drop an array from the cluster. The writer proposes this once a released array is plain md.
 
-    It also drops an array that no node runs, if its last copy is to be erased or, with `lost`, if
-    no node finds any member. `version` is then `ZERO_VERSION`, and remaining members belong to no array.
+    An array that no node runs is also dropped if its last copy is to be erased, or if no node finds
+    any member (`lost`). `version` is then `ZERO_VERSION`, and leftover members belong to no array.
     """
 
     array: ArrayId
@@ -487,7 +480,7 @@ class ForgetArray:
 
 @dataclass(frozen=True, slots=True)
 class SetRestart:
-    """Announce a restart of the proposer's daemon. A window of 0 withdraws the announcement."""
+    """Announce a restart of the proposer's daemon. A `window_ms` of 0 cancels the announcement."""
 
     SINCE: ClassVar[int] = 6
 
@@ -507,8 +500,8 @@ class ForgetWriter:
 class EraseDevice:
     """Erase md's and mdcluster's metadata from a device that is in no array (--zero-superblock).
 
-    The writer erases it, and the commit only records that. `array` and `device` are the UUIDs in
-    the device's own superblock, and `path` is the path that the user gave.
+    The writer erases the device before the commit. `array` and `device` are the UUIDs in the
+    device's own superblock, and `path` is the path that the user gave.
     """
 
     array: ArrayId
@@ -526,7 +519,7 @@ class TransferWriter:
 
 @dataclass(frozen=True, slots=True)
 class Reconfigure:
-    """Raise the feature level, or take one step in changing timings. The writer proposes this."""
+    """Raise the feature level, or commit one of the two steps of a change of timeouts."""
 
     SINCE: ClassVar[int] = 3
     level: int
@@ -592,8 +585,8 @@ Change = ArrayChange | ClusterChange
 class PlannedChange:
     """The dry-run result of one change: the states before and after it, and the nodes involved.
 
-    `round_kind` is the `rounds.Kind` of the round before the commit, or '', and `participants` lists that
-    round's participants. The incarnations in `must_apply` have to apply the change or be fenced.
+    `round_kind` is the `RoundKind` of the round before the commit, or ''. `participants` take part
+    in that round. The incarnations in `must_apply` have to apply the change or be fenced.
     """
 
     before: ArrayState | ClusterState | None

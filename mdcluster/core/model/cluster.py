@@ -1,6 +1,6 @@
 """The committed state of the cluster, and the entries that hold a state with its version.
 
-Messages, the journal and the members' rings store these fields by position, so field order is part
+Messages, the journal and the commit rings store these fields by position, so field order is part
 of the protocol (docs/internals/PROTOCOL.md).
 """
 
@@ -23,7 +23,7 @@ class Voter:
 
 @dataclass(frozen=True, slots=True)
 class Witness:
-    """A quorum disk or etcd that votes. `kind` is 'disk' or 'etcd', and `id` is stored there."""
+    """A tie-breaker that votes. `kind` is 'disk' or 'etcd', and `id` is a UUID stored on it."""
 
     id: NodeId
     kind: str
@@ -46,7 +46,7 @@ class Tombstone:
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """A restart that daemon number `start_number` has announced. The restart may take `window_ms`."""
+    """A daemon's announcement that it will restart, which may take up to `window_ms`."""
 
     SINCE: ClassVar[int] = 6
 
@@ -62,14 +62,12 @@ class ClusterState:
     uuid: str
     name: str
     voters: tuple[Voter, ...]
-    tombstones: tuple["Tombstone", ...] = ()  # tombstones of released arrays, oldest first
+    tombstones: tuple["Tombstone", ...] = ()  # oldest first
     level: int = added(FIRST_LEVEL)  # the feature level, which never decreases
     timing: TimingValues = added(())  # the timings in force on every node, from level 3 on
     next_timing: TimingValues = added(())  # the new timings while a change is in progress
     witness: Witness | None = added(None)
-    writers: tuple[Incarnation, ...] = added(
-        (), since=6
-    )  # writers whose metadata writes may still land
+    writers: tuple[Incarnation, ...] = added((), since=6)  # their metadata writes may still land
     restarts: tuple[Restart, ...] = added((), since=6, optional=True)
 
     def restart_of(self, incarnation: Incarnation) -> Restart | None:
@@ -86,7 +84,7 @@ class ClusterState:
 class Entry:
     """The unit of replication: one version of the whole state of an array or of the cluster.
 
-    `recent_proposals` has the IDs of the last committed proposals, oldest first, to recognise retries.
+    `recent_proposals` has the IDs of the latest committed proposals, oldest first, to spot retries.
     """
 
     key: str  # `CLUSTER_KEY` or an array's UUID

@@ -13,7 +13,7 @@ WireCures = tuple[tuple[tuple[tuple[Annotated[str, "cut"], ...], ...], str, bool
 class Cure(NamedTuple):
     """Recommended commands, to be run in order on `node`, or on any voter if `node` is ''.
 
-    `risky` commands lose data unless a condition holds, which the message states.
+    `risky` marks commands that can lose data. The accompanying message says when they are safe.
     """
 
     commands: tuple[tuple[str, ...], ...]
@@ -34,7 +34,7 @@ def mdcadm(*arguments: str, node: str = "", risky: bool = False) -> Cure:
 
 
 class Hint(str):
-    """A string joined from text and cures. The cures are alternatives, best first.
+    """A message built from text and `Cure` objects, which it keeps as alternatives, best first.
 
     String operations return a plain `str`. To keep the cures, nest a `Hint` in another `Hint`.
     """
@@ -49,22 +49,19 @@ class Hint(str):
 
 
 def run_first(*arguments: str, node: str = "") -> Hint:
-    """Return the hint "run mdcadm ... first" for a refusal that this command resolves."""
     return Hint("run ", mdcadm(*arguments, node=node), " first")
 
 
 def start_arguments(name: str, *, exclusive: bool) -> tuple[str, str]:
-    """Return the mdcadm arguments that start a stopped array."""
     return "--activate" if exclusive else "--assemble", name
 
 
 def stop_arguments(name: str) -> tuple[str, str, str]:
-    """Return the mdcadm arguments that stop an array on all nodes, despite `[policy] stop`."""
+    """Return the mdcadm arguments that stop an array on all nodes, whatever the settings say."""
     return "--stop", name, "--all-nodes"
 
 
 def cures_of(text: str) -> tuple[Cure, ...]:
-    """Return the cures of a `Hint` or `Reason`, or () for any other string."""
     return getattr(text, "cures", ())
 
 

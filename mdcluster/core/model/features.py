@@ -1,26 +1,27 @@
 """Feature levels, which let messages and stored records gain fields in a running cluster.
 
 One number is the protocol version, the journal format and the feature level. A record grows by
-fields declared with `added`; a new message or change class declares `SINCE`. The cluster commits a
-higher level once every node supports it, and uses nothing of that level before.
+fields declared with `added`, and a new message or change class declares `SINCE`. The cluster
+commits a higher level once every node supports it, and uses nothing of that level before. A record
+is encoded under its class name, so a renamed class declares `TAG` to keep its released tag.
 """
 
 from dataclasses import field, fields, is_dataclass
 from typing import TypeVar
 
 FIRST_LEVEL = 2
-"""The level of the first release. Every later release reads its records."""
+"""The feature level of the first release, whose records every later release can read."""
 LEVEL = 6
-"""The highest level that this program supports."""
+"""The highest feature level that this program supports."""
 
 T = TypeVar("T")
 
 
 def added(default: T, *, since: int = 3, optional: bool = False) -> T:
-    """Declare a field that was appended to its record at level `since`.
+    """Declare a field that was appended to its record at feature level `since`.
 
-    Any value but the default needs that level. An `optional` field is exempt, and is left out of
-    messages to older peers.
+    The field must keep its default until the cluster has that level. An `optional` field may be
+    set earlier, and is left out of messages to older peers.
     """
     return field(default=default, metadata={"since": since, "optional": optional})
 

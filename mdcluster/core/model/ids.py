@@ -19,10 +19,10 @@ CLUSTER_KEY = "cluster"
 NODES_MAX = 32
 ARRAYS_MAX = 512
 SMALL_ARRAYS_MAX = 64
-"""The largest number of arrays whose entries always fit in one message, and on a witness."""
+"""Up to this many arrays, all entries together fit into one message and onto a witness."""
 MEMBERS_MAX = 32
 TOMBSTONES_MAX = 128
-"""How many released arrays the cluster entry keeps a tombstone for (docs/adr/0007)."""
+"""The number of tombstones that the cluster entry keeps below feature level 4 (docs/adr/0007)."""
 
 RECENT_PROPOSALS_MAX = 64
 """How many proposal IDs an entry keeps, so that a retried proposal is not executed twice."""

@@ -8,7 +8,7 @@ Ranges = tuple[Range, ...]
 
 
 def union(*sets: Iterable[Range]) -> Ranges:
-    """Merge ranges into a set. The input may be unsorted, overlapping or empty."""
+    """Return sorted, disjoint ranges. The input may be unsorted, overlapping or empty."""
     merged: list[Range] = []
     for lo, hi in sorted(one for ranges in sets for one in ranges if one[0] < one[1]):
         if merged and lo <= merged[-1][1]:

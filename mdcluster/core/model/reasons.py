@@ -56,7 +56,6 @@ class Reason(str):
 
 
 def reason_of(text: str, default: Code = Code.FAILED) -> Reason:
-    """Return `text` as a `Reason`, with the code `default` if it has no code yet."""
     return text if isinstance(text, Reason) else Reason(default, text)
 
 

@@ -15,11 +15,11 @@ OVERWRITE_HINT: Final = "use --force if it is to be overwritten"
 """`mdcadm --create` of the first release asks for confirmation on either of these two hints."""
 
 _LEAVE: Final = "leave"
-"""A first-release daemon leaves the array if the refusal of a member failure starts with this."""
+"""A first-release daemon stops its array if a failure report is refused with this prefix."""
 
 
 def text_for_peer(reason: Reason) -> str:
-    """Return a refusal text that makes an old daemon leave the array only for `LEAVE_ARRAY`."""
+    """Format a refusal so that it starts with "leave" only if old daemons must stop the array."""
     if reason.code == Code.LEAVE_ARRAY:
         return f"{_LEAVE}: {reason}"
     return f"array {reason}" if reason.startswith(_LEAVE) else str(reason)
@@ -37,7 +37,7 @@ def parse_refusal(code: str, text: str, cures: tuple[Cure, ...] = ()) -> Reason:
 
 
 def _infer_code(cause: str, hint: str) -> Code:
-    # Match the whole phrase, as other refusals start with the array's name, which may be "leave".
+    # Match the whole phrase, as other refusals start with an array's name, which may be "leave".
     if cause.startswith(f"{_LEAVE}: the other nodes can use "):
         return Code.LEAVE_ARRAY
     if cause.startswith("no writer: "):

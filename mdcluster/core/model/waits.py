@@ -12,7 +12,7 @@ class WaitCause(StrEnum):
     REFUSED = "refused"  # two nodes refuse to connect to each other
     CLUSTERIPS = "clusterips"  # clusterips differs between nodes, or lists too many voters
     TIMING = "timing"  # changed timings are not in force yet
-    VOTE = "vote"  # a node has no vote, because its UUID differs from the recorded UUID
+    VOTE = "vote"  # a node may not vote, because its UUID is not the one recorded for its name
     QUORUM = "quorum"  # a change is not stored by enough voters yet
     PREPARE = "prepare"  # a prepare or probe round is in progress
     SUPERBLOCKS = "superblocks"  # a commit is being written to the members
@@ -25,13 +25,13 @@ class WaitCause(StrEnum):
     REQUESTS = "requests"  # requests of applications have lately failed or stalled on a node
     SLOW = "slow"  # a member answers much more slowly than it used to, and than its mirrors
     UNGATED = "ungated"  # a member has no error gate yet
-    FORK = "fork"  # two halves of an array were each used without the other
+    FORK = "fork"  # split brain: two halves of an array were each used without the other
     NOT_RUNNING = "runner"  # the array is not running on a node where it should
-    TWO_OWNERS = "two_owners"  # an exclusive array is active on two nodes, for a migration
+    TWO_OWNERS = "two_owners"  # a single-node array runs on two nodes during a live migration
     RELEASE = "release"  # an array is being converted to plain md
     SUSPENDING = "holds"  # a sync waits for nodes to suspend their writes
     SUSPENDED = "suspended"  # a suspended range has not moved for a long time
-    CHANGE = "change"  # a sync waits for a change that has priority
+    CHANGE = "change"  # a sync waits until a more urgent change to the array is committed
     SPEED_LIMIT = "pace"  # a sync is throttled to its speed limit
     SYNC = "pass"  # a sync is queued, or is in a step other than copying
     RETRY = "retry"  # a sync has failed and will be retried
@@ -39,11 +39,11 @@ class WaitCause(StrEnum):
     CATCHING_UP = "catching_up"  # a restarted daemon has not applied an array's latest commit
     UNKNOWN = "unknown"  # md runs a cluster array for which this node has no entry
     LEAVING = "leaving"  # this node is stopping an array locally
-    LEFT = "left"  # this node has left an array and stays out of it
+    LEFT = "left"  # this node has stopped an array locally, while the cluster keeps it started
     PAUSED = "paused"
     READONLY = "readonly"
     STATE_DIRECTORY = "state_directory"  # a node cannot write its state directory
-    WRITES_BLOCKED = "unreleased"  # writes wait until all nodes have applied a start or a failure
+    WRITES_BLOCKED = "unreleased"  # writes wait until all nodes apply an array start or a failure
     # The remaining causes appear only in health reports, never as waits.
     DEGRADED = "degraded"
     UNREADABLE = "unreadable"
@@ -53,13 +53,9 @@ class WaitCause(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """One reason why an operation is waiting."""
-
     key: str  # the UUID of an array or a node, or `CLUSTER_KEY`
     cause: WaitCause
     text: str
-    blocked_by: tuple[
-        str, ...
-    ]  # the names of the nodes, and UUIDs of the devices, that are waited for
+    blocked_by: tuple[str, ...]  # node names and device UUIDs
     ends_when: str  # completes the sentence "this ends when ..."
     age_ms: int = 0  # how long the wait has lasted; 0 if unknown

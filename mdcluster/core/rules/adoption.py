@@ -2,7 +2,7 @@
 
 Only a consistent array that no node runs is adopted. An array is released only if its copies are
 known to be equal, since a plain superblock cannot list the chunks that differ. A released array
-only waits to be forgotten (docs/adr/0007).
+stays in the cluster only until its superblocks are converted (docs/adr/0007).
 """
 
 from collections.abc import Iterable
@@ -23,11 +23,10 @@ EVENTS_MAX = 1 << 63
 """Limit on an adopted array's event count, which leaves enough terms for future elections."""
 
 IMPORTED_SLOT = BitmapSlot(0, Incarnation(NodeId("md-cluster"), "adopted"), dirty=True)
-"""The slot for the dirty bits of all md-cluster nodes. It is resynced like a crashed node's."""
+"""This slot gets the dirty bits of an adopted md-cluster array, and is resynced like any other."""
 
 
 def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
-    """Return why the plain array cannot be adopted, or ''."""
     state, known = change.state, tuple(others)
     problems = validate(state)
     if problems or state.uuid != change.array or len(change.paths) != len(state.members):
@@ -65,13 +64,13 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
 
 
 def release_array(state: ArrayState, force: bool) -> ArrayState | str:
-    """Return the released state or a refusal. `force` allows missing members or lost sectors."""
+    """Return the released state or a refusal. `force` allows missing members and bad sectors."""
     if state.released:
         return state
     refused = f"cannot release {state.name}"
     due = needs_sync(state)
     if due is SyncKind.BITMAP and not redundant(state):
-        # With one copy the dirty slots need no resync, but they may hide a pending recovery.
+        # A single copy needs no bitmap resync, so check whether a recovery is pending instead.
         due = needs_sync(replace(state, slots=()))
     going = state.sync is not None and state.sync.kind not in SCRUB_KINDS
     if due is not None or going:
@@ -110,7 +109,6 @@ def release_array(state: ArrayState, force: bool) -> ArrayState | str:
 
 
 def release_refusal(state: ArrayState, change: ArrayChange) -> str:
-    """Return a refusal if the array is released and the change is not allowed then, else ''."""
     if not state.released or Policy.ALLOWED_IF_RELEASED in policy_of(change):
         return ""
     return f"{state.name} is being released; see mdcadm --why"

@@ -2,16 +2,17 @@
 
 * A change is atomic and idempotent. A change without effect returns the same state object.
 * The last in-sync copy of any data is never failed or removed.
-* A spare starts recovering in the commit that vacates a role, or that ends a bitmap resync.
+* A spare starts recovering in the commit that vacates a role, or that ends a bitmap resync (the
+  resync of the chunks that dead nodes left dirty).
 * No recovery starts during a bitmap resync. The dead nodes' bits may then exist only in the
-  writer's slot, which md clears as it recovers. A pause and `--readonly` also wait for that resync,
-  because the state does not record where the bits are.
-* In a paused or read-only array (`still`), no sync runs and spares wait. The checkpoint is kept, so
-  the sync resumes there. A stop clears the read-only flag.
-* `Member.bitmap_covered` on a faulty or removed member means that the bitmaps cover every write that it
-  has missed since its failure (see `re_add.py`). `Member.version_at_failure` detects older copies of it.
-* While a member depends on the bitmaps, the slot of a cleanly stopped node is kept as dirty. The
-  slot moves to a placeholder incarnation, so that the node can join again.
+  writer's bitmap slot, which md clears as it recovers. `--pause` and `--readonly` also wait for
+  that resync, because the state does not record where the bits are.
+* In a paused or read-only array, no sync runs and spares wait. The checkpoint is kept, so the sync
+  resumes there. A stop clears the read-only flag.
+* `Member.bitmap_covered` on a faulty or removed member means that the bitmaps record every write
+  that it has missed (`re_add.py`). `Member.version_at_failure` exposes an older image of the disk.
+* While a re-add depends on the bitmaps, the slot of a cleanly stopped node is kept as dirty. The
+  slot moves to a placeholder incarnation, so that the node can run the array again.
 """
 
 from collections.abc import Callable, Container, Iterable
@@ -111,15 +112,13 @@ from mdcluster.core.rules.sync.operations import (
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """The refusal of a change. `why` is the message for the user."""
-
     why: str
 
 
 INVALID_STATE_MESSAGE = (
     "internal error: the change would produce an invalid state (please report this)"
 )
-"""Refusal for a bug in the rules. An exception would crash each writer that gets the retry."""
+"""A bug here is reported as a refusal. An exception would crash every writer that is retried."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,8 +144,8 @@ def apply_change(
     """Return the new state, the same object if nothing changes, or a refusal.
 
     `others` are the cluster's other arrays, across which names and devices must be unique.
-    `prepared` are the incarnations that have prepared to run a new or starting array. Every good
-    member's superblock is at least at version `on_members`. `now_s` is the Unix time for
+    `prepared` are the incarnations that are ready to run a new or starting array. Every non-faulty
+    member's superblock has at least version `on_members`. `now_s` is the Unix time for
     `updated_s`. `level` is the cluster's feature level, which the new state must not exceed.
     """
     context = _Context(tuple(others), prepared, force, on_members, level)
@@ -165,7 +164,7 @@ def apply_change(
         result = Reason(Code.BUSY, f"{state.name} is being synced without an owner; try again")
     else:
         refusal = snapshots.snapshot_refusal(state, change, force)
-        # Dry runs need this. A real proposal has already waited for the repair's interruption.
+        # Some changes interrupt an automatic repair. Only in a dry run is it still running here.
         interrupts = Policy.NEEDS_IDLE in policy_of(change)
         idle = crash_repair.interrupt_repair(state) if interrupts else state
         result = refusal or _HANDLERS[type(change)](idle, change, context)
@@ -208,7 +207,7 @@ def _start(state: ArrayState, change: StartArray, context: _Context) -> ArraySta
     if change.readonly and not state.readonly:
         started = replace(started, readonly=True)
     if context.force and not state.running:
-        # A forced start may use an old copy, which lacks bits and data that other members have.
+        # A forced start may use an outdated disk, which lacks bits and data that others have.
         started = _require_full_recovery(_restart_recoveries(started))
         if shares_last_copy(started):
             started = _resync_all(started)
@@ -295,7 +294,7 @@ def _set_paused(state: ArrayState, change: SetPaused, context: _Context) -> Arra
 
 
 def _with_running_nodes(state: ArrayState, incarnations: Iterable[Incarnation]) -> ArrayState | str:
-    """Add as many of `incarnations` as there are free bitmap slots. Refuse only if none can join."""
+    """Add `incarnations` to `running` while bitmap slots last. Refuse only if none is added."""
     new = [incarnation for incarnation in incarnations if incarnation not in state.running]
     if new and state.active and not free_slots(state):
         state = _without_kept_slots(state)
@@ -312,13 +311,13 @@ def _with_running_nodes(state: ArrayState, incarnations: Iterable[Incarnation]) 
 
 
 def _with_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayState | str:
-    """Add the incarnation to `running`, and give it the lowest free bitmap slot."""
     if not state.is_started_on(incarnation.node):
         return f"{state.name}: {incarnation.node} cannot join a stopped array"
     if state.slot_of(incarnation) is not None and state.running:
         return Reason(
             Code.BUSY,
-            f"{state.name}: {incarnation.node} cannot rejoin until its previous bitmap has been resynced",
+            f"{state.name}: {incarnation.node} cannot rejoin until its previous bitmap has been "
+            "resynced",
         )
     state = replace(
         state,
@@ -346,7 +345,6 @@ def _slots_max(state: ArrayState) -> int:
 
 
 def free_slots(state: ArrayState) -> list[int]:
-    """Return the bitmap slots that are not in use, dirty or reserved for a re-add."""
     used = {*state.reserved_slots, *(slot.index for slot in state.slots)}
     return [index for index in range(_slots_max(state)) if index not in used]
 
@@ -358,7 +356,7 @@ def _without_kept_slots(state: ArrayState) -> ArrayState:
 
 
 def _without_slots(state: ArrayState) -> ArrayState:
-    """Replace all dirty slots with a full resync, so that a joining node can get a slot."""
+    """Free all bitmap slots for new nodes, and schedule a full resync in place of their bits."""
     return _resync_all(replace(state, slots=()))
 
 
@@ -371,7 +369,6 @@ def _resync_all(state: ArrayState) -> ArrayState:
 
 
 def _restart_recoveries(state: ArrayState) -> ArrayState:
-    """Give every recovering member a full recovery from sector 0."""
     members = tuple(
         replace(m, bitmap_covered=False, recovery_sectors=0)
         if m.state is MemberState.RECOVERING
@@ -391,16 +388,16 @@ def _leave(state: ArrayState, change: RemoveRunningNode, context: _Context) -> A
 
 
 def _is_current_join(state: ArrayState, change: RemoveRunningNode | EndIncarnation) -> bool:
-    """Return whether the incarnation runs the array and has not rejoined since `change.join_epoch`."""
+    """Return whether the incarnation runs the array and has not restarted it since the proposal."""
     slot = state.slot_of(change.incarnation)
     meant = not change.join_epoch or (slot is not None and slot.join_epoch == change.join_epoch)
     return change.incarnation in state.running and meant
 
 
 def _without_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayState:
-    """Remove a cleanly stopped incarnation, and free its slot unless the bits are still needed.
+    """Remove a cleanly stopped incarnation, and free its bitmap slot unless the bits are needed.
 
-    A re-add may need them. So may a running sync, if this node has merged dead nodes' slots.
+    A re-add may need the bits. So may a running sync, if the slot holds copies of dead nodes' bits.
     """
     merged = state.sync is not None and any(slot.dirty for slot in state.slots)
     keep = merged or any(member.bitmap_covered for member in (*state.members, *state.removed))
@@ -413,13 +410,13 @@ def _without_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayS
     stopped = replace(
         state, slots=tuple(slots), running=_without_incarnation(state.running, incarnation)
     )
-    # A disk enclosure that lost its write cache may still have bits that other members cleared.
+    # A failed member that lost its write cache may still have bits that other members cleared.
     lost = any(m.bitmap_covered and m.io_error for m in (*state.members, *state.removed))
     return _reserve_dirty_slots(stopped) if lost else stopped
 
 
 def _orphan_slot(slot: BitmapSlot) -> BitmapSlot:
-    """Mark the slot dirty and move it to a placeholder incarnation, so its owner can rejoin."""
+    """Mark the slot dirty and give it a placeholder owner, so the node can get a new slot."""
     former = Incarnation(slot.incarnation.node, f"{slot.incarnation.boot_id}~{slot.index}")
     return replace(slot, incarnation=former, dirty=True)
 
@@ -445,12 +442,11 @@ def _end_incarnation(
         ended = crash_repair.after_lost_bits(ended, change.unsent_failures)
     if context.level >= re_add.SITES_LEVEL:
         return site_loss.mark_site_loss(ended, change.unsent_failures)
-    # After errors on the only copy, a faulty member may have a write whose bit that copy lacks.
+    # With only one copy left, a faulty member may have a write that the survivor has no bit for.
     return ended if _is_fully_redundant(state) else _require_full_recovery(ended)
 
 
 def _is_fully_redundant(state: ArrayState) -> bool:
-    """Return whether all data has at least two in-sync copies."""
     held = frozenset(m.role for m in state.in_sync)
     return all(
         len(held & roles) > 1 for roles in mirror_sets(state.level, state.layout, state.raid_disks)
@@ -628,7 +624,7 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
 
 
 def _failed_by_error(state: ArrayState, device: DeviceId) -> bool:
-    """Return whether an automatic re-add is still allowed. A command may have overtaken it."""
+    """Return whether the member is out because of an I/O error, and no command has removed it."""
     member = state.member(device)
     return member is not None and member.io_error
 
@@ -661,7 +657,7 @@ def _in_bitmap_resync(state: ArrayState) -> bool:
 
 
 def has_merged_bits(state: ArrayState) -> bool:
-    """Return whether dead nodes' bits may currently exist only in a running node's slot."""
+    """Return whether dead nodes' dirty bits may exist only as copies in a live node's bitmap."""
     return bool(state.running) and _in_bitmap_resync(state)
 
 
@@ -677,17 +673,14 @@ def _no_such_device(state: ArrayState, device: DeviceId, verb: str) -> str:
 def _normalize(state: ArrayState, level: int) -> ArrayState:
     state = settle_owners(state)
     if not state.running:
-        state = settle_bitmap(settle_size(state))  # no node can be using the old settings
+        state = settle_bitmap(settle_size(state))  # no node can still use the old size or bitmap
     state = bad_sectors.within_array(state, level)
     state = end_obsolete_sync(_free_kept_slots(_drop_stale_coverage(_activate_spares(state))))
     return crash_repair.settle_repair(re_add.clear_re_add_fields(state))
 
 
 def _activate_spares(state: ArrayState) -> ArrayState:
-    """Assign spares to vacant roles, in order of device number and role.
-
-    A spare does not take a role that is needed for another site's copy.
-    """
+    """Give vacant roles to spares, in order, unless that leaves a data centre without a copy."""
     if state.released or state.sync_blocked or _in_bitmap_resync(state):
         return state
     for role in bad_sectors.roles_for_spares(state, snapshots.free_roles(state)):
@@ -701,14 +694,13 @@ def _activate_spares(state: ArrayState) -> ArrayState:
 
 
 def _drop_stale_coverage(state: ArrayState) -> ArrayState:
-    """Rule out a bitmap re-add for members whose bits may be cleared or whose role is unknown."""
+    """Require a full recovery for absent members that can no longer be re-added by the bitmaps."""
     away = [m for m in (*state.members, *state.removed) if m.state is MemberState.FAULTY]
     covered = [m.device for m in away if re_add.is_covered(state, m)]
     return state if len(covered) == len(away) else _require_full_recovery(state, keep=covered)
 
 
 def _require_full_recovery(state: ArrayState, keep: Container[DeviceId] = ()) -> ArrayState:
-    """Require a full recovery for all faulty and removed members, except those in `keep`."""
     members = tuple(
         replace(m, bitmap_covered=False)
         if m.state is MemberState.FAULTY and m.device not in keep
@@ -720,7 +712,6 @@ def _require_full_recovery(state: ArrayState, keep: Container[DeviceId] = ()) ->
 
 
 def _free_kept_slots(state: ArrayState) -> ArrayState:
-    """Clear `reserved_slots` once no member depends on the bitmaps."""
     away = any(member.bitmap_covered for member in (*state.members, *state.removed))
     return state if away or not state.reserved_slots else replace(state, reserved_slots=())
 

@@ -57,6 +57,6 @@ def _chunk_problem(state: ArrayState) -> str:
 
 
 def settle_bitmap(state: ArrayState) -> ArrayState:
-    """Start trusting a pending bitmap. Every node must be recording its writes by now."""
+    """Start to rely on newly added bitmaps. Every node must be recording its writes by now."""
     pending = state.bitmap is BitmapMode.PENDING
     return replace(state, bitmap=BitmapMode.INTERNAL) if pending else state

@@ -69,7 +69,6 @@ def member_of(new: NewMember, number: int, role: int, state: MemberState) -> Mem
 
 
 def creation_problem(change: CreateArray, others: Iterable[ArrayState], force: bool) -> str:
-    """Return the first reason why the array cannot be created, or ''."""
     return next(_problems(change, tuple(others), force), "")
 
 
@@ -91,7 +90,6 @@ def _problems(change: CreateArray, others: tuple[ArrayState, ...], force: bool) 
 
 
 def name_conflict(name: str, others: Iterable[ArrayState]) -> str:
-    """Return a refusal if another array or a snapshot has this name, else ''."""
     others = tuple(others)
     if any(other.snapshot and other.snapshot.name == name for other in others):
         return Reason(Code.CONFLICT, "the name is taken by a snapshot", "choose another")
@@ -105,7 +103,6 @@ def name_conflict(name: str, others: Iterable[ArrayState]) -> str:
 
 
 def _stopped_array_hint(state: ArrayState) -> str:
-    """Return advice on removing a stopped array that is in the way, or '' if it is active."""
     if state.active:
         return ""
     forget = mdcadm("--forget", state.name, risky=True)
@@ -164,7 +161,7 @@ def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Ite
 
 
 def erase_problem(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> str:
-    """Return why the device must not be erased, or ''. Faulty members and spares count too."""
+    """Return why the device must not be erased, or ''. Faulty members and spares are protected."""
     for state in arrays:
         if state.snapshot is not None and state.is_split(device):
             cause = f"{path} holds snapshot {state.snapshot.name} of array {state.name}"
@@ -178,7 +175,6 @@ def erase_problem(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> 
 
 
 def device_problem(new: NewMember, size_sectors: int, others: Iterable[ArrayState]) -> str:
-    """Return why the device cannot join an array with this component size, or ''."""
     owner = next((other for other in others if other.member(new.device)), None)
     if owner is not None:
         return Hint(

@@ -29,12 +29,11 @@ def is_dispensable(state: ArrayState, device: DeviceId, damaged: Container[Devic
 
 
 def sectors_to_salvage(state: ArrayState, member: Member) -> Ranges:
-    """Return the sectors where a recovery writes filler over what may be the only copy."""
+    """Return the sectors where a recovery would write poison over what may be the only copy."""
     return unreadable_in(state) if member.state is MemberState.RECOVERING else ()
 
 
 def loss_warning(state: ArrayState, change: Change) -> str:
-    """Return a warning about the data that the change loses, or '' if it loses none."""
     if isinstance(change, ForgetArray) and not change.lost:
         return f"array {state.name} no longer exists: this was the last current copy of its data"
     if isinstance(change, ReleaseArray) and (lost := unreadable_in(state)):

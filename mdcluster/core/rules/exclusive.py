@@ -1,6 +1,6 @@
 """Exclusive arrays, which run on one node, or on two during a live migration.
 
-The owners are the incarnations in `running`, unless the array runs only for a sync (`unowned.py`).
+An owner is an incarnation in `running`, unless it runs the array only to sync it (`unowned.py`).
 So ownership ends with a clean stop or a fence, and does not survive a reboot (docs/adr/0019).
 """
 
@@ -29,7 +29,7 @@ def not_exclusive_refusal(name: str) -> Reason:
 
 
 def start_refusal(state: ArrayState, change: Change, name_of: Callable[[NodeId], str]) -> str:
-    """Return why the rules for exclusive arrays forbid this start or join, or ''."""
+    """Return why the array's exclusive (single-node) or shared mode forbids this start, or ''."""
     if not isinstance(change, StartArray | AddRunningNode):
         return ""
     if not state.exclusive:
@@ -47,7 +47,7 @@ def start_refusal(state: ArrayState, change: Change, name_of: Callable[[NodeId],
 
 
 def nodes_to_stop(state: object, change: Change) -> tuple[Incarnation, ...]:
-    """Return the incarnations that must stop a shared array before it becomes exclusive."""
+    """Return the incarnations that must stop a shared array before it is restricted to one node."""
     converts = isinstance(state, ArrayState) and not state.exclusive
     if not (converts and isinstance(change, SetExclusive) and change.on):
         return ()
@@ -56,7 +56,7 @@ def nodes_to_stop(state: object, change: Change) -> tuple[Incarnation, ...]:
 
 
 def settle_owners(state: ArrayState) -> ArrayState:
-    """Limit `started_on` of an exclusive array to its owners, so no node joins automatically."""
+    """Keep a single-node array started only where it runs, so that no other node starts it."""
     if not state.exclusive:
         marked = state.sync_only or state.kept_stopped
         return replace(state, sync_only=False, kept_stopped=False) if marked else state

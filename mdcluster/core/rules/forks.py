@@ -1,8 +1,8 @@
 """Forks: two halves of one array that were each used without the other.
 
-Every member stores the last commit that reached it. `Member.version_at_failure` grows with each failure and
-survives a re-add, and device numbers are not reused. So a later state records every failure and
-removal of an earlier state. If it does not, the two have diverged (docs/adr/0024-forks.md).
+Every member stores the last commit that reached it. `Member.version_at_failure` grows with each
+failure and survives a re-add, and device numbers are not reused. So a later state records every
+failure and removal in an earlier state. Otherwise the two have diverged (docs/adr/0024-forks.md).
 """
 
 from collections.abc import Iterable
@@ -19,10 +19,8 @@ from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, validate
 
 
 def is_forked(other: Entry, current: Entry) -> bool:
-    """Return whether the members of `other` may have writes that `current` has never seen.
-
-    The result is False if either commit descends from the other.
-    """
+    """Return whether the commits diverged: neither descends from the other, so `other`'s members
+    may have writes that `current` has never seen."""
     theirs, ours = other.state, current.state
     if not (isinstance(theirs, ArrayState) and isinstance(ours, ArrayState)):
         return False
@@ -34,7 +32,7 @@ def is_forked(other: Entry, current: Entry) -> bool:
 
 
 def _diverged(one: Entry, other: Entry) -> bool:
-    """Return whether `one` dropped a member that `other` has in sync, unknown to `other`."""
+    """Return whether `one` has dropped a member, while `other` still lists it as in sync."""
     assert isinstance(one.state, ArrayState) and isinstance(other.state, ArrayState)
     for member in other.state.in_sync:
         known = _listed(one.state, member)
@@ -53,9 +51,9 @@ def _diverged(one: Entry, other: Entry) -> bool:
 
 
 def _follows(later: Entry, earlier: Entry) -> bool:
-    """Return whether `later` knows the last proposal of `earlier`, or a failure since its term.
+    """Return whether `later` records `earlier`'s last proposal, or a failure in its term or after.
 
-    This orders two commits when a failure right after `--create` has left `version_at_failure` at zero.
+    This orders two commits if a failure right after `--create` left `version_at_failure` at zero.
     """
     assert isinstance(later.state, ArrayState) and isinstance(earlier.state, ArrayState)
     knows = any(proposal in later.recent_proposals for proposal in earlier.recent_proposals[-1:])
@@ -70,7 +68,7 @@ def _listed(state: ArrayState, member: Member) -> Member | None:
 
 
 def fork_half(state: ArrayState, members: Iterable[Member]) -> ArrayState:
-    """Return a forked state as a stopped array of only these members, without bitmap slots."""
+    """Return one side of a split brain: a stopped array of only `members`, with no bitmap slots."""
     may_differ = bool(state.slots) or state.resync_sectors is not None
     return replace(
         state,
@@ -92,14 +90,14 @@ def fork_half(state: ArrayState, members: Iterable[Member]) -> ArrayState:
 
 
 def keeps_other_half(change: AdoptArray) -> bool:
-    """Return whether the change keeps a fork's other half, which is sent as a stopped state."""
+    """Return whether this adoption resolves a split brain, which a stopped `state` signals."""
     return not change.state.active
 
 
 def switch_half(
     state: ArrayState, change: AdoptArray, others: Iterable[ArrayState]
 ) -> ArrayState | str:
-    """Replace the array's members and shape with those of the fork's other half, or refuse."""
+    """Resolve a split brain by replacing the array with the half in `change`, or refuse."""
     half, refused = change.state, f"cannot keep the other half of {state.name}"
     if state.active or state.running:
         cause = f"{refused} while the array is started"

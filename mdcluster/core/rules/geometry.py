@@ -17,11 +17,10 @@ NEAR_LAYOUT_BASE = 0x100
 SLOT_PAGE_BITS = 8 * 4096
 """Bits in a 4 KiB page. Bitmap slots consist of whole pages (`metadata.bitmap.slot_bytes`)."""
 SLOT_HEAD_BITS = 8 * 256
-"""Bits of each bitmap slot that md reserves for its own use since Linux 6.18."""
+"""The bits at the start of each bitmap slot that md takes for a header since Linux 6.18."""
 
 
 def copies_of(layout: int) -> int:
-    """Return the number of copies in a raid10 near layout, or 1 if the layout gives none."""
     return max(layout & 0xFF, 1)
 
 
@@ -39,7 +38,6 @@ def visible_array_sectors(state: ArrayState) -> int:
 
 
 def pages_needed(state: ArrayState) -> int:
-    """Return the number of 4 KiB pages that each bitmap slot needs."""
     bits = SLOT_HEAD_BITS - (-array_size_sectors(state) // state.bitmap_chunk_sectors)
     return -(-bits // SLOT_PAGE_BITS)
 
@@ -61,7 +59,7 @@ def size_limit_sectors(state: ArrayState, *, head_bits: int = 0) -> int:
 def growth_resync_start(state: ArrayState) -> int:
     """Return the position from which to resync after the array grows beyond its current size.
 
-    The last row of a raid10 counts if it ends with a chunk whose other copies lie in the new space.
+    In a raid10, the old last row is included if its last chunk has copies in the new space.
     """
     cut = state.level == 10 and state.raid_disks % copies_of(state.layout)
     return state.size_sectors - (state.chunk_sectors if cut else 0)
@@ -73,7 +71,7 @@ def sync_end_sectors(state: ArrayState) -> int:
 
 
 def suspend_range(state: ArrayState, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
-    """Return the array sectors to suspend while sync positions [lo, hi) are copied.
+    """Return the array sectors to suspend while a sync copies this range of each member.
 
     For raid10 the range is widened to whole rows of chunks. An empty range gives (0, 0).
     """
@@ -89,7 +87,7 @@ def suspend_range(state: ArrayState, lo_sectors: int, hi_sectors: int) -> tuple[
 
 
 def positions_of(state: ArrayState, span: tuple[int, int]) -> tuple[int, int]:
-    """Return the sync positions that cover these array sectors, aligned to md's 64 KiB steps."""
+    """Convert array sectors to the offsets on each member that cover them, aligned to 64 KiB."""
     lo, hi = span
     if state.level == 10:
         chunk, disks, copies = state.chunk_sectors, state.raid_disks, copies_of(state.layout)
@@ -104,7 +102,7 @@ def mirror_sets(level: int, layout: int, raid_disks: int) -> tuple[frozenset[int
 
 
 def copy_orders(level: int, layout: int, raid_disks: int) -> tuple[tuple[int, ...], ...]:
-    """Return the sets of `mirror_sets` in copy order. The first available copy is the sync source."""
+    """Return each group of roles that mirror the same data, with md's sync source first."""
     if level == 1:
         return (tuple(range(raid_disks)),)
     copies = copies_of(layout)
@@ -113,7 +111,7 @@ def copy_orders(level: int, layout: int, raid_disks: int) -> tuple[tuple[int, ..
 
 
 def resync_sources(state: ArrayState) -> frozenset[DeviceId]:
-    """Return the members that have the first in-sync copy of some data."""
+    """Return the members that md reads during a resync: the first in-sync copy of each block."""
     by_role = {m.role: m.device for m in state.in_sync}
     orders = copy_orders(state.level, state.layout, state.raid_disks)
     copies = ([by_role[role] for role in roles if role in by_role] for roles in orders)
@@ -156,7 +154,6 @@ def vacant_roles(state: ArrayState) -> tuple[int, ...]:
 
 
 def awaits_re_add(state: ArrayState) -> bool:
-    """Return whether a faulty, split or removed member can still be re-added by the bitmaps."""
     known = (*state.members, *state.removed)
     return any(m.bitmap_covered and m.state is MemberState.FAULTY for m in known)
 
@@ -175,7 +172,7 @@ def bitmap_chunk_start(state: ArrayState, position_sectors: int) -> int:
 
 
 def bitmap_chunk_stride(state: ArrayState) -> int:
-    """Return the interval between the sync positions that coincide with bitmap chunk ends."""
+    """Return the distance between the sync positions at which a bitmap chunk ends exactly."""
     if state.level == 1:
         return state.bitmap_chunk_sectors
     copies = copies_of(state.layout)
@@ -187,8 +184,8 @@ def needs_sync(state: ArrayState) -> SyncKind | None:
     """Return the kind of sync that must run next, or None.
 
     A recovery precedes a resync, because md always recovers an attached member first
-    (drivers/md/md.c, `md_check_recovery`). Dead nodes' dirty chunks precede the recovery, or the
-    recovered member could lack a write that has already been read. A resync covers those chunks.
+    (drivers/md/md.c, `md_check_recovery`). Dead nodes' dirty chunks are copied before a recovery,
+    or the new member could lack a write that was already read. A full resync includes those chunks.
     """
     dirty = any(slot.dirty for slot in state.slots)
     if any(m.state is MemberState.RECOVERING for m in state.members):
@@ -201,7 +198,7 @@ def needs_sync(state: ArrayState) -> SyncKind | None:
 def bitmap_resync_end(state: ArrayState) -> int:
     """Return the position up to which dead nodes' writes may have left copies different.
 
-    With only one in-sync copy, that is the recovery position, since the rest is copied anyway.
+    With one in-sync copy, this is how far a recovery has got, since the rest is copied anyway.
     """
     if redundant(state):
         return sync_end_sectors(state)
@@ -209,6 +206,5 @@ def bitmap_resync_end(state: ArrayState) -> int:
 
 
 def may_scrub(state: ArrayState) -> bool:
-    """Return whether a check or repair can run: the array is redundant and needs no other sync."""
     due = state.sync_blocked or needs_sync(state) is not None
     return bool(state.running) and redundant(state) and not due

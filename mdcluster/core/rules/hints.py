@@ -30,14 +30,12 @@ def wait_for_sync_hint(state: ArrayState) -> Hint:
 
 
 def remove_command(state: ArrayState, *members: Member) -> Cure:
-    """Return the command that removes these members from the array."""
     in_use = [member.device for member in members if member.role >= 0]
     failing = ("--fail", *in_use) if in_use else ()
     return mdcadm(state.name, *failing, "--remove", *(member.device for member in members))
 
 
 def add_mirror(state: ArrayState) -> Cure:
-    """Return the command that gives the array one more copy."""
     if state.degraded:
         return mdcadm(state.name, "--add", DEVICE)
     return mdcadm("--grow", state.name, f"--raid-devices={state.raid_disks + 1}", "--add", DEVICE)
@@ -49,12 +47,10 @@ def destroy_hint(name: str) -> Hint:
 
 
 def forget_command(name: str) -> Cure:
-    """Return the commands that make the cluster forget an unusable array."""
     return mdcadm(*stop_arguments(name), risky=True).then("--forget", name)
 
 
 def free_member_hint(state: ArrayState, member: Member) -> Hint:
-    """Return advice on freeing a member's disk for another use."""
     if not (state.active or state.running):
         return destroy_hint(state.name)
     if survives_without(state, member.device):
@@ -82,8 +78,7 @@ def end_snapshot(snapshot: Snapshot) -> Hint:
 def restore_mirror(state: ArrayState, absent: Container[DeviceId] | None = None) -> Hint:
     """Recommend a re-add or a new disk. `absent` lists the disks that are known to be gone.
 
-    Without `absent` the advice names a member, because `--re-add missing` succeeds even if it finds
-    no disk.
+    Without `absent`, the advice names one member, as `--re-add missing` succeeds without any disk.
     """
     former = (m for m in (*state.members, *state.removed) if m.bitmap_covered)
     device = next(

@@ -1,7 +1,7 @@
-"""Detection of old copies of members, and the record of those that `--assemble --force` accepted.
+"""Detection of outdated member disks, and the record of those that `--assemble --force` accepted.
 
-An accepted copy stays on record until a commit has reached every member. Until then, the disk must
-show at least the accepted version, so that an even older copy is refused.
+An accepted disk stays on record until a commit has reached every member. Until then, the disk must
+show at least the accepted commit version, so that an even older image of it is refused.
 """
 
 from dataclasses import replace
@@ -13,7 +13,7 @@ AcceptedCopies = tuple[tuple[DeviceId, CommitVersion], ...]
 
 
 def min_version(state: ArrayState, member: Member, on_members: CommitVersion) -> CommitVersion:
-    """Return the lowest commit version that a current copy of the member can show.
+    """Return the lowest commit version that the member can have without being outdated.
 
     A member that has just begun to recover may still have the superblock from before its failure.
     """

@@ -12,7 +12,7 @@ from mdcluster.core.model.ids import NodeId
 
 
 def with_node(state: ArrayState, node: NodeId | None) -> ArrayState:
-    """Mark the array as started on `node`, or on all nodes if `node` is None."""
+    """Mark the array as started on `node`. None means all nodes."""
     if node is None:
         limited = state.started_on or state.stopped_on or not state.active
         return replace(state, active=True, started_on=(), stopped_on=()) if limited else state
@@ -24,7 +24,7 @@ def with_node(state: ArrayState, node: NodeId | None) -> ArrayState:
 
 
 def without_node(state: ArrayState, node: NodeId | None) -> ArrayState:
-    """Mark the array as stopped on `node`, or on all nodes if `node` is None."""
+    """Mark the array as stopped on `node`. None means all nodes."""
     if node is None or state.started_on == (node,):
         return replace(state, active=False, readonly=False, started_on=(), stopped_on=())
     if not state.is_started_on(node):

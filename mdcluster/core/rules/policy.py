@@ -1,7 +1,7 @@
-"""The commit pipeline's policy for each kind of change: one row per class of `changes.Change`.
+"""The policy for committing each kind of change: one row per class of `changes.Change`.
 
-A row says when a change may run and how it is recorded. `arrays.py` and `cluster/voters.py` compute the
-change's effect on the state, and `leader/commit/round_planner.py` chooses its round.
+A row says when a change may run and how it is recorded. `arrays.py` and `cluster/voters.py` compute
+the new state, and `leader/commit/round_planner.py` chooses the round before the commit.
 """
 
 from collections.abc import Callable
@@ -12,15 +12,13 @@ from mdcluster.core.model import changes
 
 
 class Policy(Flag):
-    """The special rules that apply to a change."""
-
     NONE = 0
     RECORD_NOOP = auto()
     """Even a no-op is committed, so that a late retry cannot undo a later command."""
     NO_RETRY_RECORD = auto()
-    """The change is safe to repeat, so its ID is left out of the bounded `Entry.recent_proposals` list."""
+    """The change is safe to repeat, so its ID takes no room in `Entry.recent_proposals`."""
     PROBE_FIRST = auto()
-    """The change is validated only after its probe round, which may make the proposer leave."""
+    """All nodes test the member before validation, since the fault may be the reporter's own."""
     NEEDS_APPLIED = auto()
     """The change waits until every node has applied the array's earlier commits."""
     NEEDS_SETTLED_SIZE = auto()
@@ -28,7 +26,7 @@ class Policy(Flag):
     CHANGES_VOTERS = auto()
     """The change waits until a quorum of the new voters has stored every committed entry."""
     STOPS_SYNC = auto()
-    """The change waits for a bitmap resync to end, and halts any other sync before its commit."""
+    """The change lets a resync of dead nodes' chunks finish first, and halts any other sync."""
     SAVES_CHECKPOINT = auto()
     """The change may interrupt a sync, so the same commit saves the sync's position."""
     CAUSES_SYNC = auto()
@@ -36,7 +34,7 @@ class Policy(Flag):
     ALLOWED_IF_RELEASED = auto()
     """The change is accepted even while the array is being converted to plain md."""
     NEEDS_IDLE = auto()
-    """The change interrupts a background repair, and is refused during any other sync."""
+    """The change interrupts an automatic repair, and is refused during any other sync."""
 
 
 def _pause(change: changes.SetPaused) -> Policy:
@@ -109,6 +107,5 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
 
 
 def policy_of(change: changes.Change) -> Policy:
-    """Return the change's policy. A row is a function if the policy depends on its fields."""
     row = POLICIES[type(change)]
     return row if isinstance(row, Policy) else row(change)

@@ -1,13 +1,14 @@
 """Rules for re-adding a failed member by the bitmaps, and the role that it gets.
 
-* The bitmaps cover a member until every role is filled again, when md clears bits (raid1.c,
-  `R1BIO_Degraded`). A raid10 member must return to its own role, which feature level 5 records.
+* The bitmaps record a failed member's missed writes until every role is filled again, when md
+  clears bits (raid1.c, `R1BIO_Degraded`). A raid10 member must return to its own role, which is
+  recorded from feature level 5 on.
 * A member that fails during its recovery keeps its progress. It later gets the dirty chunks and,
   if the recovery was a full one, everything from `resume_sectors` on.
-* An `unverified` member may differ in unfinished writes that have no bit (`crash_repair.py`), so a
-  repair follows its return. Reads and the repair use the first copy, and data that applications
-  have read must not change. So the member needs a later role than a survivor, or a full recovery.
-  A raid1 first moves its survivors to the lowest roles (`CompactRoles`).
+* After a crash, an `unverified` member may differ in chunks that have no bit (`crash_repair.py`),
+  so a repair follows its return. Reads and the repair use the first copy, and data that was already
+  read must not change. So the member needs a later role than an in-sync mirror, or a full recovery.
+  A raid1 first moves its in-sync members to the lowest roles (`CompactRoles`).
 """
 
 from dataclasses import replace
@@ -26,10 +27,9 @@ SITES_LEVEL = 5
 
 
 def with_re_add_fields(state: ArrayState, member: Member, change: FailMember, level: int) -> Member:
-    """Return the failing member with the fields that decide how it can be re-added."""
     resyncs, dirty = state.resync_sectors is not None, any(slot.dirty for slot in state.slots)
     if level < SITES_LEVEL:
-        # If no node runs the array, all are assumed to have crashed at the same time.
+        # If no node runs the array, dirty slots count as one crash of all nodes at the same time.
         equal = member.state is MemberState.IN_SYNC and not (resyncs or (dirty and state.running))
         return replace(member, bitmap_covered=equal and not change.rewritten)
     site_loss = member.site_loss or change.site_loss or (change.io_error and dirty)
@@ -55,7 +55,7 @@ def with_re_add_fields(state: ArrayState, member: Member, change: FailMember, le
 def version_at_failure(member: Member, on_members: CommitVersion) -> CommitVersion:
     """Return the lowest commit version that a failing member's superblock can show.
 
-    A member that fails right after a re-add may not have been written to, so it keeps its value.
+    If nothing was written since the member's re-add, the value from its earlier failure stays.
     """
     return (
         member.version_at_failure
@@ -75,14 +75,12 @@ def is_covered(state: ArrayState, member: Member) -> bool:
 
 
 def needs_add_refusal(state: ArrayState, device: DeviceId, cause: str) -> Reason:
-    """Return the refusal for a member that needs `--add` and a full recovery."""
     remove = ("--remove", device) if state.member(device) else ()
     cure = mdcadm(state.name, *remove, "--add", DEVICE)
     return Reason(Code.CONFLICT, cause, Hint("for a full recovery, run ", cure))
 
 
 def role_for(state: ArrayState, member: Member, refused: str) -> int | str:
-    """Return the role for a re-added member, or the reason for a refusal."""
     vacant = free_roles(state)
     if not vacant:
         return needs_add_refusal(state, member.device, f"{refused}: its role was taken over")
@@ -112,14 +110,14 @@ def on_return(state: ArrayState, member: Member) -> ArrayState:
 
 
 def _has_earlier_copy(state: ArrayState, role: int) -> bool:
-    """Return whether all data of this role has an in-sync copy that comes earlier in copy order."""
+    """Return whether md would read all of this role's data from some other in-sync member first."""
     held = {m.role for m in state.in_sync}
     orders = copy_orders(state.level, state.layout, state.raid_disks)
     return all(held.intersection(one[: one.index(role)]) for one in orders if role in one)
 
 
 def must_compact_roles(state: ArrayState) -> bool:
-    """Return whether a raid1's roles must be compacted, so an unverified member is not first."""
+    """Return whether a raid1 must fill role 0, or else reads would use a doubtful re-added disk."""
     if state.level != 1 or state.snapshot is not None or 0 not in vacant_roles(state):
         return False
     if any(m.state is MemberState.RECOVERING for m in state.members):

@@ -1,4 +1,4 @@
-"""`--replace`: a spare takes over from a member that stays in use, like md's `want_replacement`.
+"""`--replace`: a spare replaces a member that stays in use meanwhile (md's `want_replacement`).
 
 * The replacement recovers in the same role as the old member, so the array is not degraded.
 * The commit that activates the replacement also fails the old member.
@@ -15,7 +15,6 @@ from mdcluster.core.model.reasons import Code, Reason
 
 
 def replacement_for(state: ArrayState, change: ReplaceMember) -> Member | str:
-    """Return the chosen spare as a recovering replacement, or the reason for a refusal."""
     refused = f"{state.name}: cannot replace {change.device}"
     old = state.member(change.device)
     if old is None:
@@ -53,13 +52,11 @@ def promote_replacement(state: ArrayState, gone: Member) -> ArrayState:
 
 
 def fail_replaced(state: ArrayState, new: Member) -> ArrayState:
-    """Fail the member that `new` has finished replacing."""
     old = next(m for m in state.in_sync if m.role == new.role)
     return state.with_member(replace(old, role=-1, state=MemberState.FAULTY))
 
 
 def replacement_problem(state: ArrayState, member: Member) -> str:
-    """Return why the member is not a valid replacement in this state, or ''."""
     if member.state is not MemberState.RECOVERING or member.bitmap_covered:
         return f"a replacement that is {member.state}"
     same = [m for m in state.members if m.role == member.role and m is not member]

@@ -4,8 +4,8 @@
 * When the number of raid1 roles changes, the members in use take the lowest roles in their current
   order, as in the kernel (drivers/md/raid1.c, `raid1_reshape`). To give the same result on every
   node, this needs a state that all nodes have applied, with no sync and no faulty member.
-* A resize takes two commits. Until `CompleteResize`, applications see the smaller size and md uses the
-  larger. So no node writes to a range that another node could not suspend.
+* A resize takes two commits. Until `CompleteResize`, applications see the smaller size and md uses
+  the larger. So no node writes to a range that another node could not suspend.
 * New space is always resynced. A shrink erases nothing, so growing again brings back the data that
   the first member still has.
 * The bitmap slots do not move, so their size limits the growth.
@@ -92,7 +92,6 @@ def set_size(state: ArrayState, change: SetSize) -> ArrayState | str:
 
 
 def _resync_new_space(state: ArrayState, before: ArrayState) -> ArrayState:
-    """Schedule a resync of the space that a resize has added."""
     members = tuple(
         replace(m, bitmap_covered=m.bitmap_covered and m.state is not MemberState.FAULTY)
         for m in state.members
@@ -133,5 +132,4 @@ def _size_problem(state: ArrayState, size: int) -> str:
 
 
 def settle_size(state: ArrayState) -> ArrayState:
-    """Finish a resize by dropping the previous size."""
     return state if state.old_size_sectors is None else replace(state, old_size_sectors=None)

@@ -1,8 +1,8 @@
 """The state after a node and some members are lost together (docs/adr/0027-site-loss.md).
 
-The survivors continue once the node can complete no write, although its writes may still reach the
-lost members. `ArrayState.deferred_fences` lists each such pair of node and device. A listed device cannot
-be re-added, erased or reused.
+The other nodes continue once the lost node can complete no write, although its writes may still
+reach the lost members. `ArrayState.deferred_fences` lists each such pair of node and device. A
+listed device cannot be re-added, erased or reused.
 """
 
 from collections.abc import Container
@@ -29,7 +29,6 @@ def settle_fence(state: ArrayState, change: CompleteFence) -> ArrayState:
 
 
 def unfenced_problem(state: ArrayState, device: DeviceId) -> str:
-    """Return a refusal if a lost node may still write to the device, else ''."""
     if any(one == device for _, one in state.deferred_fences):
         return "a lost node may still write to it; see mdcadm --why"
     return ""

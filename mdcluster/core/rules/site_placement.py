@@ -1,4 +1,4 @@
-"""Placement rules that keep a copy of every block at each site.
+"""Placement rules that keep a copy of every block at each site (data centre).
 
 An array's sites are those of all its members, including faulty members and spares. So a lost site's
 role stays vacant until its member is removed. A member without a site can take any role.
@@ -44,7 +44,7 @@ def indispensable_sites(state: ArrayState) -> list[str]:
 
 
 def site_conflict(state: ArrayState, new: Member) -> str:
-    """Return a refusal if the member would take a role that another site needs, else ''."""
+    """Return a refusal if giving `new` its role would leave another site without a copy, or ''."""
     for roles in mirror_sets(state.level, state.layout, state.raid_disks) if new.site else ():
         if new.role not in roles:
             continue

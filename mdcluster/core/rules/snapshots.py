@@ -36,7 +36,6 @@ _NO_SUCH_SNAPSHOT = Reason(Code.NOT_FOUND, "the snapshot no longer exists")
 def new_snapshot(
     state: ArrayState, change: SplitMember, others: Iterable[ArrayState], force: bool
 ) -> Snapshot | str:
-    """Return the snapshot that this split creates, or the reason for a refusal."""
     member, context = state.member(change.device), f"cannot split {state.name}"
     if problem := name_problem(change.name):
         return prefixed(context, Reason(Code.INVALID, problem))
@@ -75,7 +74,6 @@ def snapshot_conflict(snapshot: Snapshot) -> Reason:
 
 
 def snapshot_refusal(state: ArrayState, change: ArrayChange, force: bool) -> str:
-    """Return a refusal if the change would harm the array's snapshot or its readers, else ''."""
     if isinstance(change, ReAddMember | ForgetSnapshot) and change.snapshot is not None:
         return _end_problem(state, change.snapshot, force)
     takes = isinstance(change, ReAddMember | RemoveMember) and state.is_split(change.device)
@@ -96,7 +94,7 @@ def _end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> str:
 
 
 def free_roles(state: ArrayState) -> tuple[int, ...]:
-    """Return the vacant roles except the snapshot's. Filling that would let md clear bits."""
+    """Return the vacant roles, except a snapshot's: once it is filled, md would clear bits."""
     reserved = state.snapshot.role if state.snapshot else None
     return tuple(role for role in vacant_roles(state) if role != reserved)
 

@@ -49,7 +49,6 @@ def name_problem(name: str) -> str:
 
 
 def level_problem(level: int, layout: int, chunk_sectors: int, raid_disks: int) -> str:
-    """Return why this combination of level, layout, chunk size and disks is invalid, or ''."""
     if level not in (1, 10):
         return f"level {level} is not supported: use raid1 or raid10"
     least = 1 if level == 1 else 2
@@ -84,7 +83,6 @@ def bitmap_problem(bitmap_chunk_sectors: int) -> str:
 
 
 def validate(state: ArrayState) -> list[str]:
-    """Return a description of each inconsistency in the state."""
     problems = [
         name_problem(state.name) or name_problem(state.set_name or state.name),
         level_problem(state.level, state.layout, state.chunk_sectors, state.raid_disks),

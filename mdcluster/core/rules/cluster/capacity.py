@@ -15,11 +15,10 @@ MANY_ARRAYS_LEVEL = 4
 REPLICAS_MAX = SMALL_ARRAYS_MAX * NODES_MAX
 """Limit on arrays times voters, which is the number of acknowledgements a new writer collects."""
 CLUSTER_MEMBERS_MAX = SMALL_ARRAYS_MAX * MEMBERS_MAX
-"""Limit on the members of all arrays together, which must fit into one control reply."""
+"""Limit on the members of all arrays together, so that one reply to mdcadm can list them all."""
 
 
 def array_problem(cluster: ClusterState, arrays: int) -> str:
-    """Return why the cluster cannot grow to this many arrays, or ''."""
     if arrays > SMALL_ARRAYS_MAX and cluster.level < MANY_ARRAYS_LEVEL:
         cause = (
             f"more than {SMALL_ARRAYS_MAX} arrays need feature level {MANY_ARRAYS_LEVEL}, and the "

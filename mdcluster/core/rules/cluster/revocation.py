@@ -1,8 +1,8 @@
-"""Voters whose keys are revoked.
+"""Voters whose authentication keys are revoked.
 
-A revoked node has no links, but can still reach the witness, which does not check keys. If the two
-form a quorum, the node could be elected and fence the trusted nodes. So the voter is unbound from
-its node UUID, and has no vote until it connects with a new key.
+A revoked node cannot connect to peers, but can still reach the witness, which does not check keys.
+If the two form a quorum, the node could be elected and fence the trusted nodes. So the cluster
+forgets the voter's node UUID, and the voter has no vote until it connects with a new key.
 """
 
 from collections.abc import Container
@@ -22,7 +22,6 @@ def have_quorum(cluster: ClusterState, names: Container[str]) -> bool:
 
 
 def electable_revoked(cluster: ClusterState, revoked: Container[str]) -> list[Voter]:
-    """Return the revoked voters if they form a quorum with the witness, else an empty list."""
     if cluster.witness is None or not have_quorum(cluster, revoked):
         return []
     return [voter for voter in cluster.voters if voter.node and voter.name in revoked]
@@ -30,5 +29,5 @@ def electable_revoked(cluster: ClusterState, revoked: Container[str]) -> list[Vo
 
 def next_unbinding(cluster: ClusterState, revoked: Container[str]) -> BindVoter | None:
     voters = electable_revoked(cluster, revoked)
-    # `replace=True` unbinds the voter, and the empty node ID binds no successor.
+    # An empty node ID with `replace=True` clears the voter's recorded UUID and sets no new one.
     return BindVoter(voters[0].name, NodeId(""), replace=True) if voters else None

@@ -1,8 +1,8 @@
 """State transitions of the cluster entry: voters, tombstones, former writers and restarts.
 
 Each change adds or removes at most one vote, so every majority of the old set overlaps every
-majority of the new set (Ongaro 2014, section 4.1). The last voter is never removed. A node UUID is
-bound to at most one voter.
+majority of the new set (Ongaro 2014, section 4.1). The last voter is never removed. No two voters
+have the same node UUID.
 """
 
 from dataclasses import replace
@@ -36,7 +36,7 @@ from mdcluster.core.rules.cluster.witness_votes import is_single_step
 
 
 def bootstrap_entry(proposal: ClusterState, names: dict[NodeId, str], seed: str) -> Entry:
-    """Return the bootstrap cluster entry, with each voter bound to its node UUID.
+    """Return the first cluster entry of a new cluster, with every voter's node UUID filled in.
 
     `names` maps UUIDs to names, and must cover all voters. `seed` makes the cluster's UUID unique.
     """
@@ -114,7 +114,7 @@ def _bind(state: ClusterState, change: BindVoter) -> ClusterState | Refused:
 
 
 def _unbind(state: ClusterState, voter: Voter) -> ClusterState | Refused:
-    """Unbind the voter's old node UUID. A second change binds the new UUID once it connects."""
+    """Clear the voter's node UUID. A later change records the new UUID once the node connects."""
     if sum(v.node is not None for v in state.voters) == 1:
         return Refused(f"cannot re-admit {voter.name}: it is the only voter")
     return _with_voter(state, replace(voter, node=None))
@@ -133,7 +133,7 @@ def forget_array(state: ClusterState, change: ForgetArray) -> ClusterState:
 def with_writer(
     cluster: ClusterState, incarnation: Incarnation, finished: Incarnation | None = None
 ) -> ClusterState:
-    """List `incarnation` as a writer. Unlist `finished`, which transferred the role after its writes."""
+    """Add `incarnation` to `cluster.writers`. Drop `finished`, whose writes have all landed."""
     if cluster.level < ForgetWriter.SINCE:
         return cluster
     others = (one for one in cluster.writers if one not in (incarnation, finished))
@@ -141,7 +141,7 @@ def with_writer(
 
 
 def with_restart(cluster: ClusterState, change: SetRestart) -> ClusterState:
-    """Record or withdraw an announced restart. Late proposals of earlier daemons are ignored."""
+    """Record or cancel an announced restart. Ignore a late proposal from an earlier daemon."""
     new = change.restart
     old = cluster.restart_of(new.incarnation)
     if (old is None and not new.window_ms) or (
@@ -151,7 +151,7 @@ def with_restart(cluster: ClusterState, change: SetRestart) -> ClusterState:
     others = tuple(one for one in cluster.restarts if one is not old)
     if not new.window_ms:
         return replace(cluster, restarts=others)
-    # The watchdog may still have the timeout of the earlier announcement.
+    # Keep the longer time, as the node's watchdog may still be set for its earlier announcement.
     new = replace(new, window_ms=max(new.window_ms, old.window_ms if old else 0))
     return replace(cluster, restarts=(*others, new)[-2 * NODES_MAX :])
 

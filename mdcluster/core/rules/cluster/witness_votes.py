@@ -10,12 +10,12 @@ from mdcluster.core.model.cluster import ClusterState, Witness
 
 
 def target_votes(hosts: int, last_man_standing: bool) -> int:
-    """Return the witness's votes. An odd number of hosts needs no tie-breaker."""
+    """Return the witness's share of votes. An odd number of hosts needs no tie-breaker."""
     return hosts - 1 if last_man_standing else 1 - hosts % 2
 
 
 def next_step(cluster: ClusterState, wanted: Witness | None) -> Witness | None:
-    """Return the witness after the next commit towards `wanted`. `wanted.votes` is ignored."""
+    """Return the witness to commit next on the way to `wanted`. `wanted.votes` is ignored."""
     present = cluster.witness
     if present is None or wanted is None or present.id != wanted.id:
         if present is not None and present.votes:

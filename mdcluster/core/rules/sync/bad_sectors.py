@@ -1,12 +1,12 @@
 """The state of bad sectors (docs/adr/0028-bad-sectors.md).
 
-* `suspect` lists the ranges where a read failed on some member. The writer repairs them one by one.
-* `Member.bad_sectors` lists the ranges for which md failed that member. They become suspect when it
-  is re-added. No spare takes its role meanwhile, since it may have a sector that its mirror lacks.
-* `unreadable` lists the ranges that no in-sync member can supply. A recovery writes filler there,
-  but only after the range is committed, so that no node can mistake the filler for data.
+* `suspect_ranges` lists where a read failed on some member. The writer repairs them one by one.
+* `Member.bad_sectors` lists the ranges for which md failed that member. They are repaired after its
+  re-add. No spare takes its role meanwhile, since it may have a sector that its mirror lacks.
+* `unreadable` lists the ranges that no in-sync member can supply. A recovery writes poison there,
+  but only after the range is committed, so that no node can mistake the poison for data.
 * A range leaves `unreadable` only when a repair has read all of it on every member in use. It stays
-  listed after a shrink, since growing the array would bring the filler back.
+  listed after a shrink, since growing the array would bring the poison back.
 """
 
 from collections.abc import Sequence
@@ -27,7 +27,7 @@ UNREADABLE_MAX: Final = 32
 UNREADABLE_MAX_SECTORS: Final = 32 * 2048
 """The limits on unreadable ranges keep md's bad block list within one sysfs page."""
 SPAN_MAX_SECTORS: Final = 1024 * 2048
-"""Largest range for one repair of bad sectors, because such a repair has no checkpoints."""
+"""Largest range for one repair of bad sectors, since an interrupted one starts over."""
 
 
 def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | str:
@@ -40,12 +40,11 @@ def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | 
             return Reason(Code.LIMIT, f"{state.name}: {why}")
         return state if listed == state.unreadable else replace(state, unreadable=listed)
     if ranges.intersection(ranges.intersection(found, range_in_repair(state)), state.unreadable):
-        state = replace(state, sync=None)  # the repair may have read the range before its rewrite
+        state = replace(state, sync=None)  # the running repair may have missed this new write
     return _with_suspects(state, found)
 
 
 def unreadable_in(state: ArrayState) -> Ranges:
-    """Return the unreadable ranges that lie within the array's current size."""
     return ranges.intersection(state.unreadable, ((0, array_size_sectors(state)),))
 
 
@@ -60,9 +59,8 @@ def fitting_prefix(state: ArrayState, new: Ranges) -> Ranges:
 
 def with_bad_sectors(state: ArrayState, member: Member, found: Ranges) -> Member:
     found = ranges.intersection(found, ((0, array_size_sectors(state)),))
-    marks = ranges.union(member.bad_sectors, found)[
-        :MEMBER_RANGES_MAX
-    ]  # later reads find the other ranges
+    # Ranges over the limit are dropped, and later reads will find them again.
+    marks = ranges.union(member.bad_sectors, found)[:MEMBER_RANGES_MAX]
     return replace(member, bad_sectors=marks)
 
 
@@ -71,13 +69,13 @@ def awaits_bad_sector_re_add(member: Member) -> bool:
 
 
 def roles_for_spares(state: ArrayState, free: Sequence[int]) -> list[int]:
-    """Return `free` without one role for each member that will be re-added after a bad sector."""
+    """Return the roles in `free`, less one for each member awaiting a re-add after a bad sector."""
     own = [m.last_role for m in state.members if awaits_bad_sector_re_add(m)]
     return [role for role in free if role not in own][own.count(-1) :]
 
 
 def on_return(state: ArrayState, member: Member) -> ArrayState:
-    """Make a returning member's bad sectors suspect, so they are repaired after its recovery."""
+    """Schedule a repair of a re-added member's bad sectors, to run after its recovery."""
     state = state.with_member(replace(member, bad_sectors=()))
     return _with_suspects(state, member.bad_sectors)
 
@@ -98,17 +96,16 @@ def _with_suspects(state: ArrayState, more: Ranges) -> ArrayState:
 
 
 def retry_unreadable(state: ArrayState) -> ArrayState:
-    """Make the unreadable ranges suspect, so that a repair tries to read them again."""
+    """Schedule a repair of the unreadable ranges, which tries to read them again."""
     return _with_suspects(state, state.unreadable)
 
 
 def range_in_repair(state: ArrayState) -> Ranges:
-    """Return the range whose bad sectors are being repaired, or ()."""
     return state.sync.span if state.sync is not None else ()
 
 
 def may_repair_range(state: ArrayState, *, during_recovery: bool = False) -> bool:
-    """Return whether a suspect range may be repaired now. Such a repair needs no second copy."""
+    """Return whether bad sectors await a repair that may start now, even with a single copy."""
     allowed = (None, SyncKind.RECOVER) if during_recovery else (None,)
     busy = (
         state.sync_blocked or needs_sync(state) not in allowed or state.old_size_sectors is not None
@@ -122,13 +119,13 @@ def next_span(state: ArrayState) -> Range:
 
 
 def range_repaired(state: ArrayState, span: Ranges, unreadable: Ranges) -> ArrayState:
-    """Record the finished repair of `span`, in which no member could supply `unreadable`."""
+    """Record that the repair of `span` has ended. No member could read `unreadable`."""
     suspect = ranges.coarsened(ranges.difference(state.suspect_ranges, span), SUSPECT_MAX)
     state = replace(state, suspect_ranges=suspect)
     listed = ranges.difference(state.unreadable, ranges.difference(span, unreadable))
     if listed == state.unreadable or state.snapshot is not None or overflow_problem(listed):
         return state
-    # An absent member may have filler in the repaired range, without a bitmap bit to show it.
+    # An absent member may still have poison in the repaired range, and no bitmap bit shows that.
     return replace(
         state,
         unreadable=listed,
@@ -140,7 +137,7 @@ def range_repaired(state: ArrayState, span: Ranges, unreadable: Ranges) -> Array
 
 
 def within_array(state: ArrayState, level: int = 5) -> ArrayState:
-    """Drop suspect ranges beyond the array's end. Below level 6, drop unreadable ranges too."""
+    """Clip `suspect_ranges` to the array's size, and below feature level 6 also `unreadable`."""
     if not state.suspect_ranges and not state.unreadable:
         return state
     used = replace(state, size_sectors=state.used_sectors)
@@ -154,5 +151,4 @@ def within_array(state: ArrayState, level: int = 5) -> ArrayState:
 
 
 def format_ranges(found: Ranges) -> str:
-    """Format ranges of array sectors as `FIRST-LAST`, separated by commas."""
     return ", ".join(f"{lo}-{hi - 1}" for lo, hi in found)

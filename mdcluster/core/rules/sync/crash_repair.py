@@ -7,8 +7,8 @@ md can send a write to the members before its bitmap bit is on disk (docs/adr/00
   manual repair also satisfies it.
 * A member that the host had stopped using, or that was recovering by the bitmap, may lack an
   acknowledged write that has no bit. It gets a full recovery.
-* Any other member that is out before the repair ends has every acknowledged write, but may differ
-  without a bit. It is marked `unverified` (see `re_add.py`).
+* Any other member that is absent before the repair ends has every acknowledged write, but may
+  differ without a bit. It is marked `unverified` (see `re_add.py`).
 """
 
 from collections.abc import Container
@@ -22,7 +22,7 @@ from mdcluster.core.rules.geometry import may_scrub, redundant, sync_end_sectors
 def after_lost_bits(state: ArrayState, unsent_failures: Container[DeviceId] = ()) -> ArrayState:
     """Return the state after a crash that may have lost bitmap bits.
 
-    `unsent_failures` lists the failed members that still got every write that the host acknowledged.
+    `unsent_failures` lists the failed members that got every write the crashed host acknowledged.
     """
     return replace(
         state,
@@ -39,24 +39,21 @@ def _distrust_bits(member: Member, has_acknowledged_writes: bool) -> Member:
 
 
 def with_full_recovery(member: Member) -> Member:
-    """Return the member marked so that a re-add copies all data, not only the dirty chunks."""
     if not member.bitmap_covered:
         return member
     return replace(member, full_recovery=True, resume_sectors=0, recovery_sectors=0)
 
 
 def is_repairing(state: ArrayState) -> bool:
-    """Return whether a background repair is running, after a crash or for bad sectors."""
+    """Return whether an automatic repair is running, after a crash or for bad sectors."""
     return state.sync is not None and state.sync.background
 
 
 def may_start_crash_repair(state: ArrayState) -> bool:
-    """Return whether a crash repair is due and can start now."""
     return state.sync is None and state.repair_sectors is not None and may_scrub(state)
 
 
 def advance_repair(state: ArrayState, position_sectors: int) -> ArrayState:
-    """Advance `repair_sectors` to the position, if a repair of the whole array is running."""
     if state.repair_sectors is None or state.sync is None or state.sync.kind is not SyncKind.REPAIR:
         return state
     if state.sync.span:
@@ -65,7 +62,7 @@ def advance_repair(state: ArrayState, position_sectors: int) -> ArrayState:
 
 
 def interrupt_repair(state: ArrayState) -> ArrayState:
-    """End a running background repair. It stays due, and later resumes from its checkpoint."""
+    """End a running automatic repair. It stays due, and later resumes from its checkpoint."""
     return replace(state, sync=None) if is_repairing(state) else state
 
 
@@ -76,7 +73,7 @@ def cancel_repair(state: ArrayState) -> ArrayState:
 
 
 def settle_repair(state: ArrayState) -> ArrayState:
-    """Clear the crash repair once it has reached the end, or no second copy is left."""
+    """Clear `repair_sectors` once it has reached the array's end, or no second copy is left."""
     if state.repair_sectors is None:
         return state
     copies = redundant(state) or any(m.state is MemberState.RECOVERING for m in state.members)

@@ -6,7 +6,7 @@
   resync stays in `resync_sectors`, and continues afterwards.
 * A node's death interrupts a recovery, since its dirty chunks are resynced first (docs/adr/0016).
 * As in md, a check or repair is cancelled when a member fails, another sync is needed, or no node
-  runs the array. Its mismatch count is kept. A crash repair stays due (`crash_repair.py`).
+  runs the array. Its mismatch count is kept. A repair after a crash stays due (`crash_repair.py`).
 """
 
 from dataclasses import replace
@@ -39,7 +39,7 @@ from mdcluster.core.rules.sync.crash_repair import advance_repair
 
 def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
     if change.ranged and state.sync is not None and state.sync.kind is SyncKind.RECOVER:
-        return _begin_range_repair(state)  # the recovery resumes from its checkpoint afterwards
+        return _begin_range_repair(state)  # the interrupted recovery resumes afterwards
     if state.sync is not None:
         return Reason(
             Code.BUSY,
@@ -126,7 +126,7 @@ def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
             f"{state.name}: checkpoint {position} is not within {sync.position_sectors} to "
             f"{sync_end_sectors(state)} sectors"
         )
-    # A range repair has no checkpoints, because its `EndSync` must report on the whole range.
+    # A repair of bad sectors has no checkpoints, as its `EndSync` must report on its whole range.
     if position == sync.position_sectors or sync.span:
         return state
     moved = replace(
@@ -160,7 +160,7 @@ def end_sync(state: ArrayState, change: EndSync) -> ArrayState | str:
         kept = tuple(s for s in state.slots if not (s.dirty and s.incarnation in change.slots))
         resync = None if sync.kind is SyncKind.RESYNC else state.resync_sectors
         return replace(ended, slots=kept, resync_sectors=resync)
-    # Every recovering member was copied, because a later arrival would have ended this sync.
+    # All recovering members are complete, since adding one midway would have ended this sync.
     for member in _recovering(state):
         if member.replacement:
             ended = fail_replaced(ended, member)
@@ -213,7 +213,7 @@ def end_obsolete_sync(state: ArrayState) -> ArrayState:
 def rewind_recoveries(state: ArrayState) -> ArrayState:
     """Rewind all recoveries to `resync_sectors`, after an in-sync member has failed.
 
-    Beyond that position, they may have copied data from the failed member that its mirrors lack.
+    Beyond that position, they may have copied data that only the failed member had.
     """
     equal_sectors = state.resync_sectors
     if equal_sectors is None:

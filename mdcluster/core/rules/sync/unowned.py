@@ -1,8 +1,8 @@
-"""Syncs of an exclusive array that has no owner.
+"""Syncs of an exclusive (single-node) array that no node has activated.
 
 The writer runs such an array as `sync_only`, with a device size of zero. The writer is listed in
-`running`, so all rules for fencing and bitmaps apply. But it is not an owner: it stops the array
-before any activation, and reports show the array as not activated (docs/adr/0019).
+`running`, so all rules for fencing and bitmaps apply. But it stops the array before any node
+activates it, and reports show the array as not activated (docs/adr/0019).
 """
 
 from dataclasses import replace
@@ -25,15 +25,15 @@ UNOWNED_LEVEL: Final = 5
 
 
 def is_unowned(state: ArrayState, level: int) -> bool:
-    """Return whether the array is exclusive, has no owner, and was not stopped with `--stop`."""
+    """Return whether this is a single-node array that no node has activated or stopped."""
     idle = state.sync_only or not state.active
     return level >= UNOWNED_LEVEL and state.exclusive and idle and not state.kept_stopped
 
 
 def is_sync_due(state: ArrayState, level: int) -> bool:
-    """Return whether the writer has to start this unowned array for a sync.
+    """Return whether the writer has to start an unused single-node array in order to sync it.
 
-    While a member awaits a re-add, every stop leaves a dirty slot, so dirty slots are ignored.
+    Dirty bitmap slots are ignored while a member awaits a re-add, since every stop then leaves one.
     """
     if not is_unowned(state, level) or state.sync_blocked:
         return False
@@ -44,7 +44,7 @@ def is_sync_due(state: ArrayState, level: int) -> bool:
 
 
 def starts_for_check(state: ArrayState | None, change: Change, level: int) -> bool:
-    """Return whether the change is a check or repair that must also start an unowned array."""
+    """Return whether the writer must start an unused single-node array for this check or repair."""
     if not (isinstance(change, BeginSync) and change.kind in SCRUB_KINDS and not change.background):
         return False
     if state is None or state.active or not is_unowned(state, level):
@@ -53,7 +53,7 @@ def starts_for_check(state: ArrayState | None, change: Change, level: int) -> bo
 
 
 def needs_stopped(change: Change) -> bool:
-    """Return whether a `sync_only` array has to stop before this change."""
+    """Return whether an array that runs only to be synced has to stop before this change."""
     if isinstance(change, StartArray):
         return not change.sync_only
     if isinstance(change, SetExclusive):
@@ -62,5 +62,5 @@ def needs_stopped(change: Change) -> bool:
 
 
 def reported_state(state: ArrayState) -> ArrayState:
-    """Return the state for commands and reports, which show a `sync_only` array as stopped."""
+    """Return the state to show to users, in which an array that runs only to sync is stopped."""
     return replace(state, active=False, running=(), started_on=()) if state.sync_only else state
