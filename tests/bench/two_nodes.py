@@ -6,8 +6,8 @@ from mdcluster.core.timing import Timing
 from tests.bench.figures import Figure, progress
 from tests.bench.lab import BenchLab
 from tests.blocks import scattered_blocks
-from tests.cluster.test_fencing import AGENT
-from tests.cluster.test_two_nodes import QuorumDisk
+from tests.cluster.fence_agent import AGENT
+from tests.cluster.two_nodes import QuorumDisk
 from tests.cluster.workload import write_now
 from tests.etcd import Etcd
 

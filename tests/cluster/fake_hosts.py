@@ -10,8 +10,8 @@ import subprocess
 import sys
 from contextlib import suppress
 
+from tests.cluster.fence_agent import AGENT
 from tests.cluster.harness import free_ports
-from tests.cluster.test_fencing import AGENT
 from tests.timings import with_short_timings
 
 PROGRAMS = {

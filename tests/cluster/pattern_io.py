@@ -32,3 +32,23 @@ def pattern_io(cluster, command, node="a"):
         return asyncio.run(asyncio.wait_for(run(), REQUEST_TIMEOUT_S))
     except (NbdConnectError, NbdDisconnectedError, NbdRequestError):
         return False
+
+
+def write(cluster, value):
+    async def run():
+        async with await NbdClient.connect(cluster.traced("a").nbd_socket("r")) as client:
+            await client.write(0, bytes([value]) * 4096)
+
+    asyncio.run(run())
+
+
+async def can_write(path: Path) -> bool:
+    """Whether a write through the NBD socket `path` succeeds."""
+    client = await NbdClient.connect(path, "r")
+    try:
+        await client.write(0, b"\0" * 4096, fua=False)
+    except OSError:
+        return False
+    finally:
+        await client.close()
+    return True

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.cluster.images import assert_identical, data_area
-from tests.cluster.test_split import SPLIT, SplitAdmin
+from tests.cluster.split_admin import SPLIT, SplitAdmin
 from tests.cluster.traced import TracedCluster, sync_writes, trace_positions
 from tests.nbd_client import NbdClient
 

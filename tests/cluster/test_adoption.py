@@ -12,6 +12,7 @@ import pytest
 from mdcluster.metadata import superblock as sb
 from tests import plain_images
 from tests.blocks import BLOCK_BYTES, scattered_blocks
+from tests.cluster.commands import assert_succeeded, mdcadm
 from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.images import assert_has_writes, assert_identical, data_area, superblock
 from tests.cluster.traced import FULL_SPEED, TracedCluster
@@ -30,17 +31,6 @@ def filled_plain_array(cluster: TracedCluster) -> PlainArray:
     array = plain_array(cluster.images, mib=13)
     plain_images.fill(array, INITIAL_DATA)
     return array
-
-
-def mdcadm(cluster: TracedCluster, node: str, *words: str) -> "subprocess.CompletedProcess[str]":
-    command = [sys.executable, "-m", "mdcluster.tools.mdcadm", *words]
-    command.append(f"--socket={cluster[node].socket}")
-    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
-
-
-def assert_succeeded(ran: "subprocess.CompletedProcess[str]") -> str:
-    assert ran.returncode == 0, ran.stderr
-    return ran.stderr
 
 
 async def _read(socket: Path, length: int) -> bytes:

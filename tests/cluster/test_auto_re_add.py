@@ -3,7 +3,8 @@
 import pytest
 
 from tests.blocks import BLOCK_BYTES, scattered_blocks
-from tests.cluster.test_members import NAMES, inject_eio, start_with_array, states, verify_and_stop
+from tests.cluster.arrays import NAMES, start_with_array, states, verify_and_stop
+from tests.cluster.disk_faults import inject_eio
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.cluster.workload import Workload
 

@@ -21,11 +21,12 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.arrays import ArrayDetail, ArrayList
-from mdcluster.control.protocol import decode_daemon_line
 from mdcluster.control.verbs import ArrayArgs, MemberArgs, NoArgs, Verb
 from mdcluster.metadata import superblock as sb
+from tests.cluster.command_results import create, mdcadm, mdcadm_command
 from tests.cluster.harness import DAEMON, TIMEOUT_S, Cluster, Daemon, free_ports
 from tests.cluster.images import allocated_extents, data_area, superblock
+from tests.cluster.request_catcher import RequestCatcher, send_again
 from tests.cluster.traced import TracedCluster
 from tests.unit.metadata.images import superblock as some_superblock
 
@@ -36,47 +37,6 @@ HOUR_MS = 3_600_000
 
 
 # --- helpers -------------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class CommandResult:
-    """The exit code, stdout and stderr lines of an mdcadm command."""
-
-    code: int
-    out: str
-    messages: tuple[str, ...]
-
-    @property
-    def message(self) -> str:
-        """The single error message of a failed command, ignoring its progress messages."""
-        final = [line for line in self.messages if ": waiting: " not in line]
-        if any(line.startswith("Continue creating array? ") for line in final):
-            final = ["; ".join(final)]  # An unanswered question and its reason are one message.
-        assert len(final) == 1, self.messages
-        assert "Traceback" not in final[0]
-        return final[0]
-
-
-def mdcadm_command(daemon: Daemon, *words: str, socket_path: Path | None = None) -> list[str]:
-    place = str(socket_path or daemon.socket)
-    return [sys.executable, "-m", "mdcluster.tools.mdcadm", "--socket", place, *words]
-
-
-def mdcadm(daemon: Daemon, *words: str) -> CommandResult:
-    done = subprocess.run(
-        mdcadm_command(daemon, *words),
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT_S,
-        check=False,
-    )
-    return CommandResult(done.returncode, done.stdout, tuple(done.stderr.splitlines()))
-
-
-def create(daemon: Daemon, name: str, *images: Path) -> CommandResult:
-    """Create a raid1 without a resync, whose bitmap bits would change the images seconds later."""
-    words = ("--create", name, "-l1", f"-n{len(images)}", "--assume-clean")
-    return mdcadm(daemon, *words, *(str(image) for image in images))
 
 
 @dataclass(frozen=True, slots=True)
@@ -503,28 +463,6 @@ def test_commands_to_a_node_without_quorum_are_refused_in_time(mirror_cluster: C
 # --- killed clients and repeated requests --------------------------------------------------------
 
 
-class RequestCatcher:
-    """A fake control socket that captures one request from mdcadm, and then kills the client."""
-
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        self._server = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self._server.bind(str(path))
-        self._server.listen(1)
-        self._server.settimeout(TIMEOUT_S)
-
-    def catch(self, client: "subprocess.Popen[bytes]") -> bytes:
-        """Return the client's request, after killing the client without a reply."""
-        with self._server, self._server.accept()[0] as connection:
-            connection.settimeout(TIMEOUT_S)
-            line = b""
-            while not line.endswith(b"\n"):
-                line += connection.recv(65536)
-            client.kill()
-            assert client.wait(TIMEOUT_S) == -signal.SIGKILL
-        return line
-
-
 def capture_request(daemon: Daemon, *words: str) -> bytes:
     """Return the request that mdcadm sends for this command, without letting the daemon see it."""
     relay = RequestCatcher(daemon.base / "relay.sock")
@@ -537,19 +475,6 @@ def send_and_disconnect(daemon: Daemon, data: bytes) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.connect(str(daemon.socket))
         sock.sendall(data)
-
-
-def send_again(daemon: Daemon, line: bytes) -> tuple[str, str]:
-    """Resend a request with its original proposal ID. Return the final reply's state and text."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
-        sock.settimeout(TIMEOUT_S)
-        sock.connect(str(daemon.socket))
-        sock.sendall(line)
-        for answer in map(decode_daemon_line, sock.makefile("rb")):
-            state = getattr(answer, "state", "waiting")
-            if state != "waiting":
-                return str(state), str(getattr(answer, "text", ""))
-    raise AssertionError("no final answer")
 
 
 def test_a_client_killed_in_the_middle_leaves_all_or_nothing(shared_cluster: Cluster) -> None:

@@ -4,31 +4,14 @@ import os
 
 import pytest
 
+from tests.cluster.commands import run
+from tests.cluster.disk_faults import make_unreadable, medium_fault_file
 from tests.cluster.images import data_area, superblock
 from tests.cluster.pattern_io import pattern_io
-from tests.cluster.test_fork import run
-from tests.cluster.test_health import admin  # noqa: F401
 
-# ruff: noqa: F811
 pytestmark = pytest.mark.cluster
 
 MIB = 1 << 20
-
-
-def medium_fault_file(admin, name):
-    folder = admin.cluster.base / "medium"
-    folder.mkdir(exist_ok=True)
-    return folder / name
-
-
-def make_unreadable(admin, leg, mib):
-    """Make 4 KiB at array offset `mib` unreadable. The returned file vanishes on an overwrite."""
-    image = admin.legs[leg]
-    path = medium_fault_file(
-        admin, f"bad-{image.name}-{superblock(image).data_offset_sectors + mib * 2048}"
-    )
-    path.touch()
-    return path
 
 
 def assert_only_the_first_page_fails(cluster, mib):

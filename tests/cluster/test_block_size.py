@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.cluster.test_upgrade import CURRENT_PYTHON, MixedCluster, ReleaseDaemon
+from tests.cluster.mixed_releases import CURRENT_PYTHON, MixedCluster, ReleaseDaemon
 from tests.cluster.traced import TracedDaemon
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]

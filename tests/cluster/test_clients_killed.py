@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.arrays import ArrayDetail
+from tests.cluster.command_results import mdcadm, mdcadm_command
 from tests.cluster.harness import TIMEOUT_S, Daemon
-from tests.cluster.test_bad_input import RequestCatcher, mdcadm, mdcadm_command, send_again
+from tests.cluster.request_catcher import RequestCatcher, send_again
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster

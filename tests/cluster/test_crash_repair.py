@@ -7,7 +7,7 @@ import pytest
 
 from mdcluster.metadata.scan import read_member
 from tests.cluster.images import assert_identical
-from tests.cluster.test_upgrade import CURRENT_PYTHON, MixedCluster, ReleaseDaemon
+from tests.cluster.mixed_releases import CURRENT_PYTHON, MixedCluster, ReleaseDaemon
 from tests.cluster.traced import TracedDaemon
 
 pytestmark = pytest.mark.cluster

@@ -2,22 +2,13 @@
 
 import pytest
 
+from tests.cluster.admin import mdcadm_runner
 from tests.cluster.images import data_area
-from tests.cluster.test_dry_run import InProcessMdcadm
-from tests.cluster.test_old_site import write
-from tests.cluster.test_two_nodes import QuorumDisk
+from tests.cluster.pattern_io import write
 from tests.cluster.traced import TracedCluster
+from tests.cluster.two_nodes import QuorumDisk
 
 pytestmark = pytest.mark.cluster
-
-
-def mdcadm_runner(cluster, capsys):
-    def mdcadm(*words, code=0):
-        got, out, err = InProcessMdcadm(capsys)(cluster["a"], *map(str, words))
-        assert got == code, out + err
-        return out + err
-
-    return mdcadm
 
 
 @pytest.mark.parametrize(

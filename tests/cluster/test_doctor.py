@@ -9,7 +9,8 @@ from mdcluster.control.member_io import MemberIoData
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.tools.live.latency import latencies
 from tests.blocks import BLOCK_BYTES, Block, scattered_blocks
-from tests.cluster.test_fencing import AGENT, mdcadm
+from tests.cluster.commands import run_mdcadm
+from tests.cluster.fence_agent import AGENT
 from tests.cluster.traced import TracedCluster
 from tests.cluster.workload import Workload, verify_everywhere, write_now
 from tests.unit.tools import schemas
@@ -58,7 +59,7 @@ def cluster(tmp_path):
 
 def doctor(daemon):
     """Return the exit code of --doctor, and its findings as lines "severity topic nodes: text"."""
-    done = mdcadm(daemon, "--doctor", "--json")
+    done = run_mdcadm(daemon, "--doctor", "--json")
     document = json.loads(done.stdout)
     schemas.check("doctor", document)
     shape = "{severity} {topic} {where}: {text}"
@@ -69,19 +70,19 @@ def doctor(daemon):
 def test_the_doctor_reads_the_daemons_and_a_reload_cures_fencing(cluster):
     a, b = cluster["a"], cluster["b"]
     cluster.until(lambda: doctor(a) == (0, ""), "a healthy cluster has no findings")
-    assert mdcadm(a, "--doctor").stdout == "Verdict: no problems found (examined: a, b, c)\n"
+    assert run_mdcadm(a, "--doctor").stdout == "Verdict: no problems found (examined: a, b, c)\n"
 
     edit(b, plug(cluster, "c"), "#c\n")
-    assert mdcadm(b, "--reload").stderr == "mdcadm: configuration reloaded.\n"
+    assert run_mdcadm(b, "--reload").stderr == "mdcadm: configuration reloaded.\n"
     edit(b, "#c\n", plug(cluster, "c"))
     code, found = doctor(a)
     assert code == 2 and "error fencing b: the fence agent cannot fence c" in found
     assert "warning settings b: changed, but not in force: fence.agent.nodes.c.plug; run" in found
 
-    mdcadm(b, "--reload")
+    run_mdcadm(b, "--reload")
     assert doctor(a) == (0, "")
     if cluster.writer() is not b:
-        assert mdcadm(b, "--transfer", "b").returncode == 0
+        assert run_mdcadm(b, "--transfer", "b").returncode == 0
     cluster["c"].freeze()
     assert "fence_process has switched c off" in b.until_event("node_fenced")["how"]
     code, found = doctor(a)
@@ -94,10 +95,10 @@ def test_planted_faults_are_named(cluster):
     edit(b, "[fence]\n", f"[quorum]\ndisk = '{cluster.base}/absent'\n[fence]\n")
     edit(b, f"{cluster.base}/a.pid", f"{cluster.base}/wrong.pid")
     (cluster.base / "wrong.pid").write_text("0")
-    mdcadm(b, "--reload")
+    run_mdcadm(b, "--reload")
     b.config.chmod(0o644)
     edit(c, "[fence]\n", "[resync]\nspeed_max_kib = 500\n[fence]\n")
-    mdcadm(c, "--reload")
+    run_mdcadm(c, "--reload")
     edit(c, "[fence]\n", "[fense]\n")
     (cluster.images / "m1").rename(cluster.base / "gone")
     code, found = doctor(a)
@@ -136,7 +137,7 @@ def test_a_report_has_all_nodes_and_no_secret(cluster, tmp_path):
     assert "wrong password (hidden)" in writer.until_event("fence_run")["result"]
     victim.kill()
     file = tmp_path / "report.tar.gz"
-    done = mdcadm(other, "--report", str(file), "--json")
+    done = run_mdcadm(other, "--report", str(file), "--json")
     assert (done.returncode, json.loads(done.stdout)["missing"]) == (1, [victim.name])
     schemas.check("report", json.loads(done.stdout))
     with tarfile.open(file) as tar:
@@ -147,35 +148,35 @@ def test_a_report_has_all_nodes_and_no_secret(cluster, tmp_path):
     assert "wrong password" in files["doctor.txt"]
     assert [name for name, text in files.items() if "fish" in text] == []
     assert file.stat().st_mode & 0o077 == 0
-    assert "exists" in mdcadm(other, "--report", str(file)).stderr
+    assert "exists" in run_mdcadm(other, "--report", str(file)).stderr
 
 
 def test_a_drill_fences_the_writer_and_loses_nothing(cluster):
     victim = cluster.writer()
     other, third = (one for one in cluster.live_daemons if one is not victim)
-    assert "another voter" in mdcadm(victim, "--fence-drill", victim.name).stderr
-    assert mdcadm(other, "--fence-drill", victim.name, "--dry-run").returncode == 0
+    assert "another voter" in run_mdcadm(victim, "--fence-drill", victim.name).stderr
+    assert run_mdcadm(other, "--fence-drill", victim.name, "--dry-run").returncode == 0
     assert cluster.writer() is victim
     blocks = scattered_blocks(24, cluster.detail("r").size_sectors * 512 // BLOCK_BYTES, 3)
     with Workload(cluster.sockets("r"), blocks) as load:
         load.await_progress("abc")
-        done = mdcadm(other, "--fence-drill", victim.name)
+        done = run_mdcadm(other, "--fence-drill", victim.name)
         load.await_progress([other.name, third.name])
     assert done.returncode == 0 and f"{victim.name} was fenced after" in done.stderr, done.stderr
     assert victim.wait_exit() == -9 and victim.until_event("drill_started")["by"] == other.name
-    assert "a voter does not answer" in mdcadm(other, "--fence-drill", third.name).stderr
+    assert "a voter does not answer" in run_mdcadm(other, "--fence-drill", third.name).stderr
     verify_everywhere(cluster.sockets("r", [other.name, third.name]), blocks)
 
 
 def test_one_command_limits_the_speed_on_all_voters(cluster):
-    assert mdcadm(cluster["a"], "--sync-speed=64K").returncode == 0
+    assert run_mdcadm(cluster["a"], "--sync-speed=64K").returncode == 0
     cluster.change_member(Verb.FAIL, "r", str(cluster.images / "m1"))
     cluster.change_member(Verb.ADD, "r", str(cluster.image("m2", 13)))
     new = next(one for one in cluster.live_daemons if one is not cluster.writer())
-    assert mdcadm(new, "--transfer", new.name).returncode == 0
+    assert run_mdcadm(new, "--transfer", new.name).returncode == 0
     cluster.until(lambda: cluster.detail("r").sync.speed_kib > 0, "it recovers")
     assert cluster.detail("r").sync.position_sectors < cluster.detail("r").size_sectors
-    assert mdcadm(cluster["b"], "--sync-speed=default").returncode == 0
+    assert run_mdcadm(cluster["b"], "--sync-speed=default").returncode == 0
     cluster.until(lambda: cluster.detail("r").sync is None, "it ends long before two minutes")
 
 

@@ -5,8 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.tools import mdcadm
-from tests.cluster.harness import Daemon
+from tests.cluster.admin import InProcessMdcadm
 from tests.cluster.images import superblock
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 
@@ -18,18 +17,6 @@ IMAGE_MIB = 13
 @pytest.fixture
 def run_mdcadm(capsys: pytest.CaptureFixture[str]) -> "InProcessMdcadm":
     return InProcessMdcadm(capsys)
-
-
-class InProcessMdcadm:
-    """Runs mdcadm in the test's process, and returns its exit code, stdout and stderr."""
-
-    def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
-        self._capsys = capsys
-
-    def __call__(self, daemon: Daemon, *words: str) -> tuple[int, str, str]:
-        code = mdcadm.main(["--socket", str(daemon.socket), *words])
-        out, err = self._capsys.readouterr()
-        return code, out, err
 
 
 def test_a_dry_run_prints_the_plan_and_changes_nothing(

@@ -13,8 +13,8 @@ import pytest
 
 from mdcluster.control.verbs import NodeArgs, ReloadArgs, Verb
 from mdcluster.runtime.store import HEAD
+from tests.cluster.admin import InProcessMdcadm
 from tests.cluster.harness import DAEMON, TIMEOUT_S, Cluster, free_ports, until_readable
-from tests.cluster.test_dry_run import InProcessMdcadm
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster

@@ -6,7 +6,7 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from mdcluster.members.discovery.device_scan import scan_device
-from tests.cluster.test_dry_run import InProcessMdcadm
+from tests.cluster.admin import InProcessMdcadm
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster

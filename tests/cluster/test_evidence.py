@@ -9,14 +9,12 @@ from mdcluster.control.checkup import Checkup
 from mdcluster.control.verbs import CheckupArgs, MemberStep, Verb
 from mdcluster.core.model.cures import DEVICE, mdcadm
 from mdcluster.core.model.reasons import Code
-from tests.cluster.test_good_copies import mirror  # noqa: F401
 from tests.walk.admin import DONE
 from tests.walk.copies.cures import Administrator
 from tests.walk.copies.disks import DATA_OFFSET_BYTES, IMAGE_BYTES, SIZE_BYTES
 from tests.walk.copies.health import check_health, exit_codes
 from tests.walk.settle import has_leases
 
-# ruff: noqa: F811
 pytestmark = pytest.mark.cluster
 extended = pytest.mark.extended
 

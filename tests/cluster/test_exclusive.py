@@ -5,25 +5,15 @@ import json
 import pytest
 
 from tests.blocks import BLOCK_BYTES, scattered_blocks
+from tests.cluster.arrays import noisy_images, serving
+from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
 from tests.cluster.images import assert_has_writes, assert_identical, superblock
 from tests.cluster.pattern_io import pattern_io
-from tests.cluster.test_adoption import assert_succeeded, mdcadm
-from tests.cluster.test_per_node import noisy_images, serving
 from tests.cluster.traced import FULL_SPEED, PACED, TracedCluster
 from tests.cluster.workload import Workload
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster
-
-
-def create(cluster, node, name, images, *options):
-    assert_succeeded(mdcadm(cluster, node, "-CR", name, "-l1", "-n2", *options, *map(str, images)))
-
-
-def refusal(cluster, node, *words):
-    result = mdcadm(cluster, node, *words)
-    assert result.returncode == 1, result
-    return result.stderr
 
 
 async def test_conversion_moves_and_refusals(tmp_path):

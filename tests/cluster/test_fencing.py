@@ -3,7 +3,6 @@
 import json
 import stat
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,32 +10,13 @@ import pytest
 
 from mdcluster.control.status import WhyData
 from mdcluster.control.verbs import NoArgs, Verb
+from tests.cluster.commands import run_mdcadm
+from tests.cluster.fence_agent import AGENT
 from tests.cluster.harness import TIMEOUT_S, Cluster, Daemon
 from tests.cluster.traced import TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster
-
-AGENT = """#!/bin/sh
-# A fence agent for processes: plug=PIDFILE.
-while IFS='=' read -r name value; do
-    case $name in
-        action) action=$value ;;
-        plug) pid=$(cat "$value") || exit 1 ;;
-    esac
-done
-if [ "$action" = off ] || [ -e "$0.log" ]; then echo "$action $pid" >>"$0.log"; fi
-[ -e "$0.broken" ] && { echo "no route to the power switch" >&2; exit 1; }
-state=$(sed 's/.*) //; s/ .*//' "/proc/$pid/stat" 2>/dev/null)
-case $action in
-    off)
-        while [ -e "$0.slow" ]; do sleep 0.1; done
-        kill -KILL "$pid"
-        [ ! -e "$0.late" ] || sleep 2 ;;
-    status) case $state in ''|Z) exit 2 ;; esac ;;
-    *) exit 1 ;;
-esac
-"""
 
 
 @pytest.fixture
@@ -92,13 +72,8 @@ def test_a_node_that_answers_while_it_is_switched_off(cluster: TracedCluster, ag
     slow.unlink()
     victim.wait_exit()
     assert "agent: fence_process has switched" in writer.until_event("node_fenced")["how"]
-    history = mdcadm(writer, "--history").stdout
+    history = run_mdcadm(writer, "--history").stdout
     assert "fence_process is switching it off" in history and "exit code 0" in history
-
-
-def mdcadm(daemon, *words):
-    command = [sys.executable, "-m", "mdcluster.tools.mdcadm", f"--socket={daemon.socket}", *words]
-    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
 
 @pytest.mark.extended
@@ -107,7 +82,7 @@ def test_test_fencing_requires_every_node_to_be_on(cluster: TracedCluster, tmp_p
     config = tmp_path / "dummy.toml"
     config.write_text(f"[fence.agent]\ncommand = '/usr/sbin/fence_dummy'\n{nodes}")
     (tmp_path / "a.power").write_text("on")
-    done = mdcadm(cluster.writer(), "--test-fencing", "--json", f"--config={config}")
+    done = run_mdcadm(cluster.writer(), "--test-fencing", "--json", f"--config={config}")
     document = json.loads(done.stdout)
     schemas.check("test-fencing", document)
     found = {r["node"]: (r["power"], bool(r["problem"])) for r in document["results"]}

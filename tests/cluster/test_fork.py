@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.cluster.commands import run
 from tests.cluster.traced import TracedCluster
 from tests.unit.tools.schemas import check
 
@@ -14,11 +15,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 MIB = 1 << 20
 POLICY = "[policy]\ndegraded_wait_ms = 1000\n"
 OFFSETS = {"a": 0, "b": 4 * MIB}
-
-
-def run(program, *words):
-    command = [sys.executable, "-m", f"mdcluster.tools.{program}", *map(str, words)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
 
 
 class ForkingCluster(TracedCluster):

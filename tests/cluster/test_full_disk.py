@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import Verb
-from tests.cluster.test_old_site import write
+from tests.cluster.pattern_io import write
 from tests.cluster.traced import TracedCluster, TracedDaemon
 
 pytestmark = pytest.mark.cluster

@@ -1,79 +1,13 @@
 """An array's health, on which all reports and exit codes must agree."""
 
-import json
 import shutil
 import socket
 
 import pytest
 
 from tests.cluster.pattern_io import pattern_io
-from tests.cluster.test_dry_run import InProcessMdcadm
-from tests.cluster.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster
-
-CODES = {"healthy": 0, "degraded": 1, "blocked": 2}
-
-
-class Admin:
-    def __init__(self, cluster, capsys):
-        self.cluster, self._mdcadm = cluster, InProcessMdcadm(capsys)
-        self.legs = [cluster.image(f"m{leg}", 13) for leg in range(3)]
-
-    def __call__(self, node, *words, code=0):
-        got, out, err = self._mdcadm(self.cluster[node], *map(str, words))
-        assert code in (None, got), out + err
-        return out + err
-
-    def create(self, *options):
-        self.cluster.start_all()
-        self("a", "-CR", "r", "-l1", "-n2", "--assume-clean", *options, *self.legs[:2])
-        assert pattern_io(self.cluster, "write -P 7 0 4M")
-
-    def _shows(self, node, health):
-        def code(*words):
-            return self._mdcadm(self.cluster[node], *words)[0]
-
-        detail = json.loads(self(node, "--detail", "r", "--json"))["arrays"][0]
-        return (
-            detail["health"] == json.loads(self(node, "--mdstat", "--json"))["arrays"][0]["health"]
-            and detail["health"] == health
-            and code("--cluster", "--test") == CODES[health]
-            and code("--detail", "--test", "r") == (4 if detail["stopped_here"] else CODES[health])
-            and ("nothing is blocked" in self(node, "--why")) == (health == "healthy")
-            and ("State : clean \n" in self(node, "--detail", "r")) <= (health == "healthy")
-        )
-
-    def until_all_show(self, health):
-        for daemon in self.cluster.live_daemons:
-            self.cluster.until(lambda d=daemon: self._shows(d.name, health), f"all say {health}")
-
-    def waits(self, node):
-        why = json.loads(self(node, "--why", "--json"))
-        return why["waiting"] + why["problems"]
-
-    def cure(self, node, cause=""):
-        """Run the first cure that --why prints for `cause`, or for any cause if it is empty."""
-        cures = []
-
-        def is_printed():
-            waits = [wait for wait in self.waits(node) if cause in ("", wait["cause"])]
-            cures.extend(cure for wait in waits for cure in wait["cures"])
-            return bool(cures)
-
-        self.cluster.until(is_printed, f"{node} prints a cure")
-        for command in cures[0]["commands"]:
-            self(cures[0]["node"] or node, *command[1:])
-
-    def verify(self, *nodes):
-        self.cluster.until_running("r", nodes)
-        assert all(pattern_io(self.cluster, "read -P 7 0 4M", node) for node in nodes)
-
-
-@pytest.fixture
-def admin(tmp_path, capsys):
-    with TracedCluster(tmp_path) as cluster:
-        yield Admin(cluster, capsys)
 
 
 def test_after_a_power_cut(admin):

@@ -9,9 +9,9 @@ from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import AssembleArgs, CreateArgs, GrowArgs, StopArgs, Verb
 from mdcluster.md.nbd.protocol import NbdError
 from tests.blocks import BLOCK_BYTES, Block
+from tests.cluster.arrays import IMAGE_MIB, start_with_array, states
 from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.images import data_area
-from tests.cluster.test_members import IMAGE_MIB, start_with_array, states
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.cluster.workload import verify_everywhere, write_now
 

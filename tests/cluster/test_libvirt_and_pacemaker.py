@@ -19,10 +19,9 @@ from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.hostfiles import SHARE
 from mdcluster.status import health
 from mdcluster.tools import ocf
+from tests.cluster.arrays import noisy_images, serving
+from tests.cluster.commands import assert_succeeded, create, mdcadm
 from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.test_adoption import assert_succeeded, mdcadm
-from tests.cluster.test_exclusive import create
-from tests.cluster.test_per_node import noisy_images, serving
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.nbd_client import NbdClient
 

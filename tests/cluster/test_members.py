@@ -11,6 +11,8 @@ from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import ActionArgs, ReplaceArgs, SyncActionName, Verb
 from mdcluster.metadata.superblock import FEATURE_REPLACEMENT
 from tests.blocks import BLOCK_BYTES, scattered_blocks
+from tests.cluster.arrays import IMAGE_MIB, NAMES, start_with_array, states, verify_and_stop
+from tests.cluster.disk_faults import inject_eio
 from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise, superblock
 from tests.cluster.traced import (
     FULL_SPEED,
@@ -23,33 +25,6 @@ from tests.cluster.traced import (
 from tests.cluster.workload import Workload, verify_everywhere
 
 pytestmark = pytest.mark.cluster
-
-IMAGE_MIB = 13
-NAMES = ("a", "b", "c")
-
-
-def start_with_array(cluster: TracedCluster, **options: bool) -> tuple[list[Path], int]:
-    """Start the cluster with the in-sync array `r`. Return its two images and size in sectors."""
-    cluster.start_all()
-    images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
-    size = cluster.create("r", images, **options).size_sectors
-    cluster.until_in_sync("r")
-    return images, size
-
-
-def states(cluster: TracedCluster) -> list[str]:
-    """Return the state of each member of the array `r`, in the order of --detail."""
-    return [member.state.value for member in cluster.detail("r").members]
-
-
-def verify_and_stop(cluster: TracedCluster, images: list[Path], load: Workload) -> None:
-    """Wait for the sync, verify the data on all nodes, stop the array and compare the members."""
-    cluster.until_in_sync("r")
-    verify_everywhere(cluster.sockets("r"), load.blocks)
-    cluster.stop_array("r")
-    assert_identical(images)
-    for image in images:
-        assert_has_writes(image, load.blocks)
 
 
 def assert_needs_full_recovery(cluster: TracedCluster, image: Path, why: str) -> None:
@@ -244,11 +219,6 @@ def test_a_node_is_killed_in_a_batch_of_writes(tmp_path, is_writer):
 def repair_began(cluster, since):
     traces = (cluster.traced(name).trace()[start:] for name, start in since.items())
     return any(line.get("kind") == "bitmap" for trace in traces for line in trace)
-
-
-def inject_eio(daemon: TracedDaemon, image: Path) -> None:
-    """Make every later access of `daemon` to the member `image` fail with EIO."""
-    (daemon.faults / f"eio-{image.name}").touch()
 
 
 @pytest.mark.parametrize("writer_sees_it", [True, False], ids=["writer", "follower"])

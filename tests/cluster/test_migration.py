@@ -8,8 +8,8 @@ import pytest
 
 from mdcluster.tools import mdcinspect
 from tests import foreign_images, md_cluster_images, plain_images
+from tests.cluster.admin import InProcessMdcadm
 from tests.cluster.images import superblock
-from tests.cluster.test_dry_run import InProcessMdcadm
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.plain_images import MIB
 

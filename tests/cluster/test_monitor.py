@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import Verb
+from tests.cluster.command_results import create, mdcadm_command
 from tests.cluster.harness import TIMEOUT_S, Daemon
-from tests.cluster.test_bad_input import create, mdcadm_command
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster

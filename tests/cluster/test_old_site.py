@@ -7,7 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from mdcluster.md.nbd.protocol import NbdError
-from tests.cluster.test_dry_run import InProcessMdcadm
+from tests.cluster.admin import InProcessMdcadm
+from tests.cluster.pattern_io import write
 from tests.cluster.traced import TracedCluster
 from tests.nbd_client import NbdClient
 
@@ -65,14 +66,6 @@ class OldAndNewCluster:
 
     def show(self):
         self.taken.symlink_to(self._disk)
-
-
-def write(cluster, value):
-    async def run():
-        async with await NbdClient.connect(cluster.traced("a").nbd_socket("r")) as client:
-            await client.write(0, bytes([value]) * 4096)
-
-    asyncio.run(run())
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.blocks import Block
-from tests.cluster.test_adoption import assert_succeeded, mdcadm
-from tests.cluster.test_members import start_with_array
+from tests.cluster.arrays import start_with_array
+from tests.cluster.commands import assert_succeeded, mdcadm
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.cluster.workload import verify_everywhere, write_now
 

@@ -4,24 +4,14 @@ import pytest
 
 from mdcluster.metadata.scan import read_member
 from tests.blocks import BLOCK_BYTES, scattered_blocks
-from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise, superblock
-from tests.cluster.test_adoption import assert_succeeded, mdcadm
+from tests.cluster.arrays import noisy_images, serving
+from tests.cluster.commands import assert_succeeded, mdcadm
+from tests.cluster.images import assert_has_writes, assert_identical, superblock
 from tests.cluster.traced import FULL_SPEED, PACED, TracedCluster
 from tests.cluster.workload import Workload
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster
-
-
-def noisy_images(cluster, mib=13):
-    images = [cluster.image(f"m{leg}", mib) for leg in range(2)]
-    for image in images:
-        fill_with_noise(image, 1)
-    return images
-
-
-def serving(cluster):
-    return "".join(name for name, path in cluster.sockets("r").items() if path.exists())
 
 
 def test_the_copying_node_stops_and_starts_alone(tmp_path):

@@ -9,7 +9,6 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-import time
 import venv
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,12 +16,12 @@ from pathlib import Path
 import pytest
 
 from mdcluster import hostfiles
+from tests.cluster.polling import LIMIT_S, wait_for
 from tests.unit.tools import schemas
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 ROOT = Path(__file__).parents[2]
-LIMIT_S = 90
 
 
 def install_wheel(home):
@@ -73,13 +72,6 @@ class UserShell:
             finally:
                 process.kill()
                 process.wait()
-
-
-def wait_for(condition):
-    deadline = time.monotonic() + LIMIT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.2)
 
 
 @pytest.fixture

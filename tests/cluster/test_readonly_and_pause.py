@@ -9,6 +9,7 @@ import pytest
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import ArrayModeArgs, Verb
 from tests.cluster.harness import Daemon
+from tests.cluster.pattern_io import can_write
 from tests.cluster.traced import FULL_SPEED, PACED, TracedCluster
 from tests.nbd_client import NbdClient
 
@@ -19,18 +20,6 @@ IMAGE_MIB = 13
 
 def change(daemon: Daemon, verb: Verb) -> None:
     daemon.request(verb, ArrayModeArgs(str(uuid.uuid4()), "r"))
-
-
-async def can_write(path: Path) -> bool:
-    """Whether a write through the NBD socket `path` succeeds."""
-    client = await NbdClient.connect(path, "r")
-    try:
-        await client.write(0, b"\0" * 4096, fua=False)
-    except OSError:
-        return False
-    finally:
-        await client.close()
-    return True
 
 
 async def test_read_only_on_every_node(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ from mdcluster.members.survivor import has_newer_commit
 from mdcluster.metadata.scan import read_member
 from mdcluster.runtime.store import Store
 from mdcluster.witness.client import CODEC
-from tests.cluster.test_two_nodes import TwoNodeCluster, mdcadm
+from tests.cluster.two_nodes import TwoNodeCluster, mdcadm
 from tests.etcd import Etcd
 from tests.unit.witness import kit
 from tests.unit.witness.test_etcd import connect

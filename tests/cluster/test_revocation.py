@@ -7,8 +7,8 @@ import pytest
 
 from mdcluster.config.keystore import keygen
 from mdcluster.tools import mdcadm
-from tests.cluster.test_two_nodes import QuorumDisk, TwoNodeCluster
 from tests.cluster.traced import assert_one_open_write_gate
+from tests.cluster.two_nodes import QuorumDisk, TwoNodeCluster
 
 pytestmark = pytest.mark.cluster
 ELECTION_S = 1.5

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from tests.cluster.fake_hosts import FakeHosts
-from tests.cluster.test_quick_start import wait_for
+from tests.cluster.polling import wait_for
 from tests.etcd import Etcd
 from tests.unit.tools import schemas
 

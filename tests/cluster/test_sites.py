@@ -11,9 +11,8 @@ import pytest
 
 from mdcluster.hostfiles import SHARE
 from mdcluster.tools import ocf
-from tests.cluster.test_adoption import assert_succeeded, mdcadm
-from tests.cluster.test_exclusive import create, refusal
-from tests.cluster.test_per_node import noisy_images, serving
+from tests.cluster.arrays import noisy_images, serving
+from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
 from tests.cluster.traced import FULL_SPEED, TracedCluster
 from tests.unit.tools import schemas
 

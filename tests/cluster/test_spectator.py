@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from tests.cluster.test_adoption import assert_succeeded, mdcadm
+from tests.cluster.commands import assert_succeeded, mdcadm
 from tests.cluster.traced import TracedCluster
 from tests.nbd_client import NbdClient, NbdRequestError
 from tests.timings import short_timing

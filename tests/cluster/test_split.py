@@ -1,45 +1,14 @@
 """--split and --rejoin, through mdcadm and real daemons."""
 
-import json
-
 import pytest
 
-from mdcluster.tools.mdcadm import main
 from tests.cluster.chain import WriteChain, newest_write
 from tests.cluster.images import assert_identical
+from tests.cluster.split_admin import SPLIT, SplitAdmin
 from tests.cluster.traced import TracedCluster, sync_writes, trace_positions
 from tests.nbd_client import NbdClient, NbdRequestError
-from tests.unit.tools.schemas import check
 
 pytestmark = pytest.mark.cluster
-SPLIT = "--split /dev/md/r --name=snap"
-
-
-class SplitAdmin:
-    """Starts the cluster with an array `r`, and runs mdcadm command lines on its nodes."""
-
-    def __init__(self, cluster, capsys, legs, voters):
-        self._cluster, self._capsys = cluster, capsys
-        cluster.start_all()
-        self.images = [cluster.image(f"m{leg}", 24) for leg in range(legs)]
-        paths = " ".join(map(str, self.images))
-        self.run("a", f"-C r -l1 -n{legs} --assume-clean --bitmap-chunk=1M {paths}")
-        cluster.until(lambda: len(cluster.detail("r").running) == voters, "all voters run r")
-
-    def run(self, node, line, code=0):
-        returned = main([*line.split(), f"--socket={self._cluster[node].socket}"])
-        out, err = self._capsys.readouterr()
-        assert returned == code, err
-        return err if code else out
-
-    def json(self, node, line, schema="change", code=0):
-        document = json.loads(self.run(node, f"{line} --json", code))
-        check(schema, document)
-        return next(iter(document.values()))[0]
-
-    def refused(self, node, line, text):
-        message = self.run(node, line, 1)
-        assert text in message and message.count("\n") == 1, message
 
 
 async def test_a_spectator_reads_one_point_in_time(tmp_path, capsys):

@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from mdcluster.control.verbs import CreateArgs, Verb
-from tests.cluster.test_bad_input import mdcadm
-from tests.cluster.test_fencing import AGENT
+from tests.cluster.command_results import mdcadm
+from tests.cluster.fence_agent import AGENT
 from tests.cluster.traced import PACED, TracedCluster
 
 pytestmark = pytest.mark.cluster

@@ -9,8 +9,8 @@ import pytest
 
 from mdcluster.members.discovery.signatures import probe
 from mdcluster.metadata.scan import read_member
+from tests.cluster.admin import mdcadm_runner
 from tests.cluster.pattern_io import pattern_io
-from tests.cluster.test_create_over import mdcadm_runner
 from tests.cluster.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster

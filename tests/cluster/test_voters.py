@@ -8,7 +8,7 @@ import pytest
 
 from mdcluster.control.verbs import NodeArgs, Verb
 from tests.cluster.harness import free_ports
-from tests.cluster.test_readonly_and_pause import can_write
+from tests.cluster.pattern_io import can_write
 from tests.cluster.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from mdcluster.tools.mdcadm import main
-from tests.cluster.test_fencing import mdcadm as run_mdcadm
+from tests.cluster.commands import run_mdcadm
 from tests.cluster.traced import TracedCluster
 from tests.unit.tools import schemas
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster.command_results import create, mdcadm
 from tests.cluster.harness import Cluster
-from tests.cluster.test_bad_input import create, mdcadm
 from tests.cluster.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster

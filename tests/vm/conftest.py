@@ -7,6 +7,7 @@ environment variable `MDCLUSTER_VM_KERNEL` picks the kernels (`6.12`, `6.1,6.12`
 import os
 import random
 import shutil
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from tests.vm.cluster.installed import InstalledCluster
 from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Guest, Lab, LabError
 from tests.vm.lab.accelerator import uses_uml
+from tests.vm.lab.boot import CHECKOUT
 from tests.vm.lab.kernels import SERIES, TOOLS_PATH
 from tests.vm.lab.qemu import PROGRAM
 from tests.vm.results import Results
@@ -203,3 +205,11 @@ def hosts(lab: Lab) -> Iterator[InstalledCluster]:
     made.install()
     yield made
     print(made.logs())
+
+
+@pytest.fixture(scope="session")
+def package(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("deb")
+    subprocess.run([CHECKOUT / "debian/build-package", folder], check=True)
+    (built,) = folder.glob("*.deb")
+    return built

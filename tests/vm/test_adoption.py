@@ -4,33 +4,25 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
-from tests.vm.lab import Disk, Guest, Lab
+from tests.vm.cluster.adoption import (
+    LAB,  # noqa: F401 - for conftest
+    MEMBER_PATHS,
+    active,
+    checksum,
+    mdcadm,
+    native_array,
+    stop_native,
+)
+from tests.vm.cluster.harness import VmCluster
+from tests.vm.lab import Guest, Lab
 from tests.vm.lab.boot import CHECKOUT
 
-LAB = {"nodes": 1, "disks": (Disk("d1", 64), Disk("d2", 64)), "udev": True}
 TRIGGER = "udevadm trigger --action=add --subsystem-match=block; udevadm settle --timeout=60"
-MEMBER_PATHS = "/dev/mapper/d1 /dev/mapper/d2"
-
-
-def mdcadm(node: Guest, words: str, *, check: bool = True) -> str:
-    ran = node.run(f"mdcadm {words}", check=check, timeout_s=TIMEOUT_S)
-    return f"{ran.out}{ran.err}"
-
-
-def active(node: Guest) -> bool:
-    """Whether the kernel runs any array."""
-    return " active " in node.read_text("/proc/mdstat")
 
 
 def mdstat_arrays(node: Guest) -> list[str]:
     """Return all arrays in `/proc/mdstat`, including inactive arrays."""
     return re.findall(r"^md\S+", node.read_text("/proc/mdstat"), re.MULTILINE)
-
-
-def stop_native(node: Guest) -> None:
-    node.run("udevadm settle --timeout=60; mdadm --stop --scan; udevadm settle --timeout=60")
-    assert not active(node)
 
 
 @contextmanager
@@ -41,23 +33,6 @@ def cluster_of_one(lab: Lab) -> Iterator[None]:
         yield
     finally:
         cluster.stop(name)
-
-
-def native_array(node: Guest) -> str:
-    """Create a plain mdadm mirror with random data, stop it, and return the data's checksum."""
-    node.run(
-        "mdadm --create /dev/md/data --run --level=1 --raid-devices=2 --bitmap=internal "
-        f"--homehost=stock --name=data {MEMBER_PATHS}"
-    )
-    node.run("mdadm --wait /dev/md/data", check=False)
-    node.run("dd if=/dev/urandom of=/dev/md/data bs=1M oflag=direct conv=fsync", check=False)
-    contents = checksum(node)
-    stop_native(node)
-    return contents
-
-
-def checksum(node: Guest) -> str:
-    return node.run("md5sum /dev/md/data").out.split()[0]
 
 
 def refused_imports(node: Guest) -> int:

@@ -2,28 +2,14 @@
 
 from tests.blocks import BLOCK_BYTES
 from tests.cluster.images import SECTOR_BYTES, differences, superblock
-from tests.vm.cluster.harness import TIMEOUT_S
-from tests.vm.cluster.proof import ARRAY, Proof
+from tests.vm.cluster.commands import D1, D2, D3, PATH, mdcadm, until_all_show
+from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Disk
 
 LAB = {"nodes": 3, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 4))}
 CLUSTER = {"settings": ""}  # At full speed, the next window is suspended during the current copy.
-PATH = f"/dev/md/{ARRAY}"
-D1, D2, D3 = (f"/dev/mapper/d{number}" for number in range(1, 4))
 HALF_BYTES = 8 << 20
 """Roughly half of the array's size."""
-
-
-def mdcadm(proof: Proof, words: str) -> None:
-    """Run `mdcadm` on a random guest, and wait until the array is in sync."""
-    proof.rng.choice(proof.lab.guests).run(f"mdcadm {words}", timeout_s=TIMEOUT_S)
-    proof.until_in_sync()
-
-
-def until_all_show(proof: Proof, text: str) -> None:
-    """Wait until the array's entry in every guest's `/proc/mdstat` contains `text`."""
-    shown = proof.cluster.mdstat
-    proof.cluster.until(lambda: all(text in shown(n) for n in proof.names), f"all show {text}")
 
 
 def use_first_half(proof: Proof) -> None:

@@ -3,8 +3,15 @@
 import pytest
 
 from tests.cluster.images import superblock
+from tests.vm.cluster.adoption import (
+    LAB,  # noqa: F401 - for conftest
+    MEMBER_PATHS,
+    checksum,
+    mdcadm,
+    native_array,
+    stop_native,
+)
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
-from tests.vm.test_adoption import LAB, MEMBER_PATHS, checksum, mdcadm, native_array, stop_native  # noqa: F401 - for conftest
 
 pytestmark = pytest.mark.kernel("6.12")
 STALLING_DAEMON = """

@@ -4,10 +4,9 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from tests.cluster.images import assert_identical
+from tests.vm.cluster.commands import PATH, run
 from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.lab import Disk
-from tests.vm.test_changes import PATH
-from tests.vm.test_per_node import run
 
 pytestmark = pytest.mark.kernel("6.12")
 

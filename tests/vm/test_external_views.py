@@ -11,6 +11,7 @@ from mdcluster.control.verbs import Verb
 from tests.cluster.images import assert_identical
 from tests.vm.cluster.harness import SLOW_RESYNC
 from tests.vm.cluster.proof import Proof
+from tests.vm.cluster.raw_disks import write_counts
 from tests.vm.lab import Disk, Guest
 
 LAB = {"nodes": 3, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 4))}
@@ -21,15 +22,6 @@ CLUSTER_ONLY_LABELS = {"Intent Bitmap", "Cluster Name", "Running On"}
 """Labels that `mdcadm --detail` prints, but mdadm does not print for the released array."""
 DIFFERING_LABELS = {"Consistency Policy", "Events", "Name", "Update Time", "MD_DEVNAME", "MD_NAME"}
 """Labels whose values may differ between the cluster array and the released array."""
-
-
-def write_counts(guest: Guest) -> dict[str, int]:
-    """Return the number of write requests so far, by disk (Documentation/admin-guide/iostats)."""
-    found = {}
-    for name, disk in guest.disks.items():
-        stat = guest.run(f"cat /sys/dev/block/$(stat -c %Hr:%Lr {disk.path})/stat").out
-        found[name] = int(stat.split()[4])
-    return found
 
 
 def fields(text: str) -> dict[str, str]:

@@ -5,8 +5,8 @@ import time
 import pytest
 
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
+from tests.vm.cluster.raw_disks import WRITE, pull, unmap_disk
 from tests.vm.lab import Disk
-from tests.vm.test_pulled_disks import WRITE, pull, unmap_disk
 
 pytestmark = pytest.mark.kernel("6.12")
 

@@ -4,9 +4,8 @@ import pytest
 
 from mdcluster.control.arrays import Health
 from tests.cluster.images import assert_identical, superblock
+from tests.vm.cluster.commands import D1, D3, PATH, mdcadm, run, until_all_show
 from tests.vm.lab import Disk
-from tests.vm.test_changes import D1, D3, PATH, mdcadm, until_all_show
-from tests.vm.test_per_node import run
 
 pytestmark = pytest.mark.kernel("6.12")
 

@@ -6,9 +6,9 @@ import pytest
 
 from tests.blocks import scattered_blocks
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
+from tests.vm.cluster.nvme import CONNECT, EXPORT
 from tests.vm.cluster.proof import BLOCKS, Proof
 from tests.vm.lab import Disk
-from tests.vm.test_reservations_nvme import CONNECT, EXPORT
 
 MEMBERS = ("d1", "d2")
 LAB = {

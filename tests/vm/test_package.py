@@ -7,9 +7,8 @@ from pathlib import Path
 import pytest
 
 from mdcluster import hostfiles
+from tests.vm.cluster.host_files import FSTAB
 from tests.vm.lab import Disk
-from tests.vm.lab.boot import CHECKOUT
-from tests.vm.test_systemd import FSTAB
 
 LAB = {"nodes": 1, "disks": (Disk("d1", 24), Disk("d2", 24)), "memory_mib": 1024, "systemd": True}
 pytestmark = pytest.mark.kernel("6.1")
@@ -36,14 +35,6 @@ SAVE_ROOT = """
     ls /etc/clusterips /etc/fstab /var/lib/dpkg/status /var/lib/dpkg/info/mdcluster.*
 } | tar -cPf /persist/root.tar -T -
 """
-
-
-@pytest.fixture(scope="session")
-def package(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("deb")
-    subprocess.run([CHECKOUT / "debian/build-package", folder], check=True)
-    (built,) = folder.glob("*.deb")
-    return built
 
 
 class Host:

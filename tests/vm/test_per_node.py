@@ -1,9 +1,8 @@
 """Stops and starts on single nodes, Pacemaker's Raid1 agent, and arrays without a bitmap."""
 
 from mdcluster.control.verbs import Verb
-from tests.vm.cluster.harness import TIMEOUT_S
+from tests.vm.cluster.commands import PATH, run
 from tests.vm.lab import Disk
-from tests.vm.test_changes import PATH
 
 LAB = {"nodes": 3, "disks": (Disk("d1", 24), Disk("d2", 24))}
 CLUSTER = {
@@ -17,11 +16,6 @@ RAID1 = (
     "/usr/lib/ocf/resource.d/heartbeat/Raid1"
 )
 OCF_NOT_RUNNING = 7
-
-
-def run(proof, name, line, code=0):
-    """Run the shell command `line` on the named guest, and require the exit code `code`."""
-    proof.lab[name].run(f"{line}; rc=$?; echo exit $rc; test $rc = {code}", timeout_s=TIMEOUT_S)
 
 
 def nodes_with_array(proof):

@@ -2,22 +2,10 @@
 daemons may restart meanwhile."""
 
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
-from tests.vm.lab import Disk, Guest, Lab
+from tests.vm.cluster.raw_disks import WRITE, pull, unmap_disk
+from tests.vm.lab import Disk, Lab
 
 LAB = {"nodes": 2, "disks": tuple(Disk(f"d{number}", 24) for number in (1, 2, 3))}
-WRITE = "dd if=/dev/urandom of=/dev/md/data bs=64k count=16 oflag=direct"
-
-
-def unmap_disk(guest: Guest, name: str) -> str:
-    """Remove the disk's dm device, so that the disk can be unplugged. Return the raw path."""
-    found = guest.run(f"dmsetup deps -o blkdevname {name}").out
-    guest.run(f"dmsetup remove {name}")
-    return "/dev/" + found.split("(")[1].split(")")[0]
-
-
-def pull(guest: Guest, path: str) -> None:
-    device = path.replace("/dev/", "/sys/block/")
-    guest.run(f"basename $(readlink -f {device}/device) >/sys/bus/virtio/drivers/virtio_blk/unbind")
 
 
 def test_an_array_goes_on_without_a_disk_that_was_pulled(lab: Lab) -> None:

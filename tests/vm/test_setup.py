@@ -8,7 +8,6 @@ import pytest
 from tests.vm.cluster import iscsi
 from tests.vm.cluster.installed import FileLoad, InstalledCluster, installed_lab_args
 from tests.vm.cluster.recipes import code_blocks, shell
-from tests.vm.test_package import package  # noqa: F401
 
 LAB = installed_lab_args(48) | {"nodes": 3}
 pytestmark = pytest.mark.kernel("6.12")
@@ -75,7 +74,7 @@ def follow_readme(guest):
     return tomllib.loads(guest.read_text("/etc/mdcluster.toml"))
 
 
-def test_watchdog_and_a_third_node(package, lab):  # noqa: F811
+def test_watchdog_and_a_third_node(package, lab):
     node1, node2, node3 = lab.guests
     hosts = InstalledCluster(lab)
     install(lab, package)
@@ -114,7 +113,7 @@ def test_watchdog_and_a_third_node(package, lab):  # noqa: F811
     assert hosts.status("node2").quorum == (3, 2, 3)
 
 
-def test_reservations(package, lab):  # noqa: F811
+def test_reservations(package, lab):
     """node3 is the iSCSI target."""
     node1, node2, target = lab.guests
     install(lab, package)

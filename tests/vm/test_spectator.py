@@ -4,8 +4,8 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
+from tests.vm.cluster.raw_disks import write_counts
 from tests.vm.lab import Disk
-from tests.vm.test_external_views import write_counts
 
 LAB = {"nodes": 2, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 4))}
 pytestmark = pytest.mark.kernel("6.12")

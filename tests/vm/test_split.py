@@ -8,8 +8,8 @@ import pytest
 from tests.cluster.images import assert_identical
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.ocfs2 import LIMIT_S, MOUNT, Ocfs2
+from tests.vm.cluster.raw_disks import write_counts
 from tests.vm.lab import Disk
-from tests.vm.test_external_views import write_counts
 
 LAB = {"nodes": 3, "disks": (Disk("d1", 160), Disk("d2", 160))}
 pytestmark = pytest.mark.kernel("6.12")

@@ -1,38 +1,20 @@
 """The shipped unit under a real systemd: its sandbox, its watchdog, and arrays that outlive it."""
 
-from pathlib import Path
-
 import pytest
 
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
-from tests.vm.lab import Disk, Guest, Lab
-from tests.vm.lab.boot import CHECKOUT
+from tests.vm.cluster.host_files import (
+    FSTAB,
+    LAB,  # noqa: F401 - for conftest
+    install,
+)
+from tests.vm.lab import Guest, Lab
 
-LAB = {
-    "nodes": 1,
-    "disks": (Disk("d1", 24), Disk("d2", 24)),
-    "memory_mib": 768,
-    "systemd": True,
-}
-COMMANDS = "mdclusterd mdcadm mdcinspect"
-DROP_IN = "/run/systemd/system/mdclusterd.service.d/checkout.conf"
-OPTIONS = "_netdev,nofail,x-systemd.device-timeout=infinity,x-systemd.after=mdclusterd.service"
-FSTAB = f"/dev/md/data /srv/data ext4 {OPTIONS} 0 0\n"
 pytestmark = pytest.mark.kernel("6.12")
 
 
 def show(node: Guest, what: str) -> str:
     return node.run(f"systemctl show --value -p {what} mdclusterd").out.strip()
-
-
-def install(node: Guest) -> None:
-    if node.run(f"test -e {DROP_IN}", check=False).ok:
-        return
-    node.run(f"for one in {COMMANDS}; do ln -s $(command -v $one) /usr/local/bin/; done")
-    node.run(f"mkdir {Path(DROP_IN).parent}")
-    # The checkout may be in /tmp, which the unit's sandbox hides.
-    node.write_text(DROP_IN, f"[Service]\nBindReadOnlyPaths={CHECKOUT}\n")
-    node.run("make install-host; systemctl daemon-reload; udevadm control --reload")
 
 
 def test_the_unit_as_it_is_shipped(lab: Lab) -> None:

@@ -4,10 +4,9 @@ from pathlib import Path
 
 from tests.vm.cluster import gates
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
+from tests.vm.cluster.host_files import RULES
 from tests.vm.cluster.recipes import shell
 from tests.vm.lab import Disk, Lab
-
-RULES = Path(__file__).parents[2] / "daemon/udev/63-mdcluster.rules"
 
 LAB = {"nodes": 1, "disks": (Disk("d1", 64), Disk("d2", 64)), "udev": True}
 TRIGGER = "udevadm trigger --action=add --subsystem-match=block; udevadm settle --timeout=60"

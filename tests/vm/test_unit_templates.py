@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.vm import test_systemd
+from tests.vm.cluster import host_files
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.lab.boot import CHECKOUT
 
-LAB = test_systemd.LAB
+LAB = host_files.LAB
 SERVE, WAIT = "mdcluster-serve@my-data", "mdcluster-wait@my-data"
 IMAGE = "--image-opts driver=nbd,host=127.0.0.1,export=my-data,open-timeout=50"
 pytestmark = pytest.mark.kernel("6.12")
@@ -26,7 +26,7 @@ def test_wait_for_an_array_and_serve_it(lab):
     run(f"mkdir -p /etc/mdcluster/serve {drop_in}")
     node.write_text(f"{drop_in}/checkout.conf", f"[Service]\nBindReadOnlyPaths={CHECKOUT}\n")
     node.write_text("/etc/mdcluster/serve/my-data.conf", "LISTEN=127.0.0.1\n")
-    test_systemd.install(node)
+    host_files.install(node)
     try:
         run(f"systemctl start --no-block {WAIT}")
         until_status(WAIT, "my-data")

@@ -4,9 +4,9 @@ import pytest
 
 from tests.cluster.images import assert_identical
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
+from tests.vm.cluster.host_files import RULES
 from tests.vm.conftest import MD_STATE
 from tests.vm.lab import Disk
-from tests.vm.test_udev import RULES
 
 pytestmark = pytest.mark.kernel("6.12")
 
