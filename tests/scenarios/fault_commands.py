@@ -75,8 +75,8 @@ class FaultCommands:
         """`deliver` ends `hold-messages` and delivers the delayed messages in order."""
         self.world.delay_rules = []
         kept, self.world.delayed_messages = self.world.delayed_messages, []
-        for parcel in kept:
-            self.world.later(1, lambda parcel=parcel: self.world.deliver(parcel))  # type: ignore[misc]
+        for envelope in kept:
+            self.world.later(1, lambda envelope=envelope: self.world.deliver(envelope))  # type: ignore[misc]
 
     def do_drop(self) -> None:
         """`drop` ends `hold-messages` and discards the delayed messages."""

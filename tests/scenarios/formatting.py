@@ -43,7 +43,16 @@ def span(lo: int, hi: int) -> str:
 def change(x: Change) -> str:
     """Format a change as its class name followed by its main fields."""
     words = [type(x).__name__]
-    for name in ("array", "device", "life", "name", "node", "target", "kind", "position_sectors"):
+    for name in (
+        "array",
+        "device",
+        "incarnation",
+        "name",
+        "node",
+        "target",
+        "kind",
+        "position_sectors",
+    ):
         value = getattr(x, name, None)
         if isinstance(value, Incarnation):
             words.append(incarnation(value))

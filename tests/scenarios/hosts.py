@@ -46,7 +46,7 @@ def incarnation_of(node: NodeId, boot: int) -> Incarnation:
 class Host(Md):
     """A host whose node UUID is initially its `name`. Its incarnations are numbered from 1.
 
-    If `arrays_outlive_daemon` is set, md and the incarnation survive the daemon, as with the kernel driver.
+    With `arrays_outlive_daemon`, md and the incarnation survive the daemon, as in the kernel.
     """
 
     def __init__(
@@ -225,11 +225,11 @@ class Host(Md):
     def _send(self, effect: fx.Send) -> None:
         to = self.world.hosts.get(str(effect.to))
         start = to.starts if to is not None and to.arrays_outlive_daemon else None
-        parcel = Envelope(self.incarnation, effect.to, effect.message, start)
+        envelope = Envelope(self.incarnation, effect.to, effect.message, start)
         # Do not log the empty vote that a voter sends to itself once its real vote is durable.
         if effect.message != Vote(effect.message.term, False, "", (), ()):
-            self.world.note(parcel.text)
-        self.world.send(parcel)
+            self.world.note(envelope.text)
+        self.world.send(envelope)
 
     def _drain_effect_queue(self) -> None:
         while self.effect_queue and not self.persisting and not self.frozen:
@@ -245,7 +245,7 @@ class Host(Md):
             self._begin(effect)
 
     def _start_persist_deadline(self, effect: fx.Effect) -> None:
-        """Fail a stalled journal write at its deadline, as `mdcluster.runtime.effect_queue` does."""
+        """Fail a stalled journal write at its deadline, as the runtime's effect queue does."""
         deadline_ms = self.world.timing.write_deadline_ms
 
         def end() -> None:

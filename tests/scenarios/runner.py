@@ -222,7 +222,7 @@ class Runner(FaultCommands, Changes, SiteCommands):
     # --- printing state ------------------------------------------------------------------
 
     def do_watch(self, *kinds: str) -> None:
-        """`watch Apply Release` prints these effects and messages from now on, besides `ALWAYS_WATCHED`."""
+        """`watch Apply Probe` prints these effects and messages too, besides `ALWAYS_WATCHED`."""
         for kind in kinds:
             self._known_kind(kind)
         self.watched = {*ALWAYS_WATCHED, *kinds}
@@ -266,12 +266,9 @@ class Runner(FaultCommands, Changes, SiteCommands):
         for host in self.hosts.values():
             if host.core is not None:
                 replica = host.core.replica
-                applied, released = (
-                    replica.applied.get(key, ZERO_VERSION),
-                    replica.unblocked.get(key, ZERO_VERSION),
-                )
-                text = f"applied {formatting.version(applied)}, released {formatting.version(released)}"
-                self._print(f"{host.node}: {text}")
+                applied = formatting.version(replica.applied.get(key, ZERO_VERSION))
+                unblocked = formatting.version(replica.unblocked.get(key, ZERO_VERSION))
+                self._print(f"{host.node}: applied {applied}, released {unblocked}")
 
     def do_why(self, name: str) -> None:
         """`why a` prints what node a is waiting for, like `mdcadm --why`."""
@@ -321,7 +318,7 @@ class Runner(FaultCommands, Changes, SiteCommands):
         return any(x.startswith(wanted) or x.partition(": ")[2].startswith(wanted) for x in lines)
 
     def is_done(self, proposal: str) -> bool:
-        return any(f": Answer {proposal} done" in x for x in self.log)
+        return any(f": ClientReply {proposal} done" in x for x in self.log)
 
     def is_holds(self, array: str, name: str) -> bool:
         """`holds r0 a` is true if host a suspends any writes to the array, for any reason."""

@@ -8,10 +8,13 @@ from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
 BUGS = {
-    "exclusive": ("evaluation.activation_wait", lambda *_: ""),
-    "exclusive-migration": ("keeper.Keeper.rest", lambda *_, **__: False),
-    "exclusive-unowned": ("unowned.UnownedSyncs.give_way", lambda *_: None),
-    "exclusive-syncs": ("keeper.better_writers", lambda states, writer, others, **_: others),
+    "exclusive": ("commit.evaluation.activation_wait", lambda *_: ""),
+    "exclusive-migration": ("reconciler.Reconciler.quiesce", lambda *_, **__: False),
+    "exclusive-unowned": (
+        "sync.unowned_schedule.UnownedSyncs.stop_for_command",
+        lambda *_: None,
+    ),
+    "exclusive-syncs": ("reconciler.better_writers", lambda states, writer, others, **_: others),
 }
 
 

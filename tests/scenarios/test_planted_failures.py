@@ -17,7 +17,7 @@ from tests.scenarios.script import ScenarioError
 
 def test_reminders_only_for_the_oldest_commit_are_caught(monkeypatch):
     def oldest_only(self, pipeline):
-        return self.applied.missing(pipeline, pipeline.open[0])
+        return self.applied.lagging(pipeline, pipeline.unapplied[0])
 
     monkeypatch.setattr(Commits, "_awaited", oldest_only)
     with pytest.raises(ScenarioError, match="does not hold"):

@@ -15,7 +15,7 @@ def ignores_users(state, change, others):
 
 
 BUGS = {
-    "both_continue_in_one_term": ("quorum.waiver.Waiver._owns", lambda *_: True),
+    "both_continue_in_one_term": ("quorum.waiver.Waiver._may_win_term", lambda *_: True),
     "half_is_switched_while_in_use": ("rules.arrays.switch_half", ignores_users),
 }
 

@@ -24,7 +24,13 @@ def _without_the_own_slot(self, env, limits, state, *args, **options):
     ("owner", "name", "bug", "scenario", "line"),
     [
         (Membership, "has_deferred_fence", lambda *_: False, "site-unfenced-lease", "holding c"),
-        (DeferredFences, "_outage_has_lasted", lambda *_: True, "site-power", "expect member r0 d1"),
+        (
+            DeferredFences,
+            "_outage_has_lasted",
+            lambda *_: True,
+            "site-power",
+            "expect member r0 d1",
+        ),
         (RoundPlanner, "_wait_for_members", lambda *_: "", "exclusive-degraded", "expect not runs"),
         (SyncJob, "__init__", _without_the_own_slot, "dies-while-member-away", "MergeBits"),
     ],

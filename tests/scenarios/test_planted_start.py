@@ -10,9 +10,11 @@ from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
 
-@pytest.mark.parametrize(("rule", "nothing"), [("_unlisted", {}), ("Preparing._left_out", ())])
+@pytest.mark.parametrize(
+    ("rule", "nothing"), [("_unlisted", {}), ("RoundPlanner._outdated_failures", ())]
+)
 def test_planted_bug_is_caught(rule, nothing, monkeypatch):
-    monkeypatch.setattr(f"mdcluster.core.leader.preparing.{rule}", lambda *_: nothing)
+    monkeypatch.setattr(f"mdcluster.core.leader.commit.round_planner.{rule}", lambda *_: nothing)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("start-unlisted.txt")).run()
 

@@ -37,7 +37,7 @@ def test_scenario_is_listed_in_readme(path: Path) -> None:
         ("----\na: Fence b\n", "output is expected of no command"),
         ("nodes a\nwatch Nonsense\n", "no effect or message"),
         ("nodes a\nexpect writer a\n", "does not hold"),
-        ("watch OpenGate\ncluster a b c\nexpect not saw OpenGate\n", "does not hold"),
+        ("watch OpenWriteGate\ncluster a b c\nexpect not saw OpenWriteGate\n", "does not hold"),
         ("nodes a\nkill a\n", "does not run"),
     ],
 )

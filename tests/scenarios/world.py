@@ -146,21 +146,21 @@ class World:
 
     # --- the network ---------------------------------------------------------------------
 
-    def send(self, parcel: Envelope) -> None:
-        kind = type(parcel.message).__name__
-        sender, to = str(parcel.sender.node), str(parcel.to)
+    def send(self, envelope: Envelope) -> None:
+        kind = type(envelope.message).__name__
+        sender, to = str(envelope.sender.node), str(envelope.to)
         for want, from_, target in self.delay_rules:
             if want in (kind, "*") and from_ in ("*", sender) and target in ("*", to):
-                self.delayed_messages.append(parcel)
+                self.delayed_messages.append(envelope)
                 return
-        self.later(STEP_MS, lambda: self.deliver(parcel))
+        self.later(STEP_MS, lambda: self.deliver(envelope))
 
-    def deliver(self, parcel: Envelope) -> None:
-        if (str(parcel.sender.node), str(parcel.to)) in self.cuts:
+    def deliver(self, envelope: Envelope) -> None:
+        if (str(envelope.sender.node), str(envelope.to)) in self.cuts:
             return
-        host = self.hosts.get(str(parcel.to))
-        if host is not None and parcel.receiver_start in (None, host.starts):
-            host.event(Received(parcel.sender, parcel.message))
+        host = self.hosts.get(str(envelope.to))
+        if host is not None and envelope.receiver_start in (None, host.starts):
+            host.event(Received(envelope.sender, envelope.message))
 
     def host_up(self, up: HostBase) -> None:
         """Connect a newly started daemon to all daemons whose links to it are not cut."""

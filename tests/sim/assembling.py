@@ -24,7 +24,7 @@ TRIES = 8
 class Assembler:
     def __init__(self, world):
         self.world = world
-        self._before_rollback = {}  # by path: the contents that a disk had before it was rolled back
+        self._before_rollback = {}  # by path: the contents of a disk before its rollback
 
     def start_degraded(self):
         """Stop the array, and start it with --run while a member is missing or not listed."""

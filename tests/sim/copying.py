@@ -30,7 +30,7 @@ KINDS_DURING_RECOVERY = (SyncKind.RECOVER, SyncKind.BITMAP, SyncKind.REPAIR)
 
 @dataclass
 class EarlyStep:
-    """A sync step that md begins ahead of its `LimitSync`. `limit_effect` is that effect, once it came."""
+    """A sync step that md begins ahead of its `LimitSync`, which later becomes `limit_effect`."""
 
     array: ArrayId
     serial: int

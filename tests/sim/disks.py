@@ -118,7 +118,7 @@ class Disk:
         self.before_nonce = None
 
     def is_late_release(self, entry: Entry) -> bool:
-        """Whether the array was adopted again after this --release (see `members/verification.py`)."""
+        """Whether the array was adopted after this --release (see `members/verification.py`)."""
         commits = [one.version for one in self.rings.values() if one.key == entry.key]
         return bool(commits) and min(commits) > entry.state.released_at
 

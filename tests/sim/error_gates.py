@@ -70,7 +70,7 @@ class GatedArray(MdArray):
         return gate.position is GatePosition.CLOSED
 
     def _set_write_bit(self, write):
-        return []  # `write_to_member` writes the bit instead, so that it passes through the error gates
+        return []  # `write_to_member` writes the bit instead, through the error gates
 
     def write_to_member(self, incarnation, write, leg):
         """Write the data once the bitmap bit is on every member that has not been released."""
@@ -127,7 +127,7 @@ class GatedArray(MdArray):
     def _read_failed(self, leg):
         self._read_held |= self._gate_holds_request(leg)
 
-    # --- the daemon's part, as in `mdcluster.md.kernel.error_gates.gates` and `mdcluster.md.kernel.parts.member_failures` ---
+    # --- the daemon's part, as in the kernel driver's error gates and member failures ---
 
     def _start_probing(self, leg):
         if self.host.up and leg not in self._probing:
@@ -237,7 +237,7 @@ class GatedShell(ArrayShell):
         super().add(effect)
 
     def _apply(self, effect):
-        """With `Quirks.sync_stop_blocks_md`, wait while the error gate of a failed member still holds I/O."""
+        """With `Quirks.sync_stop_blocks_md`, wait while a failed member's error gate holds I/O."""
         array = self.md(effect.entry.key)
         if (
             array is not None

@@ -182,7 +182,9 @@ class Faults:
 
     def answers_late(self) -> None:
         """Delay one host's `SuperblocksWritten` events, but not the writes themselves."""
-        self._set_temporarily("superblock_reply_delay_us", self.rng.randrange(100_000, 4 * SECOND_US))
+        self._set_temporarily(
+            "superblock_reply_delay_us", self.rng.randrange(100_000, 4 * SECOND_US)
+        )
 
     def _set_temporarily(self, what: str, value: int) -> None:
         host = self._any_host()

@@ -17,7 +17,7 @@ from tests.sim.swarm import RunConfig
 from tests.sim.world import Quirks
 
 SEED_MODULUS = 19
-"""Seeds divisible by this number use error gates, unless `run.mix_of` picks another kind first."""
+"""Seeds divisible by this number use error gates, unless another kind of run takes them first."""
 RETRY_US = RETRY_MS * 1000
 POLL_US = 100_000
 
@@ -136,13 +136,13 @@ def install_gates(run):
     world.workload.pause_us = 60_000
 
 
-def config_with(*kinds, restarts=0.0, stalls=False, **facts):
+def config_with(*kinds, restarts=0.0, stalls=False, **options):
     return RunConfig(
         setup=install_gates,
         script=partial(Outages, kinds, restarts),
         assume_clean=True,
         quirks=Quirks(kernel_md=True, arrays_outlive_daemon=True, sync_stop_blocks_md=stalls),
-        **facts,
+        **options,
     )
 
 

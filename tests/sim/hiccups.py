@@ -18,7 +18,7 @@ from tests.sim.swarm import Run, RunConfig
 from tests.sim.world import Quirks, World
 
 SEED_MODULUS = 13
-"""Seeds divisible by this number get a hiccup, unless `run.mix_of` picks another kind first."""
+"""Seeds divisible by this number get a hiccup, unless another kind of run takes them first."""
 TERMS_MAX = 3
 
 Hiccup = Callable[[World, Host], int]

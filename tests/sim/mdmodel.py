@@ -383,9 +383,9 @@ class MdArray:
         if kernel:
             self.set_faulty(leg)
         self._drop(leg)
-        doubt = FailureKind.MISSED_WRITES if kernel else FailureKind.NONE
+        kind = FailureKind.MISSED_WRITES if kernel else FailureKind.NONE
         self.host.world.check.bad_sectors.read_failed(self, leg.device)
-        self.host.step_core(MemberFailed(self.uuid, leg.device, "read error", doubt))
+        self.host.step_core(MemberFailed(self.uuid, leg.device, "read error", kind))
 
     def may_read(self, leg: MdMember, block: int) -> bool:
         return block not in leg.bad_blocks
@@ -660,7 +660,8 @@ class MdArray:
         """Free a jammed md by completing the writes that failed only on the members in `failed`.
 
         Writing `active` is the only action that md accepts then. md records the missed blocks as
-        bad, and does not read them from those members. See `mdcluster/md/kernel/parts/blocked_writes.py`.
+        bad, and does not read them from those members.
+        See `mdcluster/md/kernel/parts/blocked_writes.py`.
         """
         refused = {leg.device for leg in self.members if leg.blocked}
         self.early_unblock_members |= set(failed) if self.waits_for_failed_write else set()

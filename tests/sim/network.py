@@ -61,26 +61,26 @@ class Network:
         if conn is None or conn.source_process != source.process:
             self.lost += 1
             return
-        weather, rng = self.quality, self.world.rng
+        network_quality, rng = self.quality, self.world.rng
         pair = (source.index, conn.target.index)
-        if pair in self.cut or (weather.loss and rng.random() < weather.loss):
+        if pair in self.cut or (network_quality.loss and rng.random() < network_quality.loss):
             self.lost += 1
             return
         self._post(conn, pair, message)
-        if weather.duplicate and rng.random() < weather.duplicate:
+        if network_quality.duplicate and rng.random() < network_quality.duplicate:
             self._post(conn, pair, message)
 
     def _post(self, conn: Conn, pair: tuple[int, int], message: Message) -> None:
-        weather, world = self.quality, self.world
-        spread = weather.delay_max_us - weather.delay_min_us
-        at_us = world.now_us + weather.delay_min_us + int(world.rng.random() * spread)
+        network_quality, world = self.quality, self.world
+        spread = network_quality.delay_max_us - network_quality.delay_min_us
+        at_us = world.now_us + network_quality.delay_min_us + int(world.rng.random() * spread)
         clog = self.clogged_until_us.get(pair)
         if clog is not None:
             if clog <= world.now_us:
                 del self.clogged_until_us[pair]
             else:
                 at_us = max(at_us, clog)
-        if weather.in_order:
+        if network_quality.in_order:
             at_us = conn.last_us = max(at_us, conn.last_us + 1)
         world.at_us(at_us, self._arrive, conn, message)
 

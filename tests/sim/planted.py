@@ -76,7 +76,7 @@ from tests.sim.world import WATCHDOG_TIMING, Quirks
 
 @dataclass(frozen=True, slots=True)
 class PlantedBug:
-    """A bug's patches. Within `seeds` runs of `make_config`, a violation must contain the text `expected_text`."""
+    """A bug's patches. One of `seeds` runs must end in a violation with `expected_text`."""
 
     patches: tuple[tuple[Any, str, Any], ...]
     make_config: Callable[[], RunConfig]
@@ -84,9 +84,17 @@ class PlantedBug:
     seeds: int = 60
 
 
+def _defines(owner: Any, name: str) -> bool:
+    """Whether `name` is an attribute of `owner`, or one that its constructor uses."""
+    constructor = getattr(owner.__init__, "__code__", None)
+    return hasattr(owner, name) or (constructor is not None and name in constructor.co_names)
+
+
 @contextmanager
 def planted(bug: PlantedBug) -> Iterator[None]:
     """Apply the bug's patches for the duration of the `with` block."""
+    for owner, name, _ in bug.patches:
+        assert _defines(owner, name), f"{owner.__name__} has no {name} to patch"
     before = [(owner, name, owner.__dict__.get(name)) for owner, name, _ in bug.patches]
     for owner, name, value in bug.patches:
         setattr(owner, name, value)
@@ -104,9 +112,9 @@ def planted(bug: PlantedBug) -> Iterator[None]:
 
 _end_incarnation = arrays._HANDLERS[EndIncarnation]
 _begin_term = Commits.begin_term
-_begin_hand_over = Election.begin_transfer
+_begin_transfer = Election.begin_transfer
 _complete_transfer = Election.complete_transfer
-_on_held = Suspensions.on_range_suspended
+_on_range_suspended = Suspensions.on_range_suspended
 _announce_ahead = SyncJob._announce_ahead
 _next_window = SyncJob._next_window
 _set_bits = SyncJob._set_bits
@@ -128,7 +136,7 @@ def _without_closing_write_gate(call: Callable[..., None]) -> Callable[..., None
     return without
 
 
-_LOSES_BITS = {"overtaking": True, "quirks": Quirks(kernel_md=True)}
+_LOSES_BITS = {"crash_loses_bits": True, "quirks": Quirks(kernel_md=True)}
 
 
 def _fail_as_if_repaired(state, change, context):
@@ -166,7 +174,7 @@ def _one_sample(self: Replica, ev: MemberStatesSampled) -> None:
 
 
 def _confirms_despite_failure(self: Suspensions, event: RangeSuspended) -> None:
-    _on_held(self, replace(event, clean=True))
+    _on_range_suspended(self, replace(event, clean=True))
 
 
 def _trusts_old_terms(self: Commits, newest: Any) -> None:
@@ -244,7 +252,7 @@ def _ignores_copied_count(event: SyncReached, hi: int) -> str:
 def _joins_writable(self: MdArray, state: ArrayState, find: Callable[[DeviceId], Any]) -> str:
     """Ignore the committed read-only flag when a host starts the array."""
     known = self.uuid in self.host.md.arrays
-    return _follow(self, state if known else replace(state, readonly=False), find)
+    return _apply_state(self, state if known else replace(state, readonly=False), find)
 
 
 def _old_voters_decide(self: Election, newest: dict[str, Entry]) -> bool:
@@ -316,13 +324,13 @@ def _inherit_copying(self: Md) -> tuple[ArrayId, ...]:
 
 def _inherit_with_empty_slots(self: Md) -> tuple[ArrayId, ...]:
     for array in self.arrays.values():
-        for leg in array.members:
-            leg.disk.bits[array.slot] = 0
+        for member in array.members:
+            member.disk.bits[array.slot] = 0
     return _inherit(self)
 
 
 _inherit = Md.inherit
-_follow = MdArray.apply_state
+_apply_state = MdArray.apply_state
 
 
 def _all_connected_reported(self: Reconciler, state: ArrayState) -> bool:
@@ -337,12 +345,12 @@ def _daemon_is_connected(self: Any, incarnation: Incarnation) -> bool:
     return incarnation == self._env.me or incarnation.node in up
 
 
-def _missing_if_connected(
+def _lagging_if_connected(
     self: ApplyProgress, pipeline: Pipeline, commit: UnappliedCommit
 ) -> list[Incarnation]:
     return [
         incarnation
-        for incarnation in _missing(self, pipeline, commit)
+        for incarnation in _lagging(self, pipeline, commit)
         if _daemon_is_connected(self, incarnation)
     ]
 
@@ -355,7 +363,7 @@ def _others_if_connected(self: Reconciler, state: ArrayState) -> set[Incarnation
     }
 
 
-_missing = ApplyProgress.lagging
+_lagging = ApplyProgress.lagging
 _others = Reconciler._others
 
 
@@ -363,7 +371,7 @@ def _ignores_stopped_array(self: Departures, array: ArrayId) -> None:
     return None
 
 
-def _never_hands_over(self: Reconciler, state: ArrayState) -> None:
+def _never_transfers(self: Reconciler, state: ArrayState) -> None:
     return None
 
 
@@ -379,7 +387,7 @@ def _fence_after(t: Timing, periods: int, grace_ms: int) -> int:
 
 
 def _without_restart(self, incarnation, fence_request=Membership.fence_request, **more):
-    return replace(request_for(self, incarnation, **more), restart_ms=0)
+    return replace(fence_request(self, incarnation, **more), restart_ms=0)
 
 
 def _grants_to_all(self: Membership, node: NodeId) -> int:
@@ -399,10 +407,8 @@ LONG_GRACE = replace(WATCHDOG_TIMING, grace_ms=6500)
 KERNEL: dict[str, Any] = {"quirks": Quirks(arrays_outlive_daemon=True)}
 
 
-def _never_waits(self, change, doubt, refusal, on_refused=Departures._on_refused):
-    on_refused(
-        self, change, FailureKind.NONE if doubt is FailureKind.UNREACHABLE else doubt, refusal
-    )
+def _never_waits(self, change, kind, refusal, on_refused=Departures._on_refused):
+    on_refused(self, change, FailureKind.NONE if kind is FailureKind.UNREACHABLE else kind, refusal)
 
 
 def _due_at_once(self, state, failed, now_ms, due=SuperblockOutages.members_to_fail):
@@ -446,7 +452,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(7)",
     ),
     "starting_voter_votes_at_once": PlantedBug(
-        ((Election, "withheld", property(lambda self: False)),),
+        ((Election, "is_withholding_vote", property(lambda self: False)),),
         scenes.config_factory(scenes.voter_restarts_during_lease),
         "(1)",
     ),
@@ -457,7 +463,7 @@ PLANTED: dict[str, PlantedBug] = {
     ),
     "transfer_keeps_gate": PlantedBug(
         (
-            (Election, "begin_transfer", _without_closing_write_gate(_begin_hand_over)),
+            (Election, "begin_transfer", _without_closing_write_gate(_begin_transfer)),
             (Election, "complete_transfer", _without_closing_write_gate(_complete_transfer)),
         ),
         scenes.config_factory(scenes.repeated_transfers),
@@ -565,7 +571,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(6)",
     ),
     "begins_where_it_was": PlantedBug(
-        ((SyncJob, "_place", _resumes_at_checkpoint),),
+        ((SyncJob, "_set_start_position", _resumes_at_checkpoint),),
         scenes.config_factory(
             scenes.interrupted_chunks,
             quirks=Quirks(kernel_md=True, chunk_blocks=8, window_max_blocks=4),
@@ -615,14 +621,14 @@ PLANTED: dict[str, PlantedBug] = {
         "(9)",
     ),
     "holds_let_go_by_themselves": PlantedBug(
-        ((Suspensions, "_moves_alone", property(lambda self: False, lambda self, on: None)),),
+        ((Suspensions, "_serial_suspend", property(lambda self: False, lambda self, on: None)),),
         scenes.config_factory(
             scenes.fails_and_recovers, spares=1, quirks=Quirks(serial_suspend=True)
         ),
         "(9)",
     ),
     "hold_freed_while_others_read": PlantedBug(
-        ((ApplyProgress, "others", lambda self, *_: PeerProgress.DONE),),
+        ((ApplyProgress, "progress_of_others", lambda self, *_: PeerProgress.DONE),),
         scenes.config_factory(
             partial(scenes.follower_fails_in_resync, clogged=True),
             quirks=Quirks(serial_suspend=True, range_move_blocks_md=True),
@@ -647,7 +653,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(6)",
     ),
     "pins_dropped_at_election": PlantedBug(
-        ((Membership, "unsettled", property(_only_suspects)),),
+        ((Membership, "possibly_dead", property(_only_suspects)),),
         scenes.config_factory(
             scenes.two_deaths, hosts=5, quirks=Quirks(reads_stable_after_us=1_200_000)
         ),
@@ -662,7 +668,7 @@ PLANTED: dict[str, PlantedBug] = {
         ((Departures, "try_stop", _stop_at_once),), scenes.config_factory(scenes.clean_stops), "(9)"
     ),
     "stops_while_prepared": PlantedBug(
-        ((Departures, "prepares", _ignores_prepare),),
+        ((Departures, "note_prepared", _ignores_prepare),),
         scenes.config_factory(scenes.stop_while_joining),
         "(9)",
     ),
@@ -684,7 +690,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(7)",
     ),
     "late_word_ends_the_next_life": PlantedBug(
-        ((Membership, "vouch", _confirms_all_incarnations),),
+        ((Membership, "confirm_fence", _confirms_all_incarnations),),
         scenes.config_factory(scenes.late_fence_ack, hosts=5),
         "(7)",
     ),
@@ -731,7 +737,7 @@ PLANTED: dict[str, PlantedBug] = {
         (
             (Reconciler, "_all_answered", _all_connected_reported),
             (Reconciler, "_others", _others_if_connected),
-            (ApplyProgress, "missing", _missing_if_connected),
+            (ApplyProgress, "lagging", _lagging_if_connected),
         ),
         scenes.config_factory(scenes.daemon_of_the_writer_dies, **KERNEL),
         "(6)",
@@ -754,12 +760,12 @@ PLANTED: dict[str, PlantedBug] = {
         "acknowledged was",
     ),
     "a_pause_is_forgotten": PlantedBug(
-        ((ArrayState, "still", property(lambda self: self.readonly)),),
+        ((ArrayState, "sync_blocked", property(lambda self: self.readonly)),),
         scenes.config_factory(scenes.paused),
         "(6)",
     ),
     "joins_writable": PlantedBug(
-        ((MdArray, "follow", _joins_writable),),
+        ((MdArray, "apply_state", _joins_writable),),
         scenes.config_factory(scenes.read_only, fault_phase_us=12_000_000),
         "(4)",
     ),
@@ -877,7 +883,7 @@ PLANTED: dict[str, PlantedBug] = {
         ((hosts, "URGENT", ()),), lambda: hiccups.config_with(hiccups.busy_takeover), "(9)"
     ),
     "never_hands_over_to_a_runner": PlantedBug(
-        ((Reconciler, "_transfer_for_sync", _never_hands_over),),
+        ((Reconciler, "_transfer_for_sync", _never_transfers),),
         scenes.config_factory(scenes.writer_without_disks, fault_phase_us=15_000_000),
         "(9)",
     ),
@@ -887,7 +893,7 @@ PLANTED: dict[str, PlantedBug] = {
         "leaves the array",
     ),
     "superblock_outage_has_no_retry_time": PlantedBug(
-        ((SuperblockOutages, "due", _due_at_once),),
+        ((SuperblockOutages, "members_to_fail", _due_at_once),),
         lambda: gate_worlds.config_with("short", fault_phase_us=3_000_000),
         "short or a total outage",
     ),

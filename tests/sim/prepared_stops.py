@@ -1,4 +1,4 @@
-"""A model of prepared stops, which `mdcluster.runtime.effects.array_records` implements in the product.
+"""A model of prepared stops, which `mdcluster.runtime.effects.array_records` implements.
 
 The array really stops, so md forgets its in-memory bits and misses commits. If the stop is
 abandoned, the array restarts from the newest state, with the bits that are on its members.

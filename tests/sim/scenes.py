@@ -1,6 +1,7 @@
 """Fault scripts that expose the planted bugs within a few seeds.
 
-A script is called once with the `Run`, when the fault phase begins. `config_factory` builds its `RunConfig`.
+A script is called once with the `Run`, when the fault phase begins. `config_factory` builds its
+`RunConfig`.
 """
 
 from __future__ import annotations
@@ -847,9 +848,9 @@ def no_faults(run: Run) -> None:
     """Inject no fault. The normal workload is enough to expose the bug."""
 
 
-def config_factory(script: Callable[[Run], None], **facts: Any) -> Callable[[], RunConfig]:
+def config_factory(script: Callable[[Run], None], **options: Any) -> Callable[[], RunConfig]:
     def make() -> RunConfig:
-        given = {"weather": NetworkQuality(), "fault_phase_us": 5 * SECOND_US, **facts}
+        given = {"network_quality": NetworkQuality(), "fault_phase_us": 5 * SECOND_US, **options}
         return RunConfig(script=script, **given)
 
     return make

@@ -1,7 +1,8 @@
 """The simulated executor, which runs a daemon's effects on md and on the members' metadata.
 
-The effects of one array run one at a time. `SetSuspendedRange` and `LimitSync` start in that order, but
-then move to separate queues. Superblock writes, nonces, probes and device checks never wait there.
+The effects of one array run one at a time. `SetSuspendedRange` and `LimitSync` start in that order,
+but then move to separate queues. Superblock writes, nonces, probes and device checks never wait
+there.
 
 A metadata write first checks the write gate on the host's own clock, and is issued afterwards. A
 host that freezes in between issues the write when it thaws.

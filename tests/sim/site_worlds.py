@@ -27,7 +27,7 @@ from tests.sim.witness_worlds import with_witness
 from tests.sim.world import SIM_TIMING, WATCHDOG_TIMING, Quirks
 
 SEED_MODULUS = 23
-"""Seeds divisible by this number have two sites, unless `run.mix_of` picks another kind first."""
+"""Seeds divisible by this number have two sites, unless another kind of run takes them first."""
 SITES = ("east", "west")
 POLL_US = 100_000
 WRITE_SETTLE_US = 5 * SECOND_US
@@ -331,7 +331,7 @@ def config_with(
     sites_configured=True,
     crash_loses_bits=True,
     stalls=False,
-    **facts,
+    **options,
 ):
     return RunConfig(
         setup=partial(_setup, sites_configured, reservations, preempt_aborts_io),
@@ -347,7 +347,7 @@ def config_with(
             window_max_blocks=4,
         ),
         settle_limit_us=RECOVERY_LIMIT_US + 20 * SECOND_US,
-        **{"hosts": 2, "fault_phase_us": 22 * SECOND_US, **facts},
+        **{"hosts": 2, "fault_phase_us": 22 * SECOND_US, **options},
     )
 
 

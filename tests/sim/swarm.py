@@ -69,7 +69,7 @@ class RunConfig:
 def random_config(seed: int) -> RunConfig:
     """Draw the seed's configuration, without using the run's own random generator."""
     rng = Random(seed * 2_654_435_761 + 17)
-    weather = NetworkQuality(
+    network_quality = NetworkQuality(
         delay_max_us=rng.choice((400, 1_000, 5_000, 20_000)),
         loss=rng.choice((0.0, 0.0, 0.0, 0.02, 0.1, 0.3)),
         duplicate=rng.choice((0.0, 0.0, 0.05, 0.2)),
@@ -95,7 +95,7 @@ def random_config(seed: int) -> RunConfig:
     quirks.window_max_blocks = late_rng.choice((32, 32, 4))
     quirks.range_move_blocks_md = quirks.serial_suspend and late_rng.random() < 0.5
     quirks.re_add_delay_ms = Random(f"re-add {seed}").choice((100, 700, *[None] * 6))
-    mix = RunConfig(
+    config = RunConfig(
         quirks=quirks,
         hosts=rng.choice((3, 3, 3, 4, 5)),
         spectators=int(rng.random() < 0.15),
@@ -103,7 +103,7 @@ def random_config(seed: int) -> RunConfig:
         spares=int(rng.random() < 0.25),
         arrays=rng.choice((1, 1, 1, 2)),
         assume_clean=rng.random() < 0.3,
-        network_quality=weather,
+        network_quality=network_quality,
         faults=faults,
         fault_pause_us=rng.choice((300_000, 700_000, 1_500_000, 3_000_000)),
         admin_actions=admin,
@@ -114,27 +114,27 @@ def random_config(seed: int) -> RunConfig:
         size_blocks=rng.choice((BLOCKS, BLOCKS, 16, 7)),
     )
     if late_rng.random() < WATCHDOG_SHARE:
-        mix.timing = WATCHDOG_TIMING
-        mix.settle_limit_us += (
+        config.timing = WATCHDOG_TIMING
+        config.settle_limit_us += (
             WATCHDOG_TIMING.watchdog_fence_ms + WATCHDOG_PERIODS * RESTART_MS
         ) * 1000
     if "exclusive" in admin:
-        mix.settle_limit_us += (
+        config.settle_limit_us += (
             60 * SECOND_US
         )  # the writer role must move to each array's owner to sync
     if late_rng.random() < RAID10_SHARE:
-        mix.raid10 = late_rng.choice(RAID10_SHAPES)
-    mix.dry_runs = late_rng.random() < 0.5
-    mix.bitmap = "toggle_bitmap" not in admin or late_rng.random() < 0.7
-    mix.faults += ("store_slow",) * (late_rng.random() < SLOW_STORE_SHARE)
+        config.raid10 = late_rng.choice(RAID10_SHAPES)
+    config.dry_runs = late_rng.random() < 0.5
+    config.bitmap = "toggle_bitmap" not in admin or late_rng.random() < 0.7
+    config.faults += ("store_slow",) * (late_rng.random() < SLOW_STORE_SHARE)
     quirks.sync_stop_blocks_md = late_rng.random() < 0.5
     quirks.block_bytes = 4096 if seed % 11 == 0 else 512
-    mix.crash_loses_bits = quirks.kernel_md and Random(f"overtaking {seed}").random() < 0.6
+    config.crash_loses_bits = quirks.kernel_md and Random(f"overtaking {seed}").random() < 0.6
     quirks.reports_no_writes = Random(f"seems idle {seed}").random() < 0.3
-    mix.bad_sector_seed = seed
-    if mix.crash_loses_bits:
-        mix.settle_limit_us += 30 * SECOND_US  # repairs after crashes need more writer transfers
-    return mix
+    config.bad_sector_seed = seed
+    if config.crash_loses_bits:
+        config.settle_limit_us += 30 * SECOND_US  # repairs after crashes need more writer transfers
+    return config
 
 
 class Run:
@@ -176,16 +176,16 @@ class Run:
         return self.world.in_fault_phase
 
     def _add_hosts(self) -> None:
-        mix, world = self.config, self.world
-        for index in range(mix.hosts + mix.late_voter):
+        config, world = self.config, self.world
+        for index in range(config.hosts + config.late_voter):
             world.add_host(f"n{index}")
-        for index in range(mix.spectators):
+        for index in range(config.spectators):
             world.add_host(f"s{index}", spectator=True)
-        first = self._node_specs(mix.hosts)
+        first = self._node_specs(config.hosts)
         for host in world.hosts:
             world.set_node_specs(host, first)
             host.clock_offset_us = self.rng.randrange(SECOND_US, 1000 * SECOND_US)
-            drift = world.timing.drift_ppm if mix.drift else 0
+            drift = world.timing.drift_ppm if config.drift else 0
             host.rate_ppm = self.rng.randint(-drift, drift)
             host.persist_us = self.rng.choice((300, 1000, 5000))
             if world.timing.watchdog_ms:
@@ -198,27 +198,27 @@ class Run:
 
     def simulate(self) -> World:
         """Run all phases: bootstrap, faults, healing and settling. This may raise `Violation`."""
-        world, mix = self.world, self.config
-        for host in world.hosts[: mix.hosts] + [h for h in world.hosts if h.spectator]:
+        world, config = self.world, self.config
+        for host in world.hosts[: config.hosts] + [h for h in world.hosts if h.spectator]:
             world.after_us(self.rng.randrange(1, 300_000), host.boot)
-        for _ in range(mix.arrays):
+        for _ in range(config.arrays):
             world.after_us(self.rng.randrange(1, 2 * SECOND_US), self._create)
         trouble_at_us = 3 * SECOND_US
-        end_us = trouble_at_us + mix.fault_phase_us
-        world.workload.io_until_us = end_us + mix.settle_limit_us
+        end_us = trouble_at_us + config.fault_phase_us
+        world.workload.io_until_us = end_us + config.settle_limit_us
         for host in world.hosts:
             world.workload.start_io(host)
         self._check_periodically()
         self._clear_bits_periodically()
         world.run_until(trouble_at_us)
         world.in_fault_phase = True
-        if mix.script is not None:
-            mix.script(self)
-        if mix.bad_sector_seed is not None:
-            world.check.bad_sectors.start(self, mix.bad_sector_seed)
+        if config.script is not None:
+            config.script(self)
+        if config.bad_sector_seed is not None:
+            world.check.bad_sectors.start(self, config.bad_sector_seed)
         self._next_fault()
         self._next_admin_action()
-        if mix.manual_fencing:
+        if config.manual_fencing:
             self._confirm_fences_periodically()
         world.run_until(end_us)
         self._heal()
@@ -232,9 +232,12 @@ class Run:
             world.check.fail("(9) no progress: " + "; ".join(self.unsettled_reasons()))
 
     def _create(self) -> None:
-        mix = self.config
+        config = self.config
         self.world.workload.create(
-            mix.disks, spares=mix.spares, assume_clean=mix.assume_clean, raid10=mix.raid10
+            config.disks,
+            spares=config.spares,
+            assume_clean=config.assume_clean,
+            raid10=config.raid10,
         )
 
     def _check_periodically(self) -> None:

@@ -76,7 +76,7 @@ PLANTED = {
         "differs with no bit set",
     ),
     "torn_write_is_not_completed": PlantedBug(
-        ((MdArray, "_complete", lambda self, write: True),),
+        ((MdArray, "_retry_on_last_copies", lambda self, write: True),),
         config_factory(
             torn_write_and_two_stops,
             arrays=0,

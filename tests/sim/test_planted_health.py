@@ -59,7 +59,7 @@ def fails_while_a_node_is_frozen(run):
 
 PLANTED_HEALTH = {
     "leave_record_is_waited_for": PlantedBug(
-        ((Commits, "excuse", lambda self, pipeline, record: None),),
+        ((Commits, "note_leave_record", lambda self, pipeline, record: None),),
         scenes.config_factory(stays_down, quirks=KERNEL, fault_phase_us=12_000_000),
         "is waited for",
     ),
@@ -71,7 +71,7 @@ PLANTED_HEALTH = {
         "despite its leave record",
     ),
     "unreleased_writes_are_not_reported": PlantedBug(
-        ((Replica, "unreleased", lambda self: []),),
+        ((Replica, "blocked_arrays", lambda self: []),),
         scenes.config_factory(fails_while_a_node_is_frozen, quirks=KERNEL),
         "(12)",
     ),

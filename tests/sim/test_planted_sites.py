@@ -19,14 +19,14 @@ from tests.sim.site_worlds import config_with, site_config
 from tests.sim.swarm import run_seed
 from tests.sim.world import SIM_TIMING, Quirks
 
-_on_waits = DeferredFences.on_fence_pending
+_on_fence_pending = DeferredFences.on_fence_pending
 _on_return = re_add.on_return
-_at_failure = re_add.with_re_add_fields
+_with_re_add_fields = re_add.with_re_add_fields
 
 
 def _host_is_never_up(self, ev):
     self._node.membership._daemon_exited.clear()
-    _on_waits(self, replace(ev, host_up=False))
+    _on_fence_pending(self, replace(ev, host_up=False))
 
 
 def _returns_without_repair(state, member):
@@ -34,17 +34,17 @@ def _returns_without_repair(state, member):
 
 
 def _resumes_too_late(state, member, change, level):
-    member = _at_failure(state, member, change, level)
+    member = _with_re_add_fields(state, member, change, level)
     return replace(member, full_recovery=False, resume_sectors=0)
 
 
-def site_config_factory(*kinds, **facts):
-    return partial(config_with, *kinds, **{"fault_phase_us": 8_000_000, **facts})
+def site_config_factory(*kinds, **options):
+    return partial(config_with, *kinds, **{"fault_phase_us": 8_000_000, **options})
 
 
-def config_with_lost_bits(script, **facts):
+def config_with_lost_bits(script, **options):
     return scenes.config_factory(
-        script, crash_loses_bits=True, quirks=Quirks(kernel_md=True), **facts
+        script, crash_loses_bits=True, quirks=Quirks(kernel_md=True), **options
     )
 
 
@@ -68,7 +68,8 @@ def flaps_in_its_recovery(run):
 
 PLANTED_SITES = {
     "deferred_while_the_host_is_up": PlantedBug(
-        ((DeferredFences, "on_fence_pending", _host_is_never_up),), site_config_factory("hung_daemon")
+        ((DeferredFences, "on_fence_pending", _host_is_never_up),),
+        site_config_factory("hung_daemon"),
     ),
     "unblocked_before_the_reset": PlantedBug(
         ((DeferredFences, "_cannot_write", staticmethod(lambda state, progress: True)),),
@@ -107,7 +108,7 @@ PLANTED_SITES = {
         ),
     ),
     "first_report_wins_a_tie": PlantedBug(
-        ((SiteTieBreaker, "referee", lambda self, incarnations: None),),
+        ((SiteTieBreaker, "writer_site_node", lambda self, incarnations: None),),
         site_config_factory("storage_cut"),
         "(9)",
     ),

@@ -156,19 +156,19 @@ def prepare_without_stopping(self, effect):
 def unblock_unless_last_copy_refused(self, failed, unblock_early=MdArray.unblock_early):
     last = [self.member(device) for device in self.readable()]
     if len(last) > 1 or last[0].device in failed or not last[0].blocked:
-        free_hold(self, failed)
+        unblock_early(self, failed)
     elif self.waits_for_failed_write:
         self.early_unblock_members.update(failed)
 
 
-def fail_early_only_with_faulty_member(self, state, others, hasten=Replica._fail_early):
+def fail_early_only_with_faulty_member(self, state, others, fail_early=Replica._fail_early):
     if any(member.state == "faulty" for member in getattr(state, "members", ())):
-        hasten(self, state, others)
+        fail_early(self, state, others)
 
 
-def faulty_on_a_live_host(self, reader, leg):
+def faulty_on_a_live_host(self, reader, member):
     arrays = (x for host in self.world.hosts if host.md_up for x in host.md.arrays.values())
-    return any(one.faulty for array in arrays for one in array.members if one.disk is leg.disk)
+    return any(one.faulty for array in arrays for one in array.members if one.disk is member.disk)
 
 
 def always(value):
@@ -214,7 +214,7 @@ REVERTED = {
         "no writer",
     ),
     "late_answer_gives_adopted_disks_back": PlantedBug(
-        ((Workload, "_is_overtaken", lambda *_: False),),
+        ((Workload, "_release_was_undone", lambda *_: False),),
         config_factory(
             release_answered_after_adoption, assume_clean=True, fault_phase_us=SECOND_US
         ),

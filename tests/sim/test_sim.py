@@ -33,8 +33,9 @@ def test_planted_bug_is_caught(name: str) -> None:
 
 
 AUTOMATIC = (
-    "AddRunningNode RemoveRunningNode EndIncarnation Checkpoint EndSync BumpEventCount CompleteResize TrustBitmap "
-    "CompleteSplit AddVoter RemoveVoter SetWitness ForgetArray Reconfigure TransferWriter "
+    "AddRunningNode RemoveRunningNode EndIncarnation Checkpoint EndSync BumpEventCount "
+    "CompleteResize TrustBitmap CompleteSplit AddVoter RemoveVoter SetWitness ForgetArray "
+    "Reconfigure TransferWriter "
     "CancelRepair RaiseBlockSize DeferFence CompleteFence CompactRoles SetSites NoteBadSectors "
     "ForgetWriter SetRestart"
 )

@@ -1,6 +1,6 @@
 """Replays of recordings from real kernels, which the simulator's md model must reproduce.
 
-`KNOWN_DIFFERENCES` lists the known differences, each with the first step that differs and the reason.
+`KNOWN_DIFFERENCES` lists the differences, each with the first step that differs and the reason.
 """
 
 from typing import Final

@@ -83,7 +83,12 @@ class Scene:
 
 
 def config_factory(script, **changes):
-    fixed = {"hosts": 2, "setup": with_witness, "assume_clean": True, "fault_phase_us": 8 * SECOND_US}
+    fixed = {
+        "hosts": 2,
+        "setup": with_witness,
+        "assume_clean": True,
+        "fault_phase_us": 8 * SECOND_US,
+    }
     return lambda: RunConfig(script=partial(Scene, script=script), **fixed | changes)
 
 
@@ -305,7 +310,7 @@ def idle_disk(scene):
 DEFAULT_TIMING_RUN = {
     "timing": Timing(watchdog_ms=10_000),
     "quirks": Quirks(arrays_outlive_daemon=True),
-    "weather": NetworkQuality(delay_max_us=10_000),
+    "network_quality": NetworkQuality(delay_max_us=10_000),
     "fault_phase_us": 32 * SECOND_US,
     "settle_limit_us": 120 * SECOND_US,
 }
@@ -317,8 +322,8 @@ IDLE_DISK = IDLE_ETCD | {"setup": with_witness}
 _record = WitnessVoter._record
 
 
-def _claims_the_short_lease(self, link, intent):
-    record = _record(self, link, intent)
+def _claims_the_short_lease(self, link, context):
+    record = _record(self, link, context)
     return record and replace(record, lease_ms=min(record.lease_ms, self._env.timing.sticky_ms))
 
 
@@ -329,14 +334,14 @@ def _votes_without_commits(self, link, ev, term):
     _vote(self, link, replace(ev, snapshot=None), term)
 
 
-def _ignores_terms(self, link, ev, intent):
-    _acknowledge(self, link, replace(ev, records=()), intent)
+def _ignores_terms(self, link, ev, context):
+    _acknowledge(self, link, replace(ev, records=()), context)
 
 
 def _acks_with_current_value(field):
-    def acknowledge(self, link, ev, intent):
+    def acknowledge(self, link, ev, context):
         _acknowledge(
-            self, link, ev, replace(intent, **{field: getattr(self._current_context(), field)})
+            self, link, ev, replace(context, **{field: getattr(self._current_context(), field)})
         )
 
     return acknowledge

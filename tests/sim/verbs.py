@@ -16,16 +16,16 @@ _WORKLOAD_ACTIONS = (
     "add_member",
     "replace_member",
     "add_spare_and_replace",
-    "come_back",
-    "erase",
+    "fail_and_re_add",
+    "fail_remove_and_erase",
     "stop_or_start",
     "stop_or_start_on_node",
-    "look",
+    "start_or_cancel_scrub",
     "toggle_readonly_or_pause",
-    "raid_disks",
-    "size",
+    "change_raid_disks",
+    "resize",
     "toggle_bitmap",
-    "transfer",
+    "transfer_writer",
     "readmit_voters",
     "create_another",
     "release_or_adopt",
@@ -46,7 +46,13 @@ CHANGE_VOTERS = ("reload", "roles")
 """Actions that are never mixed with lost state directories, which could then hit a majority."""
 _REDUCED_PROBABILITIES = {"shutdown": 0.2, "roles": 0.25, "timings": 0.4, "reload": 0.7}
 """Reduced probabilities for disruptive actions, which would crowd out all other activity."""
-_MULTI_STEP_ACTIONS = ("split", "exclusive", "add_spare_and_replace", "release_or_adopt", "start_old_copy")
+_MULTI_STEP_ACTIONS = (
+    "split",
+    "exclusive",
+    "add_spare_and_replace",
+    "release_or_adopt",
+    "start_old_copy",
+)
 """Actions that need several commands to have an effect, and so are chosen more often."""
 
 

@@ -31,15 +31,15 @@ def with_witness(run, last_man_standing=False, kind="disk"):
 
 def witness_config(seed):
     """Extend the seed's normal configuration with more host faults and with witness faults."""
-    rng, mix = Random(seed * 69_069 + 3), random_config(seed)
-    faults = [kind for kind in mix.faults if kind != "lost_state"][:4]
+    rng, config = Random(seed * 69_069 + 3), random_config(seed)
+    faults = [kind for kind in config.faults if kind != "lost_state"][:4]
     faults += rng.sample(("crash", "power", "isolate", "partition", "freeze"), 2)
-    mix = replace(mix, faults=tuple(faults), arrays=1, fault_phase_us=8 * SECOND_US)
+    config = replace(config, faults=tuple(faults), arrays=1, fault_phase_us=8 * SECOND_US)
     if rng.random() < 0.1:
-        admin = tuple(kind for kind in mix.admin_actions if kind not in ("reload", "roles"))
+        admin = tuple(kind for kind in config.admin_actions if kind not in ("reload", "roles"))
         faults = (*faults, "power", "power")
         return replace(
-            mix,
+            config,
             hosts=2,
             late_voter=False,
             admin_actions=admin,
@@ -47,10 +47,10 @@ def witness_config(seed):
             script=keep_trying_continue_without,
         )
     kinds = rng.sample(FAULTS, rng.randrange(1, 5))
-    if "changes" not in kinds and not {"reload", "roles"} & {*mix.admin_actions}:
+    if "changes" not in kinds and not {"reload", "roles"} & {*config.admin_actions}:
         kinds.append("lost_state")
     return replace(
-        mix,
+        config,
         hosts=rng.choice((2, 2, 2, 2, 3, 4, 4)),
         setup=partial(
             with_witness, last_man_standing=rng.random() < 0.4, kind=rng.choice(("disk", "etcd"))

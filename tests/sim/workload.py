@@ -276,7 +276,7 @@ class Workload:
         self.superseded_proposals.setdefault(uuid, set()).update(overtaken)
 
     def _is_in_force(self, request: Command, ends: Callable[[Change], bool]) -> bool:
-        """Whether `request` turned its mode on, and no later or pending command `ends` that mode."""
+        """Whether `request` turned its mode on, and no later or pending command `ends` it."""
         assert isinstance(request.change, SetReadonly | SetPaused)
         array, after = request.change.array, False
         if ends is _ends_readonly and request.proposal in self.superseded_proposals.get(array, ()):
