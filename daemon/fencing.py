@@ -135,7 +135,7 @@ async def start_fencing(
         if driver.in_use:
             await registry.scan(in_use())
         claims = [DeviceClaim(device, "", b"") for device in driver.in_use]
-        node.uses_reservations = not await reservations.register(claims, running=True)
+        node.reconfigure(uses_reservations=not await reservations.register(claims, running=True))
         keeping = reservations.keep_reserved(
             partial(to_reserve, node),
             partial(users_of, node),

@@ -23,13 +23,14 @@ from mdcluster.config.errors import ConfigError, IdentityError
 from mdcluster.config.flat_settings import changed_keys
 from mdcluster.config.identity import StateLock, finalize_identity, load_or_create
 from mdcluster.config.keystore import KeyPair, load_key_pair
-from mdcluster.config.settings import PolicySettings, Settings
+from mdcluster.config.settings import Settings
 from mdcluster.control.access import group_id
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.control.server import ControlServer
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Scope
+from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.events import (
     ClusteripsChanged,
     LimitsChanged,
@@ -75,7 +76,7 @@ from mdcluster.handlers.shutdown import Shutdown
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.error_gate_driver import ERROR_GATES_LEVEL, ErrorGateDriver
 from mdcluster.md.kernel import _helper
-from mdcluster.md.open import may_lose_bits, open_driver
+from mdcluster.md.open import OpenedDriver, may_lose_bits, open_driver
 from mdcluster.members import MemberDisks
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE
 from mdcluster.members.ownership import Ownership
@@ -277,13 +278,14 @@ class Service:
         known = [e.state for e in entries if isinstance(e.state, ArrayState)]
         inherited = await inherit_arrays(driver, known)
         self._refuse_unknown_arrays(driver)
-        node = self._build_node(me, store, lease_before_ms, driver, inherited)
-        _configure_error_gates(
-            node, driver, settings.policy.path_retry_ms if opened_driver.has_error_gates else None
-        )
-        _configure_re_adds(node, settings.policy)
+        config = self._node_config(me, store, opened_driver, inherited, lambda: disks.is_writing())  # noqa: PLW0108
+        node = Node(config, _stored_state(store, lease_before_ms), boottime_ms())
+        if isinstance(driver, ErrorGateDriver):
+            driver.postpone_gates(
+                until=lambda: node.stable_state.cluster.level >= ERROR_GATES_LEVEL
+            )
         settings = with_live_timing(settings, node)
-        disks = MemberDisks(
+        disks: MemberDisks = MemberDisks(
             me.node,
             gate,
             settings.driver.members,
@@ -296,7 +298,6 @@ class Service:
             ownership=ownership,
             on_members=node.stable_state.version_on_members,
         )
-        node.env.may_lose_bits, node.env.has_metadata_write = may_lose_bits, disks.is_writing
         owned.push_async_callback(self._write_leave_records, store, disks)
         owned.push_async_callback(self._close_devices, driver, disks)
         journal = TimedJournal(store, str(store.path))
@@ -440,40 +441,39 @@ class Service:
             wait_s = withhold_after(timing, before_ms) / 1000
             asyncio.get_running_loop().call_later(wait_s, runtime.persist, record)
 
-    def _build_node(
+    def _node_config(
         self,
         me: Incarnation,
         store: Store,
-        lease_before_ms: int,
-        driver: MdDriver,
+        opened: OpenedDriver,
         inherited: tuple[ArrayId, ...],
-    ) -> Node:
-        settings, config, state = self._settings, self._config, store.contents
-        return Node(
+        has_metadata_write: Callable[[], bool],
+    ) -> NodeConfig:
+        settings, config, policy = self._settings, self._config, self._settings.policy
+        re_adds = policy.auto_re_add or policy.re_add_after_site_loss
+        return NodeConfig(
             me,
             config.own_node.name,
             starting_timing(settings, store),
-            _node_specs(config.cluster_file),
-            config.cluster_file.digest(),
             secrets.randbits(64),
-            spectator=config.own_node.spectator,
-            hard_state=state.hard_state,
-            entries=[record.entry for record in state.entries.values()],
-            on_members=state.on_members,
             cluster_name=settings.cluster_name,
-            now_ms=boottime_ms(),
-            local_fault=settings.policy.local_fault,
-            degraded_wait_ms=settings.policy.degraded_wait_ms,
-            limits=_sync_limits(settings),
-            lease_before_ms=lease_before_ms,
-            serial_suspend=driver.serial_holds,
-            start_number=state.start.start_count,
-            inherited=inherited,
-            arrays_outlive_daemon=driver.outlives_daemon,
+            version=VERSION,
             configured_timing=settings.timing,
             reset_timing=config.reset_timing,
-            version=VERSION,
-            leave_records=state.start.leave_records,
+            local_fault=policy.local_fault,
+            serial_suspend=opened.driver.serial_holds,
+            arrays_outlive_daemon=opened.driver.outlives_daemon,
+            inherited=inherited,
+            may_lose_bits=may_lose_bits,
+            has_metadata_write=has_metadata_write,
+            node_specs=_node_specs(config.cluster_file),
+            clusterips_digest=config.cluster_file.digest(),
+            spectator=config.own_node.spectator,
+            limits=_sync_limits(settings),
+            degraded_wait_ms=policy.degraded_wait_ms,
+            path_retry_ms=policy.path_retry_ms if opened.has_error_gates else None,
+            re_add_delay_ms=policy.re_add_delay_ms if re_adds else None,
+            re_add_only_after_site_loss=not policy.auto_re_add,
         )
 
     def _build_runtime(
@@ -799,13 +799,10 @@ def _sync_limits(settings: Settings) -> SyncLimits:
     return SyncLimits(low, high, start, resync.speed_max_kib, resync.repair_after_crash)
 
 
-def _configure_re_adds(node: Node, policy: PolicySettings) -> None:
-    if policy.auto_re_add or policy.re_add_after_site_loss:
-        node.reconciler.re_adder.delay_ms = policy.re_add_delay_ms
-        node.reconciler.re_adder.only_after_site_loss = not policy.auto_re_add
-
-
-def _configure_error_gates(node: Node, driver: MdDriver, retry_ms: int | None) -> None:
-    node.commits.outages.retry_ms = retry_ms
-    if isinstance(driver, ErrorGateDriver):
-        driver.postpone_gates(until=lambda: node.stable_state.cluster.level >= ERROR_GATES_LEVEL)
+def _stored_state(store: Store, lease_before_ms: int) -> StoredState:
+    state = store.contents
+    entries = [record.entry for record in state.entries.values()]
+    starts, leave_records = state.start.start_count, state.start.leave_records
+    return StoredState(
+        state.hard_state, entries, state.on_members, starts, lease_before_ms, leave_records
+    )

@@ -325,6 +325,7 @@ NAMES = {
         ReadLeaveRecords.life=incarnation ShutdownComplete.left=leave_records
         WriteSuperblocks.projected=on_members ZeroSlot.life=incarnation
     """,
+    "core": "+core_config",
     "core.env": "Env.after=set_timer_in",
     "core.events": """
         ArrayAdopted=AdoptedElsewhere ArrayKept=ArrayInUse Asked=ChangeRequested
@@ -427,15 +428,14 @@ NAMES = {
     "core.leader.reconciler": """
         Absence=MissingMembers HAND_OVER_WAIT_MS=TRANSFER_WAIT_MS Keeper=Reconciler
         RESTING=QUIESCING
-        Reconciler.__init__(ledger=stable_state,holds=suspended_ranges,moves_alone=serial_suspend)
         Reconciler.note_missing(life=incarnation) Reconciler.on_fenced(life=incarnation)
         Reconciler.on_report(life=incarnation) MissingMembers.by_life=by_incarnation
         Reconciler.absent=missing_members Reconciler.at_rest=may_unblock
         Reconciler.everywhere=on_applied_everywhere Reconciler.is_still=is_quiesced
         Reconciler.join_at_once=reset_join_backoff Reconciler.leftovers=orphaned_ranges
-        Reconciler.limit=set_limits Reconciler.on_hold_ack=on_suspend_ack
+        Reconciler.on_hold_ack=on_suspend_ack
         Reconciler.passes=sync_jobs Reconciler.progress=pending_checkpoint Reconciler.rest=quiesce
-        Reconciler.revoke=set_revoked Reconciler.stop_passes=stop_syncs Reconciler.tend=reconcile
+        Reconciler.stop_passes=stop_syncs Reconciler.tend=reconcile
         Reconciler.tend_rest=check_quiesced Reconciler.unable=join_errors
         Reconciler.unsettled_tracks=unsettled_pipelines
     """,
@@ -473,7 +473,9 @@ NAMES = {
         SuspendCoordinator.restarted=on_restarted SuspendCoordinator.settled=all_answered
         SuspendCoordinator.since_ms=announced_ms SuspendCoordinator.take_over=continue_from
     """,
-    "core.leader.sync.unowned_schedule": "UnownedSyncs.give_way=stop_for_command",
+    "core.leader.sync.unowned_schedule": """
+        START_DELAY_MS=compat.core_config: UnownedSyncs.give_way=stop_for_command
+    """,
     "core.leader.sync.windows": """
         IDLE_GROWTH=IDLE_GROWTH_FACTOR IDLE_TARGETS=IDLE_TARGET_FACTOR Pace=WindowPacer
         adapted=next_window_size pace_ms=min_duration_ms WindowPacer.ahead=announces_ahead
@@ -666,17 +668,14 @@ NAMES = {
     """,
     "core.node": """
         GATED=GATED_EFFECTS GATED_ENDS=GATED_COMPLETIONS OF_THE_WRITER=WRITER_MESSAGES
-        Node.__init__(lines=node_specs,lines_digest=clusterips_digest)
-        Node.__init__(promise=hard_state,projected=on_members)
-        Node.__init__(serial_holds=serial_suspend,start=start_number)
-        Node.__init__(outlives=arrays_outlive_daemon,left=leave_records) Node.asks=proposer
+        Node.asks=proposer
         Node.feeding=watchdog_deadline Node.foresight=dry_runner Node.gated=gated_in_flight
-        Node.holds=suspensions Node.keeper=reconciler Node.ledger=stable_state Node.lines=node_specs
-        Node.lines_digest=clusterips_digest Node.on_advice=on_dry_run_reply
+        Node.holds=suspensions Node.keeper=reconciler Node.ledger=stable_state
+        Node.on_advice=on_dry_run_reply
         Node.on_asked=on_change_requested Node.on_beat=on_heartbeat
         Node.on_fence_waits=on_fence_pending Node.on_held=on_range_suspended
         Node.on_hold=on_suspend_range Node.on_lines=on_clusterips_changed Node.pins=read_pinning
-        Node.registers=uses_reservations Node.to_pass=forward_to_sync
+        Node.to_pass=forward_to_sync
     """,
     "core.quorum.election": """
         Lost=OnStepDown SHOW_VOTERS_AFTER=SEND_VOTERS_AFTER_ATTEMPTS Won=OnElected

@@ -1,15 +1,15 @@
-"""The context that all parts of a node share: identity, time, timers and emitted effects.
+"""The context that all parts of a node share: settings, time, timers and emitted effects.
 
 `Node` sets `now_ms` at every step and collects the effects, so no part reads a clock.
 """
 
 from collections.abc import Callable
 
+from mdcluster.core.config import NodeConfig
 from mdcluster.core.effects import Effect, Notify, Send
 from mdcluster.core.messages import Message
 from mdcluster.core.model.cluster import Voter
-from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.core.timing import Timing
+from mdcluster.core.model.ids import NodeId
 
 TimerKey = tuple[str, ...]
 """A timer's key: the name of its handler, such as 'election', and then the handler's arguments."""
@@ -64,22 +64,17 @@ class Jitter:
 class Env:
     """The shared context of one node's core."""
 
-    def __init__(self, me: Incarnation, name: str, timing: Timing, seed: int) -> None:
-        self.me = me
-        self.name = name
-        self.timing = timing
-        self.names: dict[NodeId, str] = {me.node: name}
+    def __init__(self, config: NodeConfig, now_ms: int = 0) -> None:
+        self.config = config  # `Node` replaces it, so parts must not keep a copy
+        self.me = config.me
+        self.name = config.name
+        self.timing = config.timing  # the timings in force
+        self.names: dict[NodeId, str] = {self.me.node: self.name}
         """The clusterips name of every node seen so far, including this node."""
         self.voter_of: Callable[[NodeId], Voter | None] = lambda _: None
-        self.sites: dict[str, str] = {}
-        """The site of each node that has one, by node name."""
-        self.may_lose_bits: Callable[[Incarnation], bool] = lambda _: False
-        """Whether an incarnation's writes can land before their bitmap bits. Set by the daemon."""
-        self.has_metadata_write: Callable[[], bool] = lambda: False
-        """Whether a metadata write is in flight, even past its deadline. Set by the daemon."""
-        self.now_ms = 0
+        self.now_ms = now_ms
         self.timers = Timers()
-        self.jitter = Jitter(seed)
+        self.jitter = Jitter(config.seed)
         self._out: list[Effect] = []
 
     def emit(self, *effects: Effect) -> None:
@@ -100,6 +95,11 @@ class Env:
             return self.names[node]
         voter = self.voter_of(node)
         return node if voter is None else voter.name
+
+    @property
+    def sites(self) -> dict[str, str]:
+        """The site of each node that has one, by node name."""
+        return {spec.name: spec.site for spec in self.config.node_specs if spec.site}
 
     def site_of(self, node: NodeId) -> str:
         return self.sites.get(self.name_of(node), "")

@@ -7,9 +7,12 @@ writes without an I/O lease and the pinning of reads, and finally sets the timer
 Decisions belong in the parts, which ARCHITECTURE.md lists.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
 
 from mdcluster.core import routes
+from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.effects import (
     ClientReply,
     Effect,
@@ -32,8 +35,8 @@ from mdcluster.core.events import (
     FenceAcked,
     Fenced,
     FencePending,
+    LimitsChanged,
     MemberFailed,
-    NodeSpec,
     NoncesWritten,
     PeerDown,
     PeerUp,
@@ -55,7 +58,7 @@ from mdcluster.core.leader.commit.rounds import Rounds
 from mdcluster.core.leader.deferred_fences import DeferredFences
 from mdcluster.core.leader.former_writers import FormerWriters
 from mdcluster.core.leader.leave_records import LeaveRecords
-from mdcluster.core.leader.reconciler import DEGRADED_WAIT_MS, Reconciler
+from mdcluster.core.leader.reconciler import Reconciler
 from mdcluster.core.leader.site_reconciler import SiteReconciler
 from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.leader.write_paths import WritePathFinder
@@ -94,7 +97,7 @@ from mdcluster.core.messages import (
     SuspendRange,
     UnblockWrites,
 )
-from mdcluster.core.model.array import ArrayState, LeaveRecord, SyncLimits
+from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.changes import (
     Change,
     FailureKind,
@@ -103,13 +106,12 @@ from mdcluster.core.model.changes import (
     StopArray,
     TransferWriter,
 )
-from mdcluster.core.model.cluster import ClusterState, Entry, HardState, Tombstone
+from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone
 from mdcluster.core.model.features import required_level
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     ZERO_VERSION,
     ArrayId,
-    CommitVersion,
     DeviceId,
     Incarnation,
     NodeId,
@@ -121,7 +123,6 @@ from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.quorum.waiver import Waiver
 from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules.sync.bad_sectors import SUSPECT_MAX
-from mdcluster.core.timing import Timing
 from mdcluster.core.upgrade import Upgrade
 from mdcluster.core.view import NodeView, view_of
 from mdcluster.core.why import no_writer, waits_of_writer
@@ -148,73 +149,39 @@ WRITER_MESSAGES = (
 class Node:
     """The core of one node. It never blocks and is not thread-safe."""
 
-    def __init__(
-        self,
-        me: Incarnation,
-        name: str,
-        timing: Timing,
-        node_specs: tuple[NodeSpec, ...],
-        clusterips_digest: str,
-        seed: int,
-        *,
-        spectator: bool,
-        hard_state: HardState,
-        entries: Iterable[Entry],
-        on_members: dict[str, CommitVersion],
-        cluster_name: str,
-        now_ms: int,
-        local_fault: str = "fail",
-        limits: SyncLimits | None = None,
-        lease_before_ms: int = 0,
-        serial_suspend: bool = False,
-        start_number: int = 0,
-        inherited: Iterable[ArrayId] = (),
-        arrays_outlive_daemon: bool = False,
-        configured_timing: Timing | None = None,
-        reset_timing: bool = False,
-        version: str = "",
-        degraded_wait_ms: int = DEGRADED_WAIT_MS,
-        leave_records: Iterable[LeaveRecord] = (),
-    ) -> None:
-        """Build the node from its configuration and its persisted state.
-
-        `start_number` counts the daemon's starts. `arrays_outlive_daemon` means that arrays keep running without the
-        daemon, and `inherited` lists the arrays found running, whose writes are all suspended.
-        `timing` applies until the cluster commits timings, and `configured_timing`, if given, is
-        the set that this node requests. `leave_records` has the journal's leave records.
-        """
-        self.env = Env(me, name, timing, seed)
-        self.env.now_ms = now_ms
-        self._set_node_specs(node_specs, clusterips_digest)
-        self._spectator = spectator
-        self._lease_before_ms = lease_before_ms
-        self._serial_suspend = serial_suspend
-        self.uses_reservations = (
-            False  # the daemon sets this if the node registers reservation keys
-        )
-        self.me = me
-        self._start_number = start_number
-        self._arrays_outlive_daemon = arrays_outlive_daemon
+    def __init__(self, config: NodeConfig, stored: StoredState, now_ms: int) -> None:
+        self.env = Env(config, now_ms)
+        self._lease_before_ms = stored.lease_before_ms
+        self.me = config.me
+        self._start_number = stored.start_number
         self.gated_in_flight = 0  # the number of `GATED_EFFECTS` effects in progress
         self._query_from: tuple[NodeId, int] | None = None
         self._apply_wait_ms: dict[str, int] = {}
         self.writer = Writer(self)
         self.stable_state = StableState(
-            self.env, hard_state, entries, on_members, cluster_name, node_specs
+            self.env,
+            stored.hard_state,
+            stored.entries,
+            dict(stored.on_members),
+            config.cluster_name,
+            config.node_specs,
         )
-        self.upgrade = Upgrade(self, configured_timing or timing, version, reset=reset_timing)
+        self.upgrade = Upgrade(
+            self,
+            config.configured_timing or config.timing,
+            config.version,
+            reset=config.reset_timing,
+        )
         # `stable_state.cluster` is replaced by each new cluster entry, so its method cannot be bound.
         self.env.voter_of = lambda node: self.stable_state.cluster.voter(node)  # noqa: PLW0108
         self.stable_state.on_cluster = self.upgrade.on_cluster
         self._compose()
-        self.departures.local_fault = local_fault
         self.departures.leave_records = {
-            one.array: one for one in leave_records if one.incarnation == me
+            one.array: one for one in stored.leave_records if one.incarnation == self.me
         }
         self.departures.may_record = lambda: self.stable_state.cluster.level >= LeaveRecord.SINCE
-        self._compose_writer(local_fault, limits or SyncLimits())
-        self.reconciler.degraded_wait_ms = degraded_wait_ms
-        self._inherit(frozenset(inherited))
+        self._compose_writer(config.local_fault)
+        self._inherit(frozenset(config.inherited))
         self._handlers = routes.event_handlers(self)
         self._messages = routes.message_handlers(self)
         self._timers = routes.timer_handlers(self)
@@ -224,8 +191,8 @@ class Node:
         self.election = Election(
             env,
             self.stable_state,
-            spectator=self._spectator,
-            clusterips_digest=self.clusterips_digest,
+            spectator=self.config.spectator,
+            clusterips_digest=self.config.clusterips_digest,
             on_elected=self.writer.begin,
             on_step_down=self.writer.end,
         )
@@ -234,11 +201,11 @@ class Node:
             self.stable_state,
             self.election,
             self.writer,
-            arrays_outlive_daemon=self._arrays_outlive_daemon,
+            arrays_outlive_daemon=self.config.arrays_outlive_daemon,
         )
         self.suspensions = Suspensions(
             env,
-            serial_suspend=self._serial_suspend,
+            serial_suspend=self.config.serial_suspend,
             numbered_turns=lambda: self.stable_state.cluster.level >= 3,
         )
         self.replica = Replica(
@@ -262,7 +229,7 @@ class Node:
             self.proposer,
             quiesce=self._quiesce,
             join_epoch_in=self._join_epoch_in,
-            arrays_outlive_daemon=self._arrays_outlive_daemon,
+            arrays_outlive_daemon=self.config.arrays_outlive_daemon,
             behind=self._start_number > 1,
         )
         self.watchdog_deadline = WatchdogDeadline(env, self.stable_state, self.replica)
@@ -271,7 +238,7 @@ class Node:
             self.stable_state,
             self.proposer,
             self._start_number,
-            arrays_outlive_daemon=self._arrays_outlive_daemon,
+            arrays_outlive_daemon=self.config.arrays_outlive_daemon,
         )
         in_use = self.replica.in_use
         self.responder = Responder(
@@ -279,18 +246,18 @@ class Node:
             self.departures,
             self.watchdog_deadline,
             in_use=in_use,
-            spectator=lambda: self._spectator,
+            spectator=lambda: self.config.spectator,
         )
         self.read_pinning = ReadPinning(env)
         self.block_sizes = BlockSizes(self.me, self.stable_state, self.proposer)
         self.read_leases = ReadLeases(
-            self, spectator=self._spectator, start_number=self._start_number
+            self, spectator=self.config.spectator, start_number=self._start_number
         )
         self.witness = WitnessVoter(self)
         self.witness_setup = WitnessSetup(self)
         self.waiver = Waiver(self)
 
-    def _compose_writer(self, local_fault: str, limits: SyncLimits) -> None:
+    def _compose_writer(self, local_fault: str) -> None:
         """Create the parts that are active only while this node is the writer."""
         env = self.env
         self.rounds = Rounds(env)
@@ -304,12 +271,11 @@ class Node:
         )
         self.commits = Commits(env, self.stable_state, self.election, self.membership, self.writer)
         self.preparing.commits = self.commits
-        self.preparing.degraded_wait_ms = lambda: self.reconciler.degraded_wait_ms
         self.former_writers = FormerWriters(
             env,
             self.stable_state,
             self.membership,
-            arrays_outlive_daemon=self._arrays_outlive_daemon,
+            arrays_outlive_daemon=self.config.arrays_outlive_daemon,
         )
         self.preparing.former_writers_writing = lambda: self.former_writers.answering
         self.write_paths = WritePathFinder(
@@ -325,7 +291,6 @@ class Node:
             self.commits,
             self.replica,
             self.suspensions,
-            limits,
             candidates=self.preparing.candidates,
             serial_suspend=self._needs_serial_suspend,
         )
@@ -363,6 +328,14 @@ class Node:
             self.gated_in_flight = max(self.gated_in_flight - 1, 0)
         self._handlers[type(event)](event)
         return self._finish_step()
+
+    @property
+    def config(self) -> NodeConfig:
+        return self.env.config
+
+    def reconfigure(self, **settings: Any) -> None:
+        """Replace fields of `NodeConfig`, which says which fields may change."""
+        self.env.config = replace(self.config, **settings)
 
     def _finish_step(self) -> list[Effect]:
         """Update everything that any event may affect, and return the effects of this step."""
@@ -474,7 +447,7 @@ class Node:
         self.departures.behind &= msg.behind
         if msg.granted_request:
             self.read_leases.on_grant(msg.term)
-        digests = self.replica.digest, self.clusterips_digest
+        digests = self.replica.digest, self.config.clusterips_digest
         self.membership.on_heartbeat(sender, msg, *digests, writing=self.is_writing)
 
     def on_dry_run_reply(self, sender: Incarnation, msg: DryRunReply) -> None:
@@ -504,8 +477,8 @@ class Node:
                 applied,
                 running,
                 holds,
-                self._serial_suspend,
-                uses_reservations=self.uses_reservations,
+                self.config.serial_suspend,
+                uses_reservations=self.config.uses_reservations,
             ),
         )
 
@@ -550,7 +523,9 @@ class Node:
         elif isinstance(entry.state, ArrayState):
             self.departures.state_applied(entry.state)
             self.read_leases.on_applied(entry)
-            if self._spectator and self.replica.runs(entry.state):  # a former voter still runs it
+            if self.config.spectator and self.replica.runs(
+                entry.state
+            ):  # a former voter still runs it
                 self.departures.leave(entry.state.uuid, NO_VOTER)
         if self.election.is_voter:
             self.departures.on_vote_restored()
@@ -592,7 +567,7 @@ class Node:
     def _needs_serial_suspend(self, incarnation: Incarnation) -> bool:
         """Return whether `incarnation` must move suspended ranges in turn. Assume so until it reports."""
         if incarnation == self.me:
-            return self._serial_suspend
+            return self.config.serial_suspend
         report = self.membership.reports.get(incarnation)
         return report is None or report.serial_suspend
 
@@ -633,17 +608,18 @@ class Node:
 
     # --- configuration, clients and shutdown --------------------------------------------
 
-    def _set_node_specs(self, lines: tuple[NodeSpec, ...], digest: str) -> None:
-        self.node_specs, self.clusterips_digest = lines, digest
-        self.env.sites = {spec.name: spec.site for spec in lines if spec.site}
+    def on_limits_changed(self, ev: LimitsChanged) -> None:
+        self.reconfigure(limits=ev.limits)
+        for sync in self.reconciler.sync_jobs.values():
+            sync.set_limits(ev.limits)
 
     def on_clusterips_changed(self, ev: ClusteripsChanged) -> None:
-        self._set_node_specs(ev.node_specs, ev.digest)
+        self.reconfigure(node_specs=ev.node_specs, clusterips_digest=ev.digest)
         self.stable_state.on_clusterips_changed(ev.node_specs)
         self.election.clusterips_digest = ev.digest
         mine = next((x for x in ev.node_specs if x.name == self.env.name), None)
         if mine is not None:
-            self._spectator = mine.spectator
+            self.reconfigure(spectator=mine.spectator)
             self.election.spectator = mine.spectator
         self.election.voters_changed()
         self.writer.reconcile()
@@ -724,11 +700,11 @@ class Node:
     @property
     def is_writing(self) -> bool:
         """Whether a write that has passed this node's write gate may still land."""
-        return bool(self.gated_in_flight) or self.env.has_metadata_write()
+        return bool(self.gated_in_flight) or self.config.has_metadata_write()
 
     @property
     def role(self) -> str:
-        spectator = self._spectator and not self.election.is_voter
+        spectator = self.config.spectator and not self.election.is_voter
         return "spectator" if spectator else str(self.election.role)
 
     def view(self) -> NodeView:

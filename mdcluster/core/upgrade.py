@@ -152,7 +152,7 @@ class Upgrade:
         present = {n: self._env.name_of(n) for n in (*node.membership.up, node.me.node)}
         names = {name for n, name in present.items() if self.levels[n] < level}
         names |= {name for n, name in self._participants().items() if n not in present}
-        names |= {x.name for x in node.node_specs if x.spectator} - set(present.values())
+        names |= {x.name for x in node.config.node_specs if x.spectator} - set(present.values())
         return sorted(names)
 
     def refusal(self, changes: tuple[Change, ...], cluster: ClusterState) -> str:

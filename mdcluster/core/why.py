@@ -144,7 +144,7 @@ def _clusterips_differs(node: "Node") -> Iterator[Wait]:
     others = tuple(
         node.env.name_of(other)
         for other, peer in sorted(node.membership.peers.items())
-        if node.membership.alive(other) and peer.clusterips_digest != node.clusterips_digest
+        if node.membership.alive(other) and peer.clusterips_digest != node.config.clusterips_digest
     )
     if others:
         text = f"clusterips on {node.env.name} differs from that on: {', '.join(others)}"
@@ -155,7 +155,9 @@ def _clusterips_differs(node: "Node") -> Iterator[Wait]:
 def _too_many_voters(node: "Node") -> Iterator[Wait]:
     cluster = node.stable_state.cluster
     new = tuple(
-        x.name for x in node.node_specs if not x.spectator and cluster.voter_named(x.name) is None
+        x.name
+        for x in node.config.node_specs
+        if not x.spectator and cluster.voter_named(x.name) is None
     )
     if new and (why := voter_problem(len(cluster.voters) + 1, len(node.stable_state.entries) - 1)):
         text = f"cannot add {', '.join(new)}: {why}"

@@ -173,7 +173,7 @@ class FaultCommands:
     def do_path_retry(self, ms: str) -> None:
         """`path-retry 5000` gives all hosts error gates that retry I/O for 5000 ms."""
         for name in self.hosts:
-            self._live(name).core.commits.outages.retry_ms = int(ms)
+            self._live(name).core.reconfigure(path_retry_ms=int(ms))
 
     def do_member_unreachable(self, name: str, array: str, device: str) -> None:
         """`member-unreachable b r0 d1` means that b's error gate for d1 has run out of retries."""
@@ -267,7 +267,7 @@ class FaultCommands:
         self.world.timing = Timing()
 
     def do_degraded_wait(self, name: str, wait_ms: str) -> None:
-        self._live(name).core.reconciler.degraded_wait_ms = int(wait_ms)
+        self._live(name).core.reconfigure(degraded_wait_ms=int(wait_ms))
 
     def do_timings(self, factor: str, *names: str) -> None:
         """`timings 4 a b` reloads the settings of a and b with all timings four times as long."""
@@ -292,7 +292,7 @@ class FaultCommands:
     def do_auto_re_add(self, delay_ms: str) -> None:
         """`auto-re-add 1000` enables automatic re-adds on all daemons, first after 1000 ms."""
         for name in self.hosts:
-            self._live(name).core.reconciler.re_adder.delay_ms = int(delay_ms)
+            self._live(name).core.reconfigure(re_add_delay_ms=int(delay_ms))
 
     def do_block_size(self, device, block_bytes):
         self.world.disks[device].block_bytes = int(block_bytes)
@@ -316,7 +316,7 @@ class FaultCommands:
     def do_reservations(self, *names: str) -> None:
         """`reservations a b` makes these running daemons fence by persistent reservations."""
         for name in names:
-            self._live(name).core.uses_reservations = True
+            self._live(name).core.reconfigure(uses_reservations=True)
 
     def do_must_preempt(self, at: str, name: str, *disks: str) -> None:
         """`must-preempt a c d2 then d1` asserts that writer a would preempt c in these stages."""

@@ -10,6 +10,7 @@ from typing import Any
 
 from mdcluster.core import effects as fx
 from mdcluster.core import events as ev
+from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.liveness.reservations import to_preempt
 from mdcluster.core.messages import Vote
 from mdcluster.core.model.array import SyncLimits
@@ -112,28 +113,30 @@ class Host(Md):
             self.watchdog = Watchdog(self)
         self.starts += 1
         self._reset()
-        self.core = Node(
+        config = NodeConfig(
             self.incarnation,
             self.name,
             self.world.timing,
-            self.node_specs,
-            self.digest,
-            self.seed,
+            seed=self.seed,
+            node_specs=self.node_specs,
+            clusterips_digest=self.digest,
             spectator=any(x.name == self.name and x.spectator for x in self.node_specs),
-            hard_state=self.hard_state,
-            entries=tuple(self.entries.values()),
-            on_members=self.on_members,
             cluster_name="scenario",
-            now_ms=self.world.now_ms,
             local_fault=self.local_fault,
             limits=self.limits,
             serial_suspend=self.serial_suspend,
-            start_number=self.starts,
             inherited=inherited,
             arrays_outlive_daemon=self.arrays_outlive_daemon,
+            may_lose_bits=lambda _: self.world.crash_may_lose_bits,
+        )
+        stored = StoredState(
+            self.hard_state,
+            tuple(self.entries.values()),
+            on_members=self.on_members,
+            start_number=self.starts,
             leave_records=self.leave_records.values(),
         )
-        self.core.env.may_lose_bits = lambda _: self.world.crash_may_lose_bits
+        self.core = Node(config, stored, self.world.now_ms)
         self.submit(self.core.start())
         self.world.host_up(self)
         for array, device in self.still_blocked():

@@ -129,7 +129,7 @@ def install_gates(run):
 
     def gated_core(host):
         core = make_core(host)
-        core.commits.outages.retry_ms = RETRY_MS
+        core.reconfigure(path_retry_ms=RETRY_MS)
         return core
 
     world.make_core, world.make_shell = gated_core, GatedShell

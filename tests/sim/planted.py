@@ -412,7 +412,7 @@ def _never_waits(self, change, kind, refusal, on_refused=Departures._on_refused)
 
 
 def _due_at_once(self, state, failed, now_ms, due=SuperblockOutages.members_to_fail):
-    self.retry_ms = 0
+    self._env.config = replace(self._env.config, path_retry_ms=0)
     return due(self, state, failed, now_ms)
 
 

@@ -14,7 +14,7 @@ from functools import partial
 from random import Random
 
 from mdcluster.core.effects import NEVER
-from mdcluster.core.events import Fenced, FencePending, SitesFound
+from mdcluster.core.events import Fenced, FencePending
 from mdcluster.core.liveness.reservations import to_preempt
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.changes import AddMember, ReAddMember, RemoveMember
@@ -315,10 +315,9 @@ def _setup(named, reservations, aborts, run):
                 replace(x, site=SITES[int(x.name[1:]) % 2]) for x in host.node_specs
             )
         node = make_core(host)
-        node.uses_reservations = reservations
-        node.reconciler.re_adder.only_after_site_loss = True
+        node.reconfigure(uses_reservations=reservations, re_add_only_after_site_loss=True)
         if named:
-            node.sites.on_found(SitesFound(tuple((f"dev-{n + 1}", SITES[n % 2]) for n in range(4))))
+            node.reconfigure(member_sites={f"dev-{n + 1}": SITES[n % 2] for n in range(4)})
         return node
 
     world.make_core = core

@@ -41,8 +41,6 @@ class ReAdder:
     def __init__(self, env: Env) -> None:
         self._env = env
         self._backoffs: dict[DeviceId, _Backoff] = {}
-        self.delay_ms: int | None = None  # delay of the first attempt; None disables the policy
-        self.only_after_site_loss = False
 
     def next_attempt(
         self, state: ArrayState, *, unowned: bool = False
@@ -72,8 +70,9 @@ class ReAdder:
     def _first_delay_ms(self, member: Member) -> int | None:
         if member.io_error and member.bad_sectors:
             return BAD_SECTOR_DELAY_MS
-        covered = member.site or member.site_loss or not self.only_after_site_loss
-        return self.delay_ms if member.io_error and covered else None
+        config = self._env.config
+        covered = member.site or member.site_loss or not config.re_add_only_after_site_loss
+        return config.re_add_delay_ms if member.io_error and covered else None
 
     def _schedule(self, state: ArrayState, member: Member, first_ms: int) -> _Backoff:
         now_ms = self._env.now_ms

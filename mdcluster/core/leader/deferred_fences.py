@@ -119,7 +119,7 @@ class DeferredFences:
         member = state.member(device)
         if member is not None and member.io_error:
             return True  # the node that reported the I/O error has already waited out the outage
-        return self._node.env.now_ms - since_ms >= (self._node.commits.outages.retry_ms or 0)
+        return self._node.env.now_ms - since_ms >= (self._node.config.path_retry_ms or 0)
 
     def _undeferred(self, state: ArrayState, incarnation: Incarnation) -> set[DeviceId]:
         """Return the failed members that the node may still write to and that have no deferral."""

@@ -15,6 +15,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
+from mdcluster.core.config import DEGRADED_WAIT_MS
 from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.events import NodeSpec
 from mdcluster.core.leader.auto_re_add import ReAdder
@@ -31,7 +32,7 @@ from mdcluster.core.liveness.membership import Membership
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.messages import SuspendedRangeReport, SuspendRangeAck
-from mdcluster.core.model.array import ArrayState, BitmapMode, SyncLimits
+from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.changes import (
     AddRunningNode,
     AddVoter,
@@ -56,10 +57,6 @@ from mdcluster.core.rules.cluster.revocation import next_unbinding
 from mdcluster.core.rules.geometry import needs_sync, survives_without, sync_end_sectors
 from mdcluster.core.rules.re_add import may_compact_roles, must_compact_roles
 from mdcluster.core.rules.sync.unowned import is_unowned
-
-DEGRADED_WAIT_MS = 3000
-"""How long a member may be missing on every node before an array starts without it."""
-
 
 TRANSFER_WAIT_MS = 10_000
 """How long a writer has to join an array that needs a sync, before it transfers the role."""
@@ -92,7 +89,6 @@ class Reconciler:
         commits: Commits,
         replica: Replica,
         suspended_ranges: Suspensions,
-        limits: SyncLimits,
         *,
         candidates: Callable[[], set[Incarnation]],
         serial_suspend: Callable[[Incarnation], bool],
@@ -101,7 +97,6 @@ class Reconciler:
         self._stable_state = stable_state
         self._membership = membership
         self._commits = commits
-        self._limits = limits
         self._candidates = candidates
         self._replica = replica
         self._suspended_ranges = suspended_ranges
@@ -128,7 +123,6 @@ class Reconciler:
             set()
         )  # the syncs that were started in this term
         self._next_transfer_ms = 0  # earliest time to transfer the writer role for a sync
-        self.degraded_wait_ms = DEGRADED_WAIT_MS
         self._degraded_wait_done: set[ArrayId] = (
             set()
         )  # arrays that have already waited `degraded_wait_ms`
@@ -139,7 +133,6 @@ class Reconciler:
         # These arrays need no action until their state or the set of nodes changes.
         self._steady: dict[str, ArrayState] = {}
         self._steady_nodes: tuple[set[Incarnation], ...] = ()
-        self._revoked: frozenset[str] = frozenset()
         self.stopping = False  # no sync starts, because the writer role is being transferred
 
     # --- start and end of a term, and settings --------------------------------------------
@@ -166,15 +159,6 @@ class Reconciler:
             self._env.timers.cancel(left.timer_key)
         self.orphaned_ranges, self._abandoned = {}, {}
         self._quiesce_callbacks, self._steady = {}, {}
-
-    def set_limits(self, limits: SyncLimits) -> None:
-        """Apply new speed and window limits to running and future syncs."""
-        self._limits = limits
-        for sync in self.sync_jobs.values():
-            sync.set_limits(limits)
-
-    def set_revoked(self, names: frozenset[str]) -> None:
-        self._revoked = names
 
     # --- periodic reconciliation ----------------------------------------------------------
 
@@ -293,7 +277,7 @@ class Reconciler:
                 self._commits.propose_internal(CompactRoles(state.uuid))
                 return
         kind, runs_here = needs_sync(state), self._replica.runs(state)
-        enabled = self._limits.repair_after_crash
+        enabled = self._env.config.limits.repair_after_crash
         sync = self.sync_jobs.get(state.uuid)
         stuck = (
             sync is not None and sync.unreadable_list_full and self._stable_state.cluster.level >= 6
@@ -485,7 +469,7 @@ class Reconciler:
             if state.is_started_on(incarnation.node)
         ]
         missing = sorted(set.intersection(*(set(m) for m in tried)) if tried else ())
-        wait_ms = self.degraded_wait_ms
+        wait_ms = self._env.config.degraded_wait_ms
         if state.uuid in self._degraded_wait_done:
             wait_ms = min(wait_ms, DEGRADED_WAIT_MS)
         if not survives_without(state, *missing):
@@ -513,7 +497,7 @@ class Reconciler:
         resumed = (state.uuid, state.sync.serial) not in self._started_syncs
         sync = SyncJob(
             self._env,
-            self._limits,
+            self._env.config.limits,
             state,
             frozenset(self._others(state)),
             start,
@@ -652,7 +636,7 @@ class Reconciler:
         if not isinstance(cluster, ClusterState) or pipeline.queue or pipeline.proposal:
             return
         change = (
-            next_unbinding(cluster, self._revoked)
+            next_unbinding(cluster, self._env.config.revoked)
             or self._bind(cluster)
             or self._follow_clusterips(cluster, lines, file_digest)
         )
@@ -674,7 +658,7 @@ class Reconciler:
         connected = self._membership.up | {self._env.me.node}
         at_line = {self._env.name_of(n): n for n in sorted(connected) if self._membership.alive(n)}
         for voter in cluster.voters:
-            node = None if voter.name in self._revoked else at_line.get(voter.name)
+            node = None if voter.name in self._env.config.revoked else at_line.get(voter.name)
             if voter.node is None and node is not None and cluster.voter(node) is None:
                 return BindVoter(voter.name, node)
         return None
@@ -721,7 +705,7 @@ class Reconciler:
             for v in cluster.voters
             if v.node not in (None, self._env.me.node)
             and self._membership.alive(v.node)
-            and v.name not in self._revoked
+            and v.name not in self._env.config.revoked
             and (among is None or v.node in among)
         ]
         best = max(others, key=lambda v: (v.priority, v.name), default=None)

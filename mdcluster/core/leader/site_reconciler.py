@@ -6,11 +6,10 @@ site, or away from a site that lacks data, but only to a site with a full copy o
 
 from typing import TYPE_CHECKING
 
-from mdcluster.core.events import SitesFound
 from mdcluster.core.leader.sync.writer_choice import due_sync
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import SetSites, TransferWriter
-from mdcluster.core.model.ids import DeviceId, NodeId
+from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules.re_add import SITES_LEVEL
 from mdcluster.core.rules.site_placement import without_full_copy
 
@@ -25,15 +24,11 @@ TRANSFER_DELAY_MS = 10_000
 class SiteReconciler:
     def __init__(self, node: "Node") -> None:
         self._node = node
-        self._member_sites: dict[DeviceId, str] = {}  # according to this node's settings
         self._due_ms = 0
         self._transfer_candidate: tuple[NodeId | None, int] = (
             None,
             0,
         )  # a better writer, and when it was found
-
-    def on_found(self, ev: SitesFound) -> None:
-        self._member_sites = dict(ev.sites)
 
     def end_term(self) -> None:
         self._transfer_candidate = None, 0
@@ -41,7 +36,7 @@ class SiteReconciler:
     def reconcile(self) -> None:
         node = self._node
         now_ms = node.env.now_ms
-        if now_ms < self._due_ms or not (self._member_sites or node.env.sites):
+        if now_ms < self._due_ms or not (node.config.member_sites or node.env.sites):
             return
         self._due_ms = now_ms + CHECK_INTERVAL_MS
         known = (t.committed.state for t in node.commits.pipelines.values() if t.committed)
@@ -56,7 +51,8 @@ class SiteReconciler:
             node.commits.propose_internal(TransferWriter(target))
 
     def _record_sites(self, state: ArrayState) -> None:
-        found = ((m, self._member_sites.get(m.device, m.site)) for m in state.members)
+        sites = self._node.config.member_sites
+        found = ((m, sites.get(m.device, m.site)) for m in state.members)
         if changed := tuple((m.device, site) for m, site in found if site != m.site):
             self._node.commits.propose_internal(SetSites(state.uuid, changed))
 
@@ -65,7 +61,7 @@ class SiteReconciler:
         env, membership = node.env, node.membership
         here = env.site_of(env.me.node)
         lacking = {site for state in states for site in without_full_copy(state)}
-        preferred = next((spec.site for spec in node.node_specs if spec.preferred), "")
+        preferred = next((spec.site for spec in node.config.node_specs if spec.preferred), "")
         if preferred and preferred not in lacking:
             wanted = {preferred}
         else:
@@ -84,7 +80,8 @@ class SiteReconciler:
             for incarnation in node.preparing.candidates() - {env.me}
             if env.site_of(incarnation.node) in wanted
             and membership.has_reported(incarnation)
-            and membership.peers[incarnation.node].clusterips_digest == node.clusterips_digest
+            and membership.peers[incarnation.node].clusterips_digest
+            == node.config.clusterips_digest
             and all(incarnation.node in running_nodes for running_nodes in syncing)
         }
         return node.reconciler.successor(node.stable_state.cluster, able)

@@ -107,7 +107,7 @@ class Writer:
         """Propose any automatic changes that are due. `key` names the changed array, if known."""
         if self._node.election.is_writer and self._node.election.ready:
             self._node.reconciler.reconcile(
-                self._node.node_specs, self._node.clusterips_digest, key
+                self._node.config.node_specs, self._node.config.clusterips_digest, key
             )
             self._node.leave_records.reconcile()
             self._node.deferred_fences.reconcile()

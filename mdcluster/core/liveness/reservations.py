@@ -114,7 +114,7 @@ def is_failure_from_fenced_node(node: "Node", sender: Incarnation, msg: Propose)
 
     Such a node may have lost its storage session too, and then never sees a reservation conflict.
     """
-    if not (node.uses_reservations and isinstance(msg.change, FailMember)):
+    if not (node.config.uses_reservations and isinstance(msg.change, FailMember)):
         return False
     state = node.stable_state.array(msg.change.array)
     automatic = msg.proposal.startswith(

@@ -136,7 +136,6 @@ class Departures:
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # sent with `FailMember`
         self.may_record: Callable[[], bool] = lambda: False
         self.shutting_down = False
-        self.local_fault = "fail"  # this node's `[policy] local_fault`
 
     # --- local member failures --------------------------------------------------------------
 
@@ -205,7 +204,7 @@ class Departures:
             return  # the node is already leaving the array because of this failure
         newest = self._replica.newest(array) or state
         # The writer may know before this node does that the member is the last copy.
-        by_policy = self.local_fault == "leave" and survives_without(newest, device)
+        by_policy = self._env.config.local_fault == "leave" and survives_without(newest, device)
         stays = kind in (FailureKind.UNREACHABLE, FailureKind.REFUSED) and not by_policy
         if reason_of(refusal).code == Code.LEAVE_ARRAY and not stays:
             self.leave(array, refusal)

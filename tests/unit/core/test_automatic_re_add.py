@@ -5,10 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from mdcluster.core.config import NodeConfig
 from mdcluster.core.leader.auto_re_add import ReAdder
 from mdcluster.core.model import changes as m
 from mdcluster.core.model.ids import CommitVersion, Incarnation
 from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.timing import Timing
 
 DISKS = tuple(m.NewMember(f"d{n}", f"/dev/d{n}", 65536, 65536, n) for n in range(2))
 CREATE = m.CreateArray("r", "r", 1, 0, 0, 2, 65536, 2048, DISKS, True, 1)
@@ -25,9 +27,9 @@ def state_after(*changes, seq=2):
 
 class ReAddSchedule:
     def __init__(self, delay_ms=5000):
-        self.env = SimpleNamespace(now_ms=0, notify=lambda *args, **facts: None)
+        config = NodeConfig(Incarnation("a", "boot"), "a", Timing(), 0, re_add_delay_ms=delay_ms)
+        self.env = SimpleNamespace(config=config, now_ms=0, notify=lambda *args, **facts: None)
         self.adder = ReAdder(self.env)
-        self.adder.delay_ms = delay_ms
 
     def seconds_to_next_attempt(self, state):
         """Advance the clock to the next attempt and return the seconds waited, or None if never."""

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.effects import Effect, Send
 from mdcluster.core.events import (
     Event,
@@ -33,20 +34,17 @@ class Candidate:
     def __init__(self) -> None:
         self.now_ms = 1000
         lines = tuple(NodeSpec(name, False, 100) for name in NAMES)
-        self.node = Node(
+        config = NodeConfig(
             A,
             "a",
             short_timing(),
-            lines,
-            "file",
-            7,
-            spectator=False,
-            hard_state=HardState(5, None),
-            entries=(CLUSTER,),
-            on_members={},
+            seed=7,
+            node_specs=lines,
+            clusterips_digest="file",
             cluster_name="test",
-            now_ms=self.now_ms,
         )
+        stored = StoredState(HardState(5, None), (CLUSTER,))
+        self.node = Node(config, stored, self.now_ms)
         self.node.start()
         for name in "bc":
             self.step(PeerUp(NAMES[name], name, 1))

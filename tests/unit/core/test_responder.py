@@ -4,6 +4,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from mdcluster.core.config import NodeConfig
 from mdcluster.core.effects import PrepareDevices
 from mdcluster.core.env import Env
 from mdcluster.core.local.responder import Responder
@@ -33,7 +34,7 @@ def open_members(op):
     ],
 )
 def test_a_stop_and_another_round_are_never_carried_out_in_reverse(messages, carried_out):
-    env = Env(N2, "two", Timing(), seed=2)
+    env = Env(NodeConfig(N2, "two", Timing(), seed=2))
     departures = MagicMock(shutting_down=False, left={}, still_runs=lambda _: False)
     responder = Responder(
         env, departures, MagicMock(), in_use=lambda *_: False, spectator=lambda: False

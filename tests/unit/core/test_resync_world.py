@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from mdcluster.core.config import NodeConfig
 from mdcluster.core.effects import (
     Effect,
     LimitSync,
@@ -76,7 +77,7 @@ class Machine:
 
     def __init__(self, incarnation: Incarnation, seed: int) -> None:
         self.incarnation = incarnation
-        self.env = Env(incarnation, incarnation.node, Timing(), seed)
+        self.env = Env(NodeConfig(incarnation, incarnation.node, Timing(), seed))
         self.holds = Suspensions(self.env)
         self.job: SyncJob | None = None
         self.queue: list[Effect] = []

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from mdcluster.core.config import NodeConfig
 from mdcluster.core.effects import Send as SendEffect
 from mdcluster.core.effects import SetSuspendedRange
 from mdcluster.core.env import Env
@@ -31,7 +32,7 @@ class Follower:
     """The suspended ranges of node N2, which follows the writer N1."""
 
     def __init__(self) -> None:
-        self.env = Env(N2, "two", Timing(), seed=2)
+        self.env = Env(NodeConfig(N2, "two", Timing(), seed=2))
         self.holds = Suspensions(self.env)
         self.acks: list[SuspendRangeAck] = []
 

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from mdcluster.core.config import NodeConfig
 from mdcluster.core.env import Env
 from mdcluster.core.leader.sync.windows import (
     WindowPacer,
@@ -65,7 +66,7 @@ class SyncModel:
 
     def __init__(self, fixed_ms: int, mib_per_s: int, limits: SyncLimits | None = None) -> None:
         self.fixed_ms, self.mib_per_s = fixed_ms, mib_per_s
-        self.env = Env(N1, "one", Timing(), seed=1)
+        self.env = Env(NodeConfig(N1, "one", Timing(), seed=1))
         self.pace = WindowPacer(self.env, limits or SyncLimits())
         self.suspended_ms: list[int] = []
         self._rng = random.Random(1)
@@ -146,7 +147,7 @@ def test_idle_nodes_get_nearly_the_speed_of_the_disks():
 
 @pytest.mark.parametrize("idle", [False, True])
 def test_clean_windows_do_not_grow_to_the_limit(idle):
-    env = Env(N1, "one", Timing(), seed=1)
+    env = Env(NodeConfig(N1, "one", Timing(), seed=1))
     pace, state = (
         WindowPacer(env, SyncLimits(window_max_sectors=1024 * MIB_SECTORS)),
         running_array(),
@@ -162,7 +163,9 @@ def test_clean_windows_do_not_grow_to_the_limit(idle):
 
 
 def test_a_speed_limit_keeps_windows_small_whatever_the_bitmap_chunk():
-    pace = WindowPacer(Env(N1, "one", Timing(), seed=1), SyncLimits(speed_max_kib=20480))
+    pace = WindowPacer(
+        Env(NodeConfig(N1, "one", Timing(), seed=1)), SyncLimits(speed_max_kib=20480)
+    )
     pace.idle = True
     for chunk_mib in (1, 16, 64):
         assert (

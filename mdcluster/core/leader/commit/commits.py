@@ -117,7 +117,7 @@ class Commits:
         self._writer = writer
         self.pipelines: dict[str, Pipeline] = {}
         self.applied = ApplyProgress(env, membership)
-        self.outages = SuperblockOutages()
+        self.outages = SuperblockOutages(env)
         self.evaluation = ProposalEvaluator(
             env,
             stable_state,

@@ -237,7 +237,7 @@ class ProposalEvaluator:
         assert isinstance(cluster, ClusterState)
         if not isinstance(change, EndIncarnation) or cluster.level < 5:
             return change
-        lost_bits = self._env.may_lose_bits(change.incarnation)
+        lost_bits = self._env.config.may_lose_bits(change.incarnation)
         return replace(
             change,
             lost_bits=lost_bits,

@@ -6,6 +6,7 @@ failed only after the reachable members have had all the data for the whole retr
 
 from collections.abc import Sequence
 
+from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -14,10 +15,10 @@ from mdcluster.core.rules.geometry import survives_without
 
 
 class SuperblockOutages:
-    """Times members' outages. Without error gates `retry_ms` is None, and errors count at once."""
+    """Times members' outages. Without error gates errors count at once."""
 
-    def __init__(self) -> None:
-        self.retry_ms: int | None = None
+    def __init__(self, env: Env) -> None:
+        self._env = env
         self._since_ms: dict[ArrayId, dict[DeviceId, int]] = {}
 
     def end_term(self) -> None:
@@ -26,7 +27,8 @@ class SuperblockOutages:
     def in_retry_time(self, array: ArrayId, now_ms: int) -> bool:
         """Return whether a member of the array is unreachable but still within its retry time."""
         since_ms = self._since_ms.get(array, {}).values()
-        return any(now_ms - began_ms < (self.retry_ms or 0) for began_ms in since_ms)
+        retry_ms = self._env.config.path_retry_ms or 0
+        return any(now_ms - began_ms < retry_ms for began_ms in since_ms)
 
     def members_to_fail(
         self, state: ArrayState, failed: Sequence[tuple[DeviceId, str]], now_ms: int
@@ -37,13 +39,11 @@ class SuperblockOutages:
         # Overwritten members (`Code.INVALID`) are left to the header poll. It reports them
         # together, because one of them may have to stay in the array.
         others = [device for device, code in codes.items() if code != Code.INVALID]
-        if self.retry_ms is None:
+        if (retry_ms := self._env.config.path_retry_ms) is None:
             return dict.fromkeys(others, FailureKind.NONE)
         away = [device for device in others if codes[device] == Code.UNAVAILABLE]
         due = {device: FailureKind.NONE for device in others if device not in away}
         if away and survives_without(state, *away):
             since_ms = self._since_ms[state.uuid] = {d: before.get(d, now_ms) for d in away}
-            due |= {
-                d: FailureKind.UNREACHABLE for d in away if now_ms - since_ms[d] >= self.retry_ms
-            }
+            due |= {d: FailureKind.UNREACHABLE for d in away if now_ms - since_ms[d] >= retry_ms}
         return due

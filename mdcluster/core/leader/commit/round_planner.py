@@ -88,9 +88,8 @@ class RoundPlanner:
         self._rounds = rounds
         self._local_fault = local_fault
         self._note_missing = note_missing
-        # `Node` sets these three attributes later, because the parts refer to each other.
+        # `Node` sets these two attributes later, because the parts refer to each other.
         self.commits: Commits
-        self.degraded_wait_ms: Callable[[], int] = lambda: 0
         self.former_writers_writing: Callable[[], set[Incarnation]] = set
         self._ties = SiteTieBreaker(env, rounds)
         # For each start that waits for members: its proposal ID, and when the wait began.
@@ -381,11 +380,12 @@ class RoundPlanner:
             return ""
         proposal, since_ms = self._member_waits.pop(change.array, ("", 0))
         since_ms = since_ms if proposal == ask.proposal_id else now_ms
-        if not found.failures or now_ms - since_ms >= self.degraded_wait_ms():
+        wait_ms = self._env.config.degraded_wait_ms
+        if not found.failures or now_ms - since_ms >= wait_ms:
             return ""
         self._member_waits[change.array] = ask.proposal_id, since_ms
         missing = ", ".join(failure.device for failure in found.failures)
-        return f"waiting up to {self.degraded_wait_ms()} ms (degraded_wait_ms) for {missing}"
+        return f"waiting up to {wait_ms} ms (degraded_wait_ms) for {missing}"
 
     def _old_copies(self, round_: Round) -> AcceptedCopies:
         """Return the outdated members, each with the oldest commit version that a node saw."""
@@ -596,7 +596,7 @@ class RoundPlanner:
         After `path_retry_ms`, fail the `lost` mirrors instead, which an idle site would not report.
         """
         name = self._env.name_of(referee.node)
-        if self._ties.note_tie(state.uuid) >= (self.commits.outages.retry_ms or 0):
+        if self._ties.note_tie(state.uuid) >= (self._env.config.path_retry_ms or 0):
             for device in sorted(lost):
                 why = f"{name} cannot reach it"
                 self.commits.propose_internal(

@@ -10,9 +10,8 @@ from mdcluster.core.model.changes import StartArray, StopArray
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.rules.sync.unowned import is_sync_due
 
-START_DELAY_MS: Final = 5000
-"""Delay that lets a migration or failover finish first. It doubles after each unfinished sync."""
 START_DELAY_MAX_MS: Final = 160_000
+"""The limit of `unowned_sync_delay_ms`, which doubles after each unfinished sync."""
 
 
 @dataclass(slots=True)
@@ -27,13 +26,13 @@ class UnownedSyncs:
 
     def __init__(self, env: Env) -> None:
         self._env = env
-        self.delay_ms = START_DELAY_MS
         self._schedules: dict[ArrayId, _Schedule] = {}
 
     def stop_for_command(self, array: ArrayId) -> None:
         """Have the array stopped, and keep it stopped long enough for a command to be retried."""
-        until_ms = self._env.now_ms + max(self.delay_ms, 2 * self._env.timing.retry_max_ms)
-        self._schedules[array] = _Schedule(until_ms, self.delay_ms, stop=True)
+        delay_ms = self._env.config.unowned_sync_delay_ms
+        until_ms = self._env.now_ms + max(delay_ms, 2 * self._env.timing.retry_max_ms)
+        self._schedules[array] = _Schedule(until_ms, delay_ms, stop=True)
 
     def forget(self, array: ArrayId) -> None:
         self._schedules.pop(array, None)
@@ -49,7 +48,8 @@ class UnownedSyncs:
         elif not is_sync_due(state, level):
             self.forget(array)
         elif schedule is None:
-            self._schedules[array] = _Schedule(now_ms + self.delay_ms, self.delay_ms)
+            delay_ms = self._env.config.unowned_sync_delay_ms
+            self._schedules[array] = _Schedule(now_ms + delay_ms, delay_ms)
         elif now_ms >= schedule.start_ms:
             delay_ms = min(2 * schedule.delay_ms, START_DELAY_MAX_MS)
             self._schedules[array] = _Schedule(now_ms + delay_ms, delay_ms)

@@ -1,0 +1,64 @@
+"""The inputs from which a node is built: its settings, and the contents of its journal."""
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import KW_ONLY, dataclass, field
+
+from mdcluster.core.events import NodeSpec
+from mdcluster.core.model.array import LeaveRecord, SyncLimits
+from mdcluster.core.model.cluster import Entry, HardState
+from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation
+from mdcluster.core.timing import Timing
+
+DEGRADED_WAIT_MS = 3000
+"""How long a member may be missing on every node before an array starts without it."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeConfig:
+    """A node's settings, and the facts about its host that the core needs."""
+
+    me: Incarnation
+    name: str
+    timing: Timing  # applies until the cluster commits timings
+    seed: int
+    _: KW_ONLY
+    cluster_name: str = ""
+    version: str = ""
+    configured_timing: Timing | None = None  # the timings that this node requests, if not `timing`
+    reset_timing: bool = False  # ignore the committed timings until they equal the requested ones
+    local_fault: str = "fail"  # `[policy] local_fault`
+    serial_suspend: bool = False  # md can hang while it moves a suspended range
+    arrays_outlive_daemon: bool = False
+    inherited: Collection[ArrayId] = ()  # arrays found running, whose writes are all suspended
+    # Whether an incarnation's writes can land before their bitmap bits.
+    may_lose_bits: Callable[[Incarnation], bool] = lambda _: False
+    # Whether a metadata write is in flight, even past its deadline.
+    has_metadata_write: Callable[[], bool] = lambda: False
+
+    # Events replace the next settings while the node runs.
+    node_specs: tuple[NodeSpec, ...] = ()
+    clusterips_digest: str = ""
+    spectator: bool = False
+    limits: SyncLimits = field(default_factory=SyncLimits)
+    revoked: frozenset[str] = frozenset()  # the names of the nodes whose keys are revoked
+    member_sites: Mapping[DeviceId, str] = field(default_factory=dict)
+
+    # `Node.reconfigure` may replace the remaining settings.
+    uses_reservations: bool = False  # this node registers reservation keys
+    degraded_wait_ms: int = DEGRADED_WAIT_MS
+    path_retry_ms: int | None = None  # None without error gates, so that errors count at once
+    re_add_delay_ms: int | None = None  # the delay of the first automatic re-add; None disables it
+    re_add_only_after_site_loss: bool = False
+    unowned_sync_delay_ms: int = 5000  # lets a failover finish before an ownerless array is synced
+
+
+@dataclass(frozen=True, slots=True)
+class StoredState:
+    """The contents of a node's journal when its daemon starts."""
+
+    hard_state: HardState
+    entries: Collection[Entry] = ()
+    on_members: Mapping[str, CommitVersion] = field(default_factory=dict)
+    start_number: int = 0  # counts the daemon's starts
+    lease_before_ms: int = 0  # the longest lease that an earlier daemon may have acknowledged
+    leave_records: Collection[LeaveRecord] = ()
