@@ -158,8 +158,9 @@ $(READY): setup.cfg pyproject.toml
 		|| { cat $(VENV)/install.log; exit 1; }
 	@touch $@
 
-generated: $(READY) ## docs/reference/MDADM.md, the page mdcadm(8) and completions, from the table of options
+generated: $(READY) ## docs/reference/MDADM.md, the page mdcadm(8) and completions, from the table of options; state diagrams
 	$(BIN)/python -m mdcluster.tools.pages
+	$(BIN)/python -m tests.diagrams
 
 .PHONY: deb deb-tools deb-libraries test-debian
 DIST_PACKAGES := /usr/lib/python3/dist-packages

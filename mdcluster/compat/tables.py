@@ -453,13 +453,17 @@ NAMES = {
     """,
     "core.leader.sync.job": """
         CHECKPOINT_PATIENCE=core.leader.sync.checkpoints:PENDING_CHECKPOINT_INTERVALS
-        IDLE_CHECKPOINT_INTERVALS=core.leader.sync.checkpoints: Pass=SyncJob Phase=SyncPhase
+        IDLE_CHECKPOINT_INTERVALS=core.leader.sync.checkpoints: Pass=SyncJob
+        Phase=core.leader.sync.phases:SyncPhase
         SyncJob.__init__(moves_alone=serial_suspend) SyncJob.on_node_left(life=incarnation)
         SyncJob.on_joined(life=incarnation) SyncJob.on_restarted(life=incarnation)
         SyncJob.announcer=coordinator SyncJob.cease=abort_window SyncJob.limit=set_limits
         SyncJob.on_gone=on_node_left SyncJob.on_hold_ack=on_suspend_ack SyncJob.still=is_quiesced
-        SyncJob.suspend=pause SyncPhase.BITS=PREPARING_BITMAP SyncPhase.CLOSING=SUSPENDING_ALL
-        SyncPhase.OVER=DONE SyncPhase.RELEASING=LIFTING
+        SyncJob.suspend=pause
+    """,
+    "core.leader.sync.phases": """
+        SyncPhase.BITS=PREPARING_BITMAP SyncPhase.CLOSING=SUSPENDING_ALL SyncPhase.OVER=DONE
+        SyncPhase.RELEASING=LIFTING
     """,
     "core.leader.sync.suspend_coordinator": """
         Announcer=SuspendCoordinator SuspendCoordinator.__init__(moves_alone=serial_suspend)

@@ -163,7 +163,7 @@ def _forgets_the_lead(self: SyncJob, copying: tuple[int, int]) -> None:
 
 def _zero_first(self: SyncJob) -> None:
     if self.kind is SyncKind.BITMAP:
-        for slot in self._to_zero:
+        for slot in self._slots_to_zero:
             self._env.emit(ZeroSlot(self.array, slot.incarnation, slot.index))
     _set_bits(self)
 
@@ -208,8 +208,8 @@ _lease_until: Callable[[Election], int] = Election.__dict__["lease_until_ms"].fg
 
 
 def _no_bits(self: SyncJob) -> None:
-    if self.kind is SyncKind.RESYNC and not self._dirty:
-        self._zero_next_slot()
+    if self.kind is SyncKind.RESYNC and not self._bitmap.dirty_slots:
+        self._start()
     else:
         _set_bits(self)
 

@@ -15,7 +15,7 @@ from mdcluster.core.rules.geometry import awaits_re_add, vacant_roles
 class BitmapPlan:
     """The bitmap decisions for one sync. `SyncJob` keeps `state` up to date.
 
-    `merge_all` means that an earlier writer began the sync, so its slot may have bits of others.
+    `merge_all` means that an earlier writer began the sync, whose slot may hold merged bits.
     """
 
     def __init__(self, state: ArrayState, kind: SyncKind, me: Incarnation, merge_all: bool) -> None:
@@ -47,7 +47,7 @@ class BitmapPlan:
 
     @property
     def copies_all_slots(self) -> bool:
-        """Whether recovering members need the bits of all slots for an absent member's re-add."""
+        """Whether a recovery must merge all slots, because an absent member may be re-added."""
         return self._recovers and awaits_re_add(self.state)
 
     @property
@@ -61,7 +61,7 @@ class BitmapPlan:
 
     @property
     def resume_sectors(self) -> int:
-        """The position below which interrupted full recoveries need only the dirty chunks."""
+        """The position below which an interrupted full recovery needs only the dirty chunks."""
         members = self._recovering if self._recovers else ()
         return min((m.resume_sectors for m in members if m.full_recovery), default=0)
 

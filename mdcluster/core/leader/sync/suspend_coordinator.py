@@ -7,9 +7,9 @@ A sync relies on `confirmed` to mean that no other node writes in the window.
 * A confirmation counts only if it matches the serial and range of the node's latest request, and
   the node has no failed write blocked there. Unconfirmed requests are resent with backoff.
 
-Some kernels can hang while they move a range (`Report.serial_suspend`). Such nodes take turns, so one
-error cannot hang two of them. A turn ends when the node answers or is fenced. Each turn has its own
-serial, so a duplicate neither starts nor ends a turn. When a range is lifted, the writer awaits
+Some kernels can hang while they move a range (`Report.serial_suspend`). Such nodes take turns, so
+one error cannot hang two of them. A turn ends when the node answers or is fenced. Each turn has its
+own serial, so a duplicate neither starts nor ends a turn. When a range is lifted, the writer awaits
 only these nodes' replies.
 """
 
@@ -27,7 +27,8 @@ from mdcluster.core.rules.geometry import suspend_range
 class SuspendCoordinator:
     """Sends one sync's suspend requests. It takes sync positions and sends array sectors.
 
-    `moves_alone` returns whether a node must wait for its turn to move its suspended range.
+    `serial_suspend` returns whether a node's kernel can hang while it moves a suspended range. Such
+    nodes get their requests in turn, one at a time.
     """
 
     def __init__(
@@ -46,18 +47,12 @@ class SuspendCoordinator:
         """The time at which the window's current end was first announced."""
         self._request_count = env.now_ms
         self._message: SuspendRange | None = None
-        self._unanswered: dict[
-            Incarnation, SuspendRange
-        ] = {}  # requests that are unsent or unanswered
-        self._unconfirmed: set[Incarnation] = (
-            set()
-        )  # the nodes whose confirmation the sync waits for
+        self._unanswered: dict[Incarnation, SuspendRange] = {}  # includes requests not yet sent
+        self._unconfirmed: set[Incarnation] = set()
         self._serial_suspend = serial_suspend
-        self._turn_holder: Incarnation | None = None  # the node whose turn it is to move its range
-        self._turn_ended_ms = 0  # when the latest turn ended
-        self._unsuspended: set[Incarnation] = (
-            set()
-        )  # turn-taking nodes that are known to suspend nothing
+        self._turn_holder: Incarnation | None = None  # the node that may move its range now
+        self._turn_ended_ms = 0
+        self._unsuspended: set[Incarnation] = set()  # `serial_suspend` nodes that suspend nothing
         self._problems: dict[Incarnation, str] = {}
         self._idle: dict[Incarnation, bool] = {}
         self._resend_ms = 0
@@ -75,21 +70,18 @@ class SuspendCoordinator:
 
     @property
     def all_answered(self) -> bool:
-        """Whether no request remains to be sent or answered."""
         return not self._unanswered
 
     @property
     def overdue(self) -> bool:
-        """Whether a confirmation is late. The deadline restarts with each node's turn."""
+        """Whether a confirmation is late. A `serial_suspend` node's reply restarts the deadline."""
         waited_ms = self._env.now_ms - max(self.announced_ms, self._turn_ended_ms)
         return bool(self._unconfirmed) and waited_ms >= self._env.timing.hold_deadline_ms
 
     def continue_from(self, former: "SuspendCoordinator") -> None:
-        """Continue from an abandoned sync, whose current turn may not have ended yet."""
-        self._turn_holder, self._request_count = (
-            former._turn_holder,
-            max(self._request_count, former._request_count),
-        )
+        """Continue from a stopped sync, for which a node may still be moving its range."""
+        self._turn_holder = former._turn_holder
+        self._request_count = max(self._request_count, former._request_count)
 
     def announce(self, lo: int, hi: int) -> None:
         """Ask the other nodes to suspend exactly [lo, hi). The sync is complete below `lo`."""
@@ -122,43 +114,34 @@ class SuspendCoordinator:
     def _stop_awaiting(self) -> None:
         self._unconfirmed.clear()
         self._problems.clear()
-        self._unanswered = {
-            incarnation: request
-            for incarnation, request in self._unanswered.items()
-            if self._serial_suspend(incarnation)
-        }
+        self._unanswered = {n: r for n, r in self._unanswered.items() if self._serial_suspend(n)}
         if not self._unanswered:
             self._env.timers.cancel(self.timer_key)
 
-    def _request(
-        self, window: tuple[int, int], complete: int, incarnations: set[Incarnation]
-    ) -> None:
+    def _request(self, window: tuple[int, int], complete: int, nodes: set[Incarnation]) -> None:
         lo, hi = suspend_range(self._state, *window)
         self.window = window
-        self._message = SuspendRange(
-            self._term, self._state.uuid, self._next_serial(), lo, hi, complete
-        )
-        self._unconfirmed = set(incarnations)
+        serial = self._next_serial()
+        self._message = SuspendRange(self._term, self._state.uuid, serial, lo, hi, complete)
+        self._unconfirmed = set(nodes)
         self._problems.clear()
         self._resend_ms = self._env.timing.retry_min_ms
         if lo < hi:
-            self._unsuspended -= incarnations
-        self._unanswered.update(dict.fromkeys(incarnations - self._unsuspended, self._message))
+            self._unsuspended -= nodes
+        self._unanswered.update(dict.fromkeys(nodes - self._unsuspended, self._message))
         self._send()
 
     def _next_serial(self) -> int:
         self._request_count += 1
         return request_serial(self._serial, self._request_count)
 
-    def _for_new_turn(self, incarnation: Incarnation, suspend_range: SuspendRange) -> SuspendRange:
-        return (
-            replace(suspend_range, serial=self._next_serial())
-            if self._serial_suspend(incarnation)
-            else suspend_range
-        )
+    def _for_new_turn(self, incarnation: Incarnation, request: SuspendRange) -> SuspendRange:
+        if self._serial_suspend(incarnation):
+            return replace(request, serial=self._next_serial())
+        return request
 
     def _send(self) -> None:
-        """Send the unanswered requests, except to nodes that are waiting for their turn."""
+        """Send the unanswered requests, but to at most one `serial_suspend` node."""
         for incarnation, request in sorted(self._unanswered.items()):
             if not self._serial_suspend(incarnation) or self._has_turn(incarnation):
                 self._env.send(incarnation.node, request)
@@ -171,15 +154,13 @@ class SuspendCoordinator:
         return self._turn_holder == incarnation
 
     def _next_turn(self, after: Incarnation) -> None:
-        """End the turn of `after`, and send the request to the next node in order."""
+        """Send the request to the `serial_suspend` node that follows `after`."""
         if self._turn_holder != after:
             return
-        waiting = sorted(
-            incarnation for incarnation in self._unanswered if self._serial_suspend(incarnation)
-        )
+        waiting = sorted(filter(self._serial_suspend, self._unanswered))
         later = [incarnation for incarnation in waiting if incarnation > after]
         self._turn_holder = next(iter(later or waiting), None)
-        # After a full cycle, a node that reported an error is retried only by the timer.
+        # Once every node has been asked, only the timer retries a node that reported an error.
         if self._turn_holder is not None and (later or self._turn_holder not in self._problems):
             self._env.send(self._turn_holder.node, self._unanswered[self._turn_holder])
             self._resend_ms = self._env.timing.retry_min_ms
@@ -191,20 +172,18 @@ class SuspendCoordinator:
 
     def on_ack(self, sender: Incarnation, msg: SuspendRangeAck) -> bool:
         """Record a reply, and return whether it was the last missing confirmation."""
-        told = self._unanswered.get(sender)
-        if told is None:
+        sent = self._unanswered.get(sender)
+        if sent is None or (msg.term, msg.serial) != (sent.term, sent.serial):
             return False
-        if (msg.term, msg.serial) != (told.term, told.serial):
-            return False
-        if (msg.lo_sectors, msg.hi_sectors) != (told.lo_sectors, told.hi_sectors):
+        if (msg.lo_sectors, msg.hi_sectors) != (sent.lo_sectors, sent.hi_sectors):
             return False
         self._idle[sender] = msg.idle
         if msg.problem:
             self._problems[sender] = msg.problem  # the timer resends the request
-            self._unanswered[sender] = self._for_new_turn(sender, told)
+            self._unanswered[sender] = self._for_new_turn(sender, sent)
             self._next_turn(sender)
             return False
-        if told.lo_sectors == told.hi_sectors and self._serial_suspend(sender):
+        if sent.lo_sectors == sent.hi_sectors and self._serial_suspend(sender):
             self._unsuspended.add(sender)
         return self._finish_request(sender)
 
@@ -256,13 +235,10 @@ class SuspendCoordinator:
     def describe_unconfirmed(self) -> str:
         """Describe the unconfirmed nodes and their errors, for messages to the user."""
         return ", ".join(
-            f"{self._env.name_of(incarnation.node)} ({self._problems.get(incarnation, 'no answer')})"
-            for incarnation in sorted(self._unconfirmed)
+            f"{self._env.name_of(one.node)} ({self._problems.get(one, 'no answer')})"
+            for one in sorted(self._unconfirmed)
         )
 
     @property
     def unconfirmed_names(self) -> tuple[str, ...]:
-        """The names of the nodes that have not confirmed the latest request."""
-        return tuple(
-            self._env.name_of(incarnation.node) for incarnation in sorted(self._unconfirmed)
-        )
+        return tuple(self._env.name_of(one.node) for one in sorted(self._unconfirmed))

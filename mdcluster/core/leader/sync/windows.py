@@ -14,10 +14,9 @@ _ALIGN_SECTORS = 128
 """md copies 64 KiB at a time (`RESYNC_BLOCK_SIZE` in drivers/md/raid1-10.c)."""
 _SMALL_CHUNK_SECTORS = 2048
 
-
 TRIAL_EVERY = 4
 TRIALS_MIN = 5
-"""Number of trial windows needed before the estimate of a window's fixed cost is used."""
+"""Number of windows of a trial size that are needed to estimate the overhead per window."""
 TRIALS_KEPT = 31
 
 IDLE_TARGET_FACTOR = 20
@@ -25,7 +24,7 @@ IDLE_TARGET_FACTOR = 20
 IDLE_GROWTH_FACTOR = 8
 """While no node writes, a window may be up to this multiple of the amount last copied."""
 SPARSE_SECTORS = 16 * 2048
-"""Largest size credited to a mostly clean window, since the next window may be fully dirty."""
+"""A mostly clean window counts as at most this size, since the next may be fully dirty."""
 LIMITED_WINDOW_MS = 250
 """Approximate duration of a window under a speed limit. Larger windows gain no speed."""
 BUSY_PAUSE_FACTOR = 4
@@ -98,12 +97,12 @@ class WindowPacer:
         self.size_sectors = limits.window_start_sectors
         self.idle = False
         self._idle_sectors = 0
-        self._announced_ms: dict[int, int] = {}  # window end -> time of its announcement
+        self._announced_ms: dict[int, int] = {}  # window end -> when nodes were asked to suspend
         self._copied_since_ms = 0
         self._done_ms = 0  # when the last window was completed
-        self._windows = 0  # number of completed windows
-        self._trials: set[int] = set()  # end positions of the trial windows
-        self._last_regular = (0, 0)  # sectors and duration in ms of the last regular window
+        self._windows_done = 0
+        self._trials: set[int] = set()  # ends of the windows that were resized to measure overhead
+        self._last_regular = (0, 0)  # sectors and ms of the last window of normal size
         self._fixed_ms: deque[int] = deque(maxlen=TRIALS_KEPT)
 
     @property
@@ -112,7 +111,7 @@ class WindowPacer:
 
     @property
     def announces_ahead(self) -> bool:
-        """Whether the sync runs at full speed, and so announces one window ahead."""
+        """Whether the sync runs at full speed, and so has the next window suspended early."""
         return not (self.limits.speed_max_kib or self.background or self.yields_cpu)
 
     @property
@@ -122,7 +121,7 @@ class WindowPacer:
 
     @property
     def _is_trial_due(self) -> bool:
-        return self._windows % TRIAL_EVERY == TRIAL_EVERY - 1
+        return self._windows_done % TRIAL_EVERY == TRIAL_EVERY - 1
 
     def window_end(self, state: ArrayState, lo_sectors: int) -> int:
         size, limits = self.size_sectors, self._bounds()
@@ -158,7 +157,7 @@ class WindowPacer:
         sectors = min(sectors, max(dirty, SPARSE_SECTORS))
         since_ms = self._announced_ms.pop(hi, self._copied_since_ms)
         took_ms = now_ms - max(since_ms, self._done_ms)
-        self._done_ms, self._windows = now_ms, self._windows + 1
+        self._done_ms, self._windows_done = now_ms, self._windows_done + 1
         fits = sectors * self._idle_window_ms() // max(took_ms, 1)
         self._idle_sectors = min(fits, IDLE_GROWTH_FACTOR * max(dirty, 1))
         if hi in self._trials:
@@ -176,15 +175,15 @@ class WindowPacer:
         return max(due_ms, now_ms + min(took_ms * factor, PAUSE_MAX_MS))
 
     def _idle_window_ms(self) -> int:
-        """Return the target duration of an idle window. A range is suspended for three windows."""
+        """Return a window's target duration while no node writes. A suspension lasts 3 windows."""
         timing = self._env.timing
         return min(IDLE_TARGET_FACTOR * timing.hold_target_ms // 3, timing.hold_deadline_ms // 4)
 
     def _estimate_fixed_cost(self, sectors: int, took_ms: int) -> None:
-        """Estimate a window's fixed cost from this trial and the last regular window."""
-        others, their_ms = self._last_regular
-        if others and sectors != others:
-            self._fixed_ms.append((took_ms * others - their_ms * sectors) // (others - sectors))
+        """Estimate the overhead per window from two windows of different sizes."""
+        regular, regular_ms = self._last_regular
+        if regular and sectors != regular:
+            self._fixed_ms.append((took_ms * regular - regular_ms * sectors) // (regular - sectors))
 
     def _target_ms(self) -> int:
         """Return the target time for which a window stays suspended."""

@@ -24,8 +24,7 @@ _URGENCY = {
     SyncKind.RECOVER: 4,
     SyncKind.BITMAP: 5,  # a bitmap resync is short, and recoveries wait for it
 }
-_BACKGROUND = 1
-"""Urgency of a background repair, which ranks below every other sync."""
+_BACKGROUND_URGENCY = 1
 
 
 def due_sync(state: ArrayState) -> SyncKind | None:
@@ -38,7 +37,7 @@ def due_sync(state: ArrayState) -> SyncKind | None:
 
 def _urgency(state: ArrayState) -> int:
     due = state.sync is None and (may_start_crash_repair(state) or may_repair_range(state))
-    return _BACKGROUND if is_repairing(state) or due else _URGENCY[due_sync(state)]
+    return _BACKGROUND_URGENCY if is_repairing(state) or due else _URGENCY[due_sync(state)]
 
 
 def better_writers(
