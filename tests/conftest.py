@@ -4,7 +4,10 @@ import ast
 import gc
 import signal
 
+import pytest
 from hypothesis import HealthCheck, settings
+
+pytest.register_assert_rewrite("tests.support")
 
 settings.register_profile(
     "mdcluster", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]

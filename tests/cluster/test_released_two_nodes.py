@@ -20,8 +20,8 @@ from mdcluster.runtime.store import Store
 from mdcluster.witness.client import CODEC
 from tests.cluster.two_nodes import TwoNodeCluster, mdcadm
 from tests.etcd import Etcd
+from tests.support.etcd_witness import connect
 from tests.unit.witness import kit
-from tests.unit.witness.test_etcd import connect
 
 pytestmark = pytest.mark.cluster
 

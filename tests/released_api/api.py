@@ -2,8 +2,8 @@
 
     python -P tests/released_api/api.py | xz > tests/fixtures/RELEASE/api.txt.xz
 
-RELEASE must be importable. Each name has one line: `module:name`, then the parameters of a function, constructor or method.
-`=` marks a parameter that has a default.
+RELEASE must be importable. Each name has one line: `module:name`, then the parameters of a
+function, constructor or method. `=` marks a parameter that has a default.
 """
 
 import ast

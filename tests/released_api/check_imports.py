@@ -22,7 +22,7 @@ from mdcluster.gate import Gate
 from mdcluster.md import member_io
 from mdcluster.md.member_io import IoSettings, LateWrites, MemberIo, aligned, aligned_buffer
 from tests.released_api import api
-from tests.unit.core.test_large_cluster import CREATE, WITNESS, elected
+from tests.support.writer_world import CREATE, WITNESS, elected
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 OVERLOADED = {

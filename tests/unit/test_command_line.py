@@ -112,7 +112,7 @@ def test_an_unexpected_start_failure_lets_systemd_retry(
 def test_the_daemon_is_real_time_and_locked_in_memory() -> None:
     """Memory locking needs CAP_IPC_LOCK (bit 14), and SCHED_RR needs CAP_SYS_NICE (bit 23)."""
     program = (
-        "from mdcluster.daemon.resources import take_resources; import os; take_resources();"
+        "from mdcluster.daemon.resources import tune_process; import os; tune_process();"
         "print(open('/proc/self/status').read(), 'Policy:', os.sched_getscheduler(0))"
     )
     shown = subprocess.check_output([sys.executable, "-c", program], text=True)
@@ -124,9 +124,9 @@ def test_the_daemon_is_real_time_and_locked_in_memory() -> None:
 
 def test_background_work_ranks_below_the_rest_of_the_daemon() -> None:
     program = (
-        "from mdcluster.daemon.resources import *; take_resources()\n"
+        "from mdcluster.daemon.resources import *; tune_process()\n"
         "show = lambda: print(os.sched_getparam(0).sched_priority)\n"
-        "show(); in_background()(show)(); show()"
+        "show(); lower_priority()(show)(); show()"
     )
     shown = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert shown in (["2", "1", "2"], ["1"] * 3, ["0"] * 3)  # The host may limit the priority.

@@ -35,9 +35,9 @@ def _sample_argument(node):
 
 def _commands():
     """Yield each cure in the source that names its option. Variable arguments become "r"."""
-    for path in (*ROOT.glob("mdcluster/**/*.py"), *ROOT.glob("daemon/*.py")):
+    for path in (*ROOT.glob("mdcluster/**/*.py"), *ROOT.glob("daemon/**/*.py")):
         text = path.read_text()
-        for call in ast.walk(ast.parse(text)) if "core.cures" in text else ():
+        for call in ast.walk(ast.parse(text)) if "core.model.cures" in text else ():
             function = getattr(call, "func", None)
             name = getattr(function, "id", getattr(function, "attr", ""))
             if name in ("mdcadm", "run_first", "then"):
@@ -71,7 +71,7 @@ NON_CURE_PHRASES = (
     # These messages name a command for another node, another cluster, or a later time.
     *("on another node", "leaves its cluster", "admit the node again", "before 6.18", "afterwards"),
 )
-"""Phrases of messages that name an option in `_CHANGE_OPTION_PATTERN` but recommend no command to run now."""
+"""Phrases of messages that match `_CHANGE_OPTION_PATTERN` but recommend no command to run now."""
 
 
 def _messages():

@@ -19,7 +19,7 @@ from mdcluster.metadata import cluster_area
 from mdcluster.witness import disk
 from tests.fixtures.record_fields import ROOTS
 from tests.released import RELEASES
-from tests.unit.wire.test_formats import fingerprint
+from tests.support.fingerprint import fingerprint
 
 ROOT = Path(__file__).parents[2]
 VERSION = re.search(r"^version = (.*)", (ROOT / "setup.cfg").read_text(), re.M)[1]

@@ -233,7 +233,7 @@ def test_a_lost_request_is_sent_again_under_the_same_proposal(path: Path) -> Non
 def test_a_daemon_that_dies_for_good_leaves_the_outcome_unknown(
     path: Path, clock: list[float]
 ) -> None:
-    """The client first retries for `PATIENCE_S`, in case the daemon is only restarting."""
+    """The client first retries for `RECONNECT_TIMEOUT_S`, in case the daemon is restarting."""
 
     def leave(reply: Reply) -> None:
         path.unlink()

@@ -79,7 +79,7 @@ def re_add(device: DeviceId) -> ReAddMember:
 
 
 def without_join_epochs(slots: Iterable[BitmapSlot | None]) -> tuple[BitmapSlot, ...]:
-    """Return the slots with their join epoch (`stay`) zeroed, since most tests ignore it."""
+    """Return the slots with their join epoch zeroed, since most tests ignore it."""
     return tuple(replace(slot, join_epoch=0) for slot in slots if slot is not None)
 
 

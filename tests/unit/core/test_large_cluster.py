@@ -5,67 +5,28 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.core.events import ClusteripsChanged, NodeSpec, Received, Tick, WitnessConfigured
-from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal
 from mdcluster.core.leader.reconciler import Reconciler
 from mdcluster.core.leader.writer import REFRESH_INTERVAL_MS
 from mdcluster.core.messages import HeartbeatAck, RequestVote, UnblockWrites, Vote
 from mdcluster.core.model.changes import (
     AddVoter,
     BumpEventCount,
-    CreateArray,
     ForgetArray,
-    NewMember,
     SetWitness,
 )
-from mdcluster.core.model.cluster import ClusterState, Witness
-from mdcluster.core.model.ids import ARRAYS_MAX, CLUSTER_KEY, CommitVersion
-from mdcluster.core.model.reasons import Code
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.ids import ARRAYS_MAX, CommitVersion
 from mdcluster.core.quorum import vote_parts
 from mdcluster.core.rules.cluster import capacity
 from mdcluster.core.rules.cluster.voters import forget_array
-from tests.unit.core.test_many_arrays import INCARNATIONS, World
-
-ELECTED_MS = 3500
-WITNESS = Witness("w", "disk", 0, False)
-DISKS = tuple(NewMember(f"new {n}", f"/dev/new{n}", 32768, 8192, n) for n in range(2))
-CREATE = CreateArray("new", "new", 1, 0, 0, 2, 8192, 128, DISKS, True, 0)
-
-
-class LargeWorld(World):
-    def __init__(self, arrays, level=4, *, peers_vote=True):
-        super().__init__(tuple(f"r{n:03}" for n in range(arrays)), level=level)
-        self.peers_vote = peers_vote
-        self.events = type(self.events)(replace(up, level=level) for up in self.events)
-
-    def answer(self, msg):
-        answer = super().answer(msg)
-        if isinstance(answer, HeartbeatAck):
-            return replace(answer, digest=self.node.replica.digest)
-        return answer if self.peers_vote or not isinstance(answer, Vote) else None
-
-    def drain(self):
-        while self.events:
-            self.step(self.events.popleft())
-
-    def messages_sent_on(self, kind, event):
-        self.effects.clear()
-        self.step(event)
-        return [e.message for e in self.effects if isinstance(getattr(e, "message", None), kind)]
-
-    def refusal(self, change):
-        commits = self.node.commits
-        pipeline = Pipeline("new") if change is CREATE else commits.pipelines[CLUSTER_KEY]
-        why = commits.evaluation.refusal(pipeline, Proposal("p", change, False, None))
-        assert not why or why.code == Code.LIMIT, why
-        return why
-
-
-def elected(arrays, level=4):
-    world = LargeWorld(arrays, level)
-    world.run(ELECTED_MS)
-    world.drain()
-    assert world.node.election.ready
-    return world
+from tests.support.writer_world import (
+    CREATE,
+    ELECTED_MS,
+    INCARNATIONS,
+    WITNESS,
+    LargeWorld,
+    elected,
+)
 
 
 @pytest.mark.parametrize("planted", [False, True])

@@ -110,7 +110,7 @@ def test_the_other_member_is_not_the_last_copy_while_the_old_one_is_there() -> N
 
 
 @pytest.mark.parametrize(
-    ("state", "request", "words"),
+    ("state", "change", "words"),
     [
         (
             running_array(),
@@ -130,9 +130,9 @@ def test_the_other_member_is_not_the_last_copy_while_the_old_one_is_there() -> N
     ],
 )
 def test_invalid_replacements_are_refused(
-    state: ArrayState, request: ReplaceMember | SetRaidDisks, words: str
+    state: ArrayState, change: ReplaceMember | SetRaidDisks, words: str
 ) -> None:
-    assert words in refusal(state, request)
+    assert words in refusal(state, change)
 
 
 def test_validation_finds_inconsistent_replacements() -> None:

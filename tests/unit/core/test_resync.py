@@ -88,7 +88,7 @@ class SyncRig:
         return wait.text if wait is not None else ""
 
     def take_effects(self) -> list[Effect]:
-        """Return the driver's effects, and record the latest `SuspendRange` for each node in `sent`."""
+        """Return the driver's effects, and record each node's latest `SuspendRange` in `sent`."""
         kept: list[Effect] = []
         for effect in self.env.take_effects():
             if isinstance(effect, SendEffect) and isinstance(effect.message, SuspendRange):

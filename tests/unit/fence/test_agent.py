@@ -10,26 +10,17 @@ from pathlib import Path
 import pytest
 
 from mdcluster.config.fencing import AgentSettings
-from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.events import Fenced, FencePending
-from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.timing import Timing
 from mdcluster.fence import program
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import RESTART_GRACE_MS, Confirmed, NotConfirmed
+from tests.support.fence_requests import Clock, fence_request, wait_reason
 
 SETTLE_MS = 5000
 Script = Callable[[str], Path]
-
-
-class Clock:
-    def __init__(self) -> None:
-        self.now_ms = 100_000
-
-    def __call__(self) -> int:
-        return self.now_ms
 
 
 @pytest.fixture
@@ -53,10 +44,6 @@ def script(tmp_path: Path) -> Script:
 WORKING_AGENT = 'if [ "$action" = off ]; then touch off; exit 0; fi\n[ -e off ] && exit 2; exit 0'
 
 
-def fence_request(name: str = "c", succeeded_ms: int = NEVER, boot: str = "1") -> Fence:
-    return Fence(Incarnation(NodeId("uuid-of-c"), boot), name, 0, succeeded_ms)
-
-
 def agent(command: Path, deadline_ms: int = 20_000) -> AgentSettings:
     nodes = {"c": {"plug": "7", "ip": "10.0.0.3"}, "b": {"plug": "6"}}
     return AgentSettings(command, {"ip": "10.0.0.1", "password": "secret"}, nodes, deadline_ms)
@@ -69,12 +56,6 @@ def agent_fence(command: Path, clock: Clock | None = None, deadline_ms: int = 20
 def actions_run(tmp_path: Path) -> list[str]:
     path = tmp_path / "ran"
     return path.read_text().split() if path.exists() else []
-
-
-async def wait_reason(provider: AgentFence, asked: Fence | None = None) -> str:
-    said = await provider.fence(asked or fence_request())
-    assert isinstance(said, NotConfirmed)
-    return said.why
 
 
 async def test_off_and_verified(script: Script, tmp_path: Path) -> None:

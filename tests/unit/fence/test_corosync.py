@@ -7,7 +7,7 @@ import pytest
 
 from mdcluster.config.settings import parse_settings
 from mdcluster.fence.corosync import corosync_warnings
-from tests.unit.fence.test_warnings import AGENT, KERNEL, WATCHDOG
+from tests.support.fence_settings import AGENT, KERNEL, WATCHDOG
 
 MANUAL = (Path(__file__).parents[3] / "docs/recipes/COROSYNC.md").read_text()
 RECIPE = re.search(r"# /etc/corosync/corosync.conf\n(.*?)```", MANUAL, re.S)[1]

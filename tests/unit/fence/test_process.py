@@ -109,9 +109,9 @@ def test_many_lives_keep_the_file_small_and_the_last_ones_known(tmp_path: Path) 
 
 def test_a_killed_process_has_released_its_lock(tmp_path: Path) -> None:
     code = (
-        "import sys, pathlib; from mdcluster.core.model import Life;"
+        "import sys, pathlib; from mdcluster.core.model.ids import Incarnation;"
         "from mdcluster.fence.process import ProcessLock;"
-        f"lock = ProcessLock.hold(pathlib.Path(sys.argv[1]), Life('{NODE}', 'one'));"
+        f"lock = ProcessLock.acquire(pathlib.Path(sys.argv[1]), Incarnation('{NODE}', 'one'));"
         "print('held', flush=True); sys.stdin.read()"
     )
     with subprocess.Popen(

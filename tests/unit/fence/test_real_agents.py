@@ -16,7 +16,7 @@ from mdcluster.fence.agent_metadata import read_metadata
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import Confirmed, FenceObserver
-from tests.unit.fence.test_agent import Clock, fence_request, wait_reason
+from tests.support.fence_requests import Clock, fence_request, wait_reason
 from tests.unit.md.driver_suite import wait_until
 
 pytestmark = pytest.mark.extended

@@ -13,7 +13,7 @@ from mdcluster.core.events import Fenced
 from mdcluster.daemon import fencing
 from mdcluster.fence.registrations import Registrations
 from tests.scenarios.runner import Runner
-from tests.unit.fence.test_reservations import FakeLun, San
+from tests.support.fake_san import FakeLun, San
 
 
 @pytest.mark.parametrize(("reboots", "keys"), [(False, ["a", "a"]), (True, ["ab", "ab"])])

@@ -9,10 +9,7 @@ from mdcluster.daemon.checks import host
 from mdcluster.fence import build, checks
 from mdcluster.fence.agent_metadata import AgentMetadata
 from mdcluster.fence.stall import longest_stall_ms
-
-KERNEL = "[driver]\nkind = 'kernel'\n"
-WATCHDOG = "[timing]\nwatchdog_ms = 10000\n[fence]\nwatchdog = '/dev/null'\n"
-AGENT = "[fence.agent]\ncommand = '/bin/true'\nnodes = { a = {} }\n"
+from tests.support.fence_settings import AGENT, KERNEL, WATCHDOG
 
 
 @pytest.fixture

@@ -172,7 +172,7 @@ class Hosts:
         return True
 
     def _checkpoint(self, change: ArrayChange) -> list[Checkpoint]:
-        """Return the checkpoint that `mdcluster.core.leader.commit.evaluation` would add to `change`."""
+        """Return the checkpoint that the writer's `Evaluation` would add to `change`."""
         sync, now = self.state.sync, self.writer.sync_job
         if sync is None or not isinstance(change, SetPaused | EndIncarnation):
             return []
@@ -202,7 +202,7 @@ class Hosts:
         await host.driver.pin_reads(ARRAY, must_pin(self.state, frozenset()))
 
     def _publish_state(self) -> None:
-        """Pass the new state to the sync and the hosts, as `mdcluster.core.leader.reconciler` does."""
+        """Pass the new state to the sync and the hosts, as the writer's `Reconciler` does."""
         now, others = self.writer.sync_job, set(self.state.running) - {self.writer.incarnation}
         if now is not None:
             for incarnation in sorted(now.others - others):

@@ -2,27 +2,15 @@
 because it could overwrite the newer data of another client or node."""
 
 import asyncio
-from collections.abc import Awaitable
 
 import pytest
 
-from mdcluster.md import member_io
+from mdcluster.md.buffers import as_aligned
 from mdcluster.md.embedded import array as embedded_array
 from mdcluster.md.faults import Direction, Purpose
-from tests.nbd_client import NbdClient, NbdDisconnectedError
+from tests.support.embedded_clients import abort_client, connect
 from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, SIZE_SECTORS, array, device, wait_until
 from tests.unit.md.embedded_lab import EmbeddedLab, wait_until_frozen
-
-
-async def connect(lab: EmbeddedLab, requests_max: int = 64) -> NbdClient:
-    return await NbdClient.connect(lab.folder / "data.sock", requests_max=requests_max)
-
-
-async def abort_client(client: NbdClient, *asked: Awaitable[None]) -> None:
-    await client.abort()
-    for answer in asked:
-        with pytest.raises(NbdDisconnectedError):
-            await answer
 
 
 async def test_zeroing_ends_with_its_client(lab: EmbeddedLab) -> None:
@@ -81,7 +69,7 @@ async def test_write_buffers_are_not_copied(
     copied: list[bool] = []
 
     def aligned(data: bytes | memoryview) -> memoryview:
-        result = member_io.as_aligned(data)
+        result = as_aligned(data)
         if isinstance(data, memoryview):
             copied.append(result is not data)
         return result

@@ -10,8 +10,8 @@ from mdcluster.core.model.array import SyncKind
 from mdcluster.md import member_io
 from mdcluster.md.embedded import array as embedded_array
 from mdcluster.md.faults import Direction, Purpose
+from tests.support.embedded_clients import abort_client, connect
 from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, SIZE_SECTORS, array, device, wait_until
-from tests.unit.md.test_embedded_clients import abort_client, connect
 
 MIB = 1 << 20
 

@@ -215,10 +215,10 @@ def lose_the_member(md: FakeMd) -> None:
 @pytest.mark.parametrize(
     "happens",
     [
-        lambda md: md.member(1, "faulty"),
-        lambda md: md.member(1, "blocked,in_sync"),
-        lambda md: md.member(1, "in_sync", errors=8),
-        lambda md: md.attribute("dev-1/unacknowledged_bad_blocks", "8 8"),
+        lambda md: md.set_member(1, "faulty"),
+        lambda md: md.set_member(1, "blocked,in_sync"),
+        lambda md: md.set_member(1, "in_sync", errors=8),
+        lambda md: md.set_attribute("dev-1/unacknowledged_bad_blocks", "8 8"),
         lose_the_device,
         lose_the_member,
     ],
@@ -275,7 +275,7 @@ def test_what_the_driver_does_to_a_member_is_no_failure(
     monkeypatch: pytest.MonkeyPatch,
     meanwhile: Callable[[FakeMd, AttachedMember], MemberStatus],
 ) -> None:
-    """The driver may change the member's flags in the middle of a `ArrayWatcher.report_failures`."""
+    """The driver may change the member's flags during `ArrayWatcher.report_failures`."""
     told: list[DeviceId] = []
     watch = ArrayWatcher(md.kernel_array(tmp_path), lambda failed, *_: told.append(failed))
     monkeypatch.setattr(kernel_watch, "status_of", partial(meanwhile, md))
@@ -632,7 +632,7 @@ def test_an_interrupted_fail_is_completed_by_a_retry(
 async def test_a_running_unblock_also_covers_a_second_failed_member(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """md waits for writes that failed on both members, while `release` runs for only the first."""
+    """md waits for writes that failed on both members, while `unblock` runs for only the first."""
     monkeypatch.setattr(ArrayDevice, "thread_idle", True)
     monkeypatch.setattr(MemberTable, "is_last_good", lambda *_: False)
     found, looked = md.kernel_array(tmp_path), Event()
@@ -658,7 +658,7 @@ async def test_a_running_unblock_also_covers_a_second_failed_member(
 
 
 def inherited_array(md, root, monkeypatch, notes=None):
-    """Return the array as the next daemon sees it after `inherit` and `settle`."""
+    """Return the array as the next daemon sees it after `inherit` and `quiesce`."""
     monkeypatch.setattr(ArrayDevice, "keep_open", lambda _: None)
     shape = {"raid_disks": 2, "component_size": SIZE_SECTORS // 2, "array_size": "default"}
     for name, value in {**shape, "sync_completed": "none", "bitmap/metadata": "external"}.items():

@@ -134,7 +134,7 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
         found.quiesced = True
         settled.append(found.md.name)
 
-    monkeypatch.setattr(KernelArray, "inherit", lambda found, _: setattr(found, "settled", False))
+    monkeypatch.setattr(KernelArray, "inherit", lambda found, _: setattr(found, "quiesced", False))
     monkeypatch.setattr(KernelArray, "quiesce", settle)
     monkeypatch.setattr(MemberTable, "waits_for_devices", waits)
     driver = KernelDriver(
@@ -151,7 +151,7 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
 
 
 class NamingHost:
-    """A fake host with existing md devices. `created_name` is the device created for an array named 0."""
+    """A fake host with md devices. `created_name` is the device created for an array named 0."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.root, self.created_name = root, ""

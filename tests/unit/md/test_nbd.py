@@ -45,7 +45,7 @@ GO = proto.encode_option(Option.GO, InfoRequest("").pack())
 
 
 class MemoryBackend:
-    """An in-memory array that records calls. Writes wait for `may_write`, and I/O raises `failure`."""
+    """An in-memory array that records calls. Writes wait for `may_write`. I/O raises `failure`."""
 
     def __init__(self, size_bytes: int = 8 * MIB, *, read_only: bool = False) -> None:
         self.size_bytes = size_bytes

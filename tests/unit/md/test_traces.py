@@ -1,7 +1,7 @@
 """Replay of the traces of real kernels on the embedded driver, which must behave the same.
 
-`KNOWN_DIFFERENCES` maps a script to the first step that differs, and the reason. A key that starts with a
-Linux version applies to that version only. The comparison ends before that step, or before a
+`KNOWN_DIFFERENCES` maps a script to the first step that differs, and the reason. A key that starts
+with a Linux version applies to that version only. The comparison ends before that step, or before a
 `restart`, because embedded arrays do not outlive their daemon.
 """
 

@@ -59,7 +59,7 @@ def comparable(trace: Iterable[TraceLine]) -> list[TraceLine]:
 
 
 async def replay(player: Player, trace: Iterable[TraceLine], limit_s: float = TIMEOUT_S) -> None:
-    """Replay `trace`. Raise `TraceMismatchError` if a step does not match the recording within `limit_s`."""
+    """Replay `trace`. Raise `TraceMismatchError` if a step still differs after `limit_s`."""
     trace = list(trace)
     early = True
     for at, (line, wanted) in enumerate(zip(trace, comparable(trace), strict=True)):

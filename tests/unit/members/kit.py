@@ -112,7 +112,7 @@ def entry(state: ArrayState, seq: int = 2, term: int = 1) -> Entry:
 
 
 class Host:
-    """One node's `MemberDisks`. The clock starts at 0, and the write gate is open for 1 s in term 1."""
+    """One node's `MemberDisks`. The clock is at 0, and the write gate is open for 1 s in term 1."""
 
     def __init__(
         self,

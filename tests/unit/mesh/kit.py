@@ -37,7 +37,7 @@ def hello(number: int, **changes: Any) -> Hello:
         "versions": (1, 1),
         "voters_digest": "v",
         "timing_digest": "t",
-        "formed": "",
+        "cluster_uuid": "",
     }
     return Hello(**(fields | changes))
 

@@ -90,9 +90,9 @@ async def test_frozen_and_back(number: int) -> None:
 
 BEHIND_A_FULL_QUEUE = """
 import socket, struct, time, zmq
-from mdcluster.mesh.options import Limits, listening_socket
+from mdcluster.mesh.options import MeshLimits, listening_socket
 context = zmq.Context()
-listener = listening_socket(context, "127.0.0.1", Limits(queue_max=1, path_ms=900))
+listener = listening_socket(context, "127.0.0.1", MeshLimits(queue_max=1, link_timeout_ms=900))
 peer = context.socket(zmq.DEALER)
 peer.connect(f"tcp://127.0.0.1:{listener.bind_to_random_port('tcp://127.0.0.1')}")
 peer.send(b"hello")

@@ -29,6 +29,7 @@ from mdcluster.metadata.errors import (
 )
 from mdcluster.metadata.superblock import Superblock
 from mdcluster.tools import mdcinspect
+from tests.support.superblock_strategies import SUPERBLOCKS
 from tests.unit.metadata.images import (
     SIZE_BYTES,
     Images,
@@ -36,7 +37,6 @@ from tests.unit.metadata.images import (
     record,
     write_images,
 )
-from tests.unit.metadata.test_superblock import SUPERBLOCKS
 
 
 @pytest.fixture

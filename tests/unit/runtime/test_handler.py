@@ -41,10 +41,10 @@ from tests.unit.requests import kit
 
 
 class FakeRuntime:
-    """A fake runtime that gives `answers` to proposals in turn, and `possible` to dry runs."""
+    """A fake runtime that gives `answers` to proposals, and `dry_run_result` to dry runs."""
 
     persist_problem = ""
-    inquiry = WaitExchange(lambda node, message: False)
+    wait_exchange = WaitExchange(lambda node, message: False)
 
     def __init__(self, *answers: str, dry_run_result: str = "done") -> None:
         self.proposals: list[ChangeRequested] = []
@@ -54,7 +54,7 @@ class FakeRuntime:
         self._answers = list(answers)
         self._dry_run_result = dry_run_result
 
-    def ask(
+    def submit(
         self, asked: ChangeRequested | DryRunRequested, hear: Callable[[ClientReply], None]
     ) -> Callable[[], None]:
         if isinstance(asked, DryRunRequested):
@@ -336,7 +336,7 @@ async def test_an_array_was_updated_when_it_had_its_newest_commit() -> None:
         HandlerContext,
         SimpleNamespace(
             registry=SimpleNamespace(
-                paths={}, former_paths={}, device_numbers={}, owned=(), missing_members=()
+                paths={}, former_paths={}, device_numbers={}, owned=(), absent=()
             ),
             health_sampler=None,
             driver=SimpleNamespace(arrays=tuple, strangers=()),

@@ -24,9 +24,9 @@ from mdcluster.md.open import OpenedDriver, kernel_boot_id, open_driver
 from mdcluster.runtime.effects.local_arrays import LocalArrays
 from mdcluster.write_gate import WriteGate
 from tests.nbd_client import NbdClient
+from tests.support.single_node import BLOCK, TIMEOUT_S, TIMING, SingleNode, write
 from tests.unit.md.driver_suite import wait_until
 from tests.unit.members.kit import ARRAY, INCARNATIONS, create_request, device, state_after
-from tests.unit.runtime.test_single_node import BLOCK, TIMEOUT_S, TIMING, SingleNode, write
 
 
 class PersistentDriver(EmbeddedDriver):

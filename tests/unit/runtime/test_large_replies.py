@@ -12,14 +12,14 @@ from mdcluster.runtime.wait_exchange import merge_waits
 from mdcluster.status import views
 from mdcluster.status.mdstat_rows import MdstatRows
 from mdcluster.status.speed import SyncSpeeds
-from tests.unit.core.test_many_arrays import World
-from tests.unit.runtime import test_sizes as sizes
+from tests.support import largest_array
+from tests.support.writer_world import World
 
 
 def test_mdstat_fits_in_a_reply():
-    state = sizes.array(0)
+    state = largest_array.array(0)
     state = replace(state, members=state.members[: CLUSTER_MEMBERS_MAX // ARRAYS_MAX])
-    states = tuple(replace(state, uuid=sizes.uuid(n)) for n in range(ARRAYS_MAX))
+    states = tuple(replace(state, uuid=largest_array.uuid(n)) for n in range(ARRAYS_MAX))
     view = replace(World(()).node.view(), states=states)
     here = views.LocalState(0, {member.device: "/" * 160 for member in state.members})
     assert (

@@ -7,169 +7,21 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.effects import ForgetPrepared, PrepareDevices, SetSuspendedRange
-from mdcluster.core.events import ChangeRequested, NodeSpec, ShutdownRequested
-from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
-from mdcluster.core.model.changes import BeginSync, Change, FailMember, StartArray, StopArray
-from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
-from mdcluster.core.node import Node
-from mdcluster.fence.chain import FenceChain
-from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Direction, FaultInjector, Purpose
+from mdcluster.core.events import ShutdownRequested
+from mdcluster.core.model.array import MemberState, SyncKind
+from mdcluster.core.model.changes import BeginSync, FailMember, StartArray, StopArray
+from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
+from mdcluster.md.faults import Direction, Purpose
 from mdcluster.md.nbd.protocol import NbdError
-from mdcluster.members import MemberDisks
-from mdcluster.runtime.effects.executor import Executor
-from mdcluster.runtime.effects.local_arrays import LocalArrays
-from mdcluster.runtime.loop import Runtime
-from mdcluster.runtime.store import Store
-from mdcluster.write_gate import WriteGate, boottime_ms
-from tests.nbd_client import NbdClient
-from tests.timings import short_timing
-from tests.unit.md.driver_suite import wait_until
-from tests.unit.members.kit import ARRAY, create_request, device, image
-
-NODE = NodeId("00000000-0000-0000-0000-00000000000a")
-ME = Incarnation(NODE, "00000000-0000-0000-0000-00000000000b")
-LINES = (NodeSpec("alone", False, 1),)
-TIMEOUT_S = 60
-BLOCK = 4096
-TIMING = short_timing(
-    heartbeat_ms=40,
-    lease_ms=400,
-    election_min_ms=440,
-    election_max_ms=500,
-    io_lease_ms=500,
-    retry_min_ms=10,
-    retry_max_ms=100,
+from tests.support.single_node import (
+    BLOCK,
+    ME,
+    TIMEOUT_S,
+    SingleNode,
+    write,
 )
-
-
-class NoMesh:
-    def send(self, node: str, payload: bytes) -> bool:
-        return False
-
-    def refuse_payload(self, node: str, why: str) -> None:
-        raise AssertionError(why)
-
-
-class SingleNode:
-    """A cluster of one voter, with everything but a network."""
-
-    def __init__(
-        self,
-        folder: Path,
-        driver: EmbeddedDriver | None = None,
-        inherited: tuple[ArrayId, ...] = (),
-        state: str = "state",
-    ) -> None:
-        """`driver` and its running arrays, `inherited`, come from an earlier daemon of the boot."""
-        self.folder = folder
-        paths = [folder / f"disk{n}.img" for n in range(3)]
-        self.images = [str(p) if p.exists() else image(folder, p.name) for p in paths]
-        self.faults = FaultInjector()
-        self.gate = WriteGate()
-        self.driver = driver or EmbeddedDriver(
-            folder,
-            self.gate.check,
-            write_deadline_ms=TIMING.write_deadline_ms,
-            injector=self.faults,
-        )
-        self.store = Store.open(folder / state, fresh=not any((folder / state).iterdir()))
-        memory = self.store.contents
-        known = [r.entry.state for r in memory.entries.values()]
-        self.node = Node(
-            ME,
-            "alone",
-            TIMING,
-            LINES,
-            "digest",
-            1,
-            spectator=False,
-            hard_state=memory.hard_state,
-            entries=[record.entry for record in memory.entries.values()],
-            on_members=memory.on_members,
-            cluster_name="lab",
-            now_ms=boottime_ms(),
-            start_number=boottime_ms(),
-            inherited=inherited,
-            arrays_outlive_daemon=self.driver.outlives_daemon,
-        )
-        self.members = MemberDisks(
-            NODE, self.gate, (f"{folder}/*.img",), TIMING, lambda: self.node.stable_state.entries
-        )
-        self.runtime = Runtime(ME, self.node, self.gate, self.store, retry_min_ms=1)
-        self.executor = Executor(
-            self.driver,
-            self.members,
-            LocalArrays(
-                ME,
-                self.driver,
-                self.members,
-                known=[state for state in known if isinstance(state, ArrayState)],
-            ),
-            FenceChain([]),
-            self.runtime.feed,
-            self.runtime.broken,
-            inherited=inherited,
-        )
-        self.runtime.attach(NoMesh(), self.executor)
-        self._proposal_count = 0
-
-    async def __aenter__(self) -> "SingleNode":
-        self.runtime.start()
-        await wait_until(lambda: self.node.election.ready)
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.runtime.close()
-        await self.driver.close()
-        await self.members.workers.idle()
-        self.store.close()
-        assert self.runtime.fault is None
-
-    async def propose(self, change: Change) -> tuple[str, str]:
-        """Propose `change`, and return the final state ("done" or "refused") and its text."""
-        self._proposal_count += 1
-        answer: asyncio.Future[tuple[str, str]] = asyncio.get_running_loop().create_future()
-        proposal = f"proposal {self._proposal_count}"
-        forget = self.runtime.submit(
-            ChangeRequested(proposal, change),
-            lambda a: None if a.state == "waiting" else answer.set_result((a.state, a.text)),
-        )
-        try:
-            return await asyncio.wait_for(answer, TIMEOUT_S)
-        finally:
-            forget()
-
-    async def create(self) -> None:
-        change = create_request(*self.images[:2], clean=True)
-        assert await self.propose(change) == ("done", "")
-        await self.wait_unblocked()
-
-    async def wait_unblocked(self) -> None:
-        """Wait until writes are unblocked for every applied commit, and md accepts writes."""
-        await wait_until(lambda: self.node.replica.unblocked == self.node.replica.applied)
-        await wait_until(lambda: self.driver.status(ARRAY).clean)
-
-    @property
-    def state(self) -> ArrayState:
-        state = self.node.replica.states[ARRAY]
-        assert isinstance(state, ArrayState)
-        return state
-
-    def state_of(self, number: int) -> MemberState:
-        member = self.state.member(device(number))
-        assert member is not None
-        return member.state
-
-    async def client(self) -> NbdClient:
-        return await NbdClient.connect(self.folder / "data.sock")
-
-    def on_disk(self, number: int, block: int) -> bytes:
-        member = self.state.member(device(number))
-        assert member is not None
-        with open(self.images[number], "rb") as file:
-            file.seek(member.data_offset_sectors * 512 + block * BLOCK)
-            return file.read(BLOCK)
+from tests.unit.md.driver_suite import wait_until
+from tests.unit.members.kit import ARRAY, device
 
 
 @pytest.fixture
@@ -177,10 +29,6 @@ async def single_node(tmp_path: Path) -> AsyncIterator[SingleNode]:
     (tmp_path / "state").mkdir()
     async with SingleNode(tmp_path) as lab:
         yield lab
-
-
-async def write(client: NbdClient, block: int, letter: bytes) -> None:
-    await asyncio.wait_for(client.write(block * BLOCK, letter * BLOCK), TIMEOUT_S)
 
 
 async def test_a_started_array_accepts_writes_once_unblocked(single_node: SingleNode) -> None:

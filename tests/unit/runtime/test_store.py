@@ -365,7 +365,7 @@ FULL_DISK = """
 import os, sys
 from contextlib import suppress
 from pathlib import Path
-from mdcluster.core.model import Promise
+from mdcluster.core.model.cluster import HardState
 from mdcluster.runtime import store
 
 def fill(base):
@@ -376,11 +376,11 @@ def fill(base):
 base = Path(sys.argv[1])
 journal = store.Store.open(base, fresh=True)
 journal.append([store.StartRecord(1, 1)])
-for term in range(1, 3 * store.COMPACT_DEAD):
+for term in range(1, 3 * store.COMPACT_RECORDS):
     fill(base)
-    journal.append([store.PromiseRecord(Promise(term, None))])
+    journal.append([store.HardStateRecord(HardState(term, None))])
 assert journal.compactions >= 3
-assert store.Store.open(base, fresh=False).memory.promise.term == term
+assert store.Store.open(base, fresh=False).contents.hard_state.term == term
 """
 
 

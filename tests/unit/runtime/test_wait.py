@@ -30,7 +30,7 @@ class HostRuntime:
     """An adapter that lets a `Handler` use a scenario's host as its runtime."""
 
     persist_problem = ""
-    inquiry = WaitExchange(lambda node, message: False)
+    wait_exchange = WaitExchange(lambda node, message: False)
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -39,7 +39,7 @@ class HostRuntime:
         host.submit = self._deliver_answers  # type: ignore[method-assign]
         around = SimpleNamespace(
             registry=SimpleNamespace(
-                paths={}, former_paths={}, device_numbers={}, owned=(), missing_members=()
+                paths={}, former_paths={}, device_numbers={}, owned=(), absent=()
             ),
             health_sampler=None,
             driver=SimpleNamespace(arrays=tuple, strangers=()),
@@ -55,7 +55,7 @@ class HostRuntime:
             cast(HandlerContext, around),
         )
 
-    def ask(
+    def submit(
         self, event: ChangeRequested | DryRunRequested, hear: Callable[[ClientReply], None]
     ) -> Callable[[], None]:
         self._callbacks[event.proposal] = hear

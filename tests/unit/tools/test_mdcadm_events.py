@@ -148,7 +148,7 @@ def test_an_unknown_kind_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_every_emitted_kind_is_known() -> None:
     told = set()
-    for file in [*(ROOT / "mdcluster").rglob("*.py"), *(ROOT / "daemon").glob("*.py")]:
+    for file in [*(ROOT / "mdcluster").rglob("*.py"), *(ROOT / "daemon").rglob("*.py")]:
         text = file.read_text()
         told |= set(re.findall(r"(?:notify|tell)\(\s*\"(\w+)\"", text))
         told |= set(re.findall(r"self\._notify\(\"(\w+)\"\)", text))

@@ -214,7 +214,7 @@ def test_assemble_mode() -> None:
 def test_all_of_mdadms_grammar_is_read(
     line: str, mode: str, array: str, found: str, given: str
 ) -> None:
-    """`grammar.read` only parses. A later step refuses options that clusters do not support."""
+    """`parse_unchecked` only parses. A later step refuses options that clusters do not support."""
     command = grammar.parse_unchecked(shlex.split(line))
     assert isinstance(command, Command)
     assert (command.mode, command.array) == (mode, array)

@@ -16,13 +16,14 @@ from tests.unit.metadata import images
 
 RUN = """
 import os, sys
-from mdcluster.tools import handover, mdadmconf, mdcadm
+from mdcluster.tools import mdcadm
+from mdcluster.tools.mdadm import mdadmconf, passthrough
 root = sys.argv[1]
-handover.SYS = root + "/sys"
+passthrough.SYS = root + "/sys"
 mdadmconf.FILES = (root + "/mdadm.conf",)
-handover._kernel_name = lambda path: os.path.basename(os.path.realpath(root + path)) \\
+passthrough._kernel_name = lambda path: os.path.basename(os.path.realpath(root + path)) \\
     if os.path.exists(root + path) else ""
-handover._members = lambda kernel: [root + "/member"] if kernel == "md8" else []
+passthrough._member_paths = lambda kernel: [root + "/member"] if kernel == "md8" else []
 sys.exit(mdcadm.main(sys.argv[2:]))
 """
 SCRIPT = f"""#!{sys.executable}

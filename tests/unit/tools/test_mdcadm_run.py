@@ -648,14 +648,13 @@ def test_changes_import_little():
 
 
 def test_the_executable_fails_a_member_without_the_modules_of_reports(path: Path) -> None:
-    script = "import sys; from mdcluster.tools.launch import mdcadm; print(mdcadm(), *sys.modules)"
+    script = "import sys; from mdcluster._launch import mdcadm; print(mdcadm(), *sys.modules)"
     command = [sys.executable, "-c", script, f"--socket={path}", "data", "--fail", "/dev/sdb"]
     with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
         code, *loaded = subprocess.check_output(command, text=True, timeout=30).split()
     assert code == "0"
-    assert not {"socket", "mdcluster.control.arrays", "mdcluster.tools.commands.reports"} & set(
-        loaded
-    )
+    slow = {"socket", "mdcluster.control.arrays", "mdcluster.tools.commands.reports"}
+    assert not slow & set(loaded)
 
 
 def test_a_drill_of_the_writer_waits_for_the_witness_to_follow_the_transfer(run: Run, path: Path):

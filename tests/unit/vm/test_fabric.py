@@ -1,19 +1,9 @@
 """Frame forwarding in the lab's virtual switch, including cut and delayed links."""
 
+from tests.support.ethernet import frame
 from tests.vm.standalone.fabric import Fabric, TrafficCounters
 
-BROADCAST = b"\xff" * 6
 NAMES = ("node1", "node2", "node3")
-
-
-def address(name: str) -> bytes:
-    return b"\x52\x54\x00\x00\x00" + name[-1].encode()
-
-
-def frame(source: str, target: str | None, size: int = 60) -> bytes:
-    """Return an Ethernet frame. A `target` of None means broadcast."""
-    head = (address(target) if target else BROADCAST) + address(source) + b"\x08\x00"
-    return head.ljust(size, b"\0")
 
 
 def fabric_of_three(*, known: bool = True) -> Fabric:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.vm.test_fabric import frame
+from tests.support.ethernet import frame
 from tests.vm.lab.network import Network
 
 LIMIT_S = 60.0

@@ -273,13 +273,13 @@ class NonInitField:
 @pytest.mark.parametrize(
     ("cls", "expected"),
     [
-        (Recursive, "Endless: contains itself"),
-        (NotFrozen, "Thawed: only frozen dataclasses"),
+        (Recursive, "Recursive: contains itself"),
+        (NotFrozen, "NotFrozen: only frozen dataclasses"),
         (int, "int: only frozen dataclasses"),
-        (WithFloat, r"Floating\.x: type .*float.* has no form on the wire"),
+        (WithFloat, r"WithFloat\.x: type .*float.* has no form on the wire"),
         (Mixed, r"Mixed\.x: only dataclasses can be alternatives"),
-        (UnresolvableHint, "Dangling: a type hint cannot be resolved: .*NotThere"),
-        (NonInitField, "Derived: every field must be an argument"),
+        (UnresolvableHint, "UnresolvableHint: a type hint cannot be resolved: .*NotThere"),
+        (NonInitField, "NonInitField: every field must be an argument"),
     ],
 )
 def test_classes_that_cannot_be_encoded(cls: type, expected: str) -> None:

@@ -2,15 +2,14 @@
 
 import dataclasses
 import enum
-import hashlib
-from collections.abc import Iterable
-from typing import Any, NewType, get_args, get_origin, get_type_hints
+from typing import Any
 
 import pytest
 
 from mdcluster.mesh.hello import Greeting
 from mdcluster.runtime.loop import WIRE_CLASSES
 from mdcluster.runtime.store import Batch
+from tests.support.fingerprint import fingerprint
 from tests.unit.wire import samples as s
 
 PROTOCOLS = {
@@ -28,39 +27,6 @@ JOURNALS = {
     6: "5a1d147cf43e",
 }
 """The fingerprint of the classes at each feature level. A released level must never change."""
-
-
-def fingerprint(roots: Iterable[type], level: int = 2) -> str:
-    """Hash the names, ordered fields, types and enum values of `roots` and all nested classes."""
-    lines: dict[type, str] = {}
-
-    def known(hints):
-        return [hint for hint in hints if getattr(hint, "SINCE", 0) <= level]
-
-    def text(hint: Any) -> str:
-        while isinstance(hint, NewType):
-            hint = hint.__supertype__
-        if parts := get_args(hint):
-            kind = "tuple" if get_origin(hint) is tuple else ""
-            return f"{kind}[{', '.join(map(text, known(parts)))}]"
-        if not isinstance(hint, type):
-            return repr(hint)  # a `Literal` value, `Annotated` metadata, or a tuple's ellipsis
-        name: str = hint.__name__
-        if dataclasses.is_dataclass(hint) and hint not in lines:
-            hints = get_type_hints(hint, include_extras=True)
-            fields = [
-                f"{f.name}: {text(hints[f.name])}"
-                for f in dataclasses.fields(hint)
-                if f.metadata.get("since", 0) <= level
-            ]
-            lines[hint] = f"{name}({', '.join(fields)})"
-        elif issubclass(hint, enum.Enum):
-            lines[hint] = f"{name}{[member.value for member in hint]}"
-        return name
-
-    for root in known(roots):
-        text(root)
-    return hashlib.sha256("\n".join(sorted(lines.values())).encode()).hexdigest()[:12]
 
 
 ADVICE = (

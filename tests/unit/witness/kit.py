@@ -7,7 +7,7 @@ from mdcluster.core.effects import AccessWitness
 from mdcluster.core.model.cluster import ClusterState, Entry, Voter
 from mdcluster.core.model.ids import CLUSTER_KEY, SMALL_ARRAYS_MAX, CommitVersion
 from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
-from tests.unit.runtime import test_sizes as sizes
+from tests.support import largest_array
 
 
 def snapshot(term, seq=2):
@@ -18,7 +18,12 @@ def snapshot(term, seq=2):
 def largest_snapshot():
     rng = random.Random(1)
     entries = [
-        Entry(sizes.uuid(n), sizes.VERSION, sizes.array(n), sizes.RECENT)
+        Entry(
+            largest_array.uuid(n),
+            largest_array.VERSION,
+            largest_array.array(n),
+            largest_array.RECENT,
+        )
         for n in range(SMALL_ARRAYS_MAX)
     ]
     noisy = (

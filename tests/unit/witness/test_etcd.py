@@ -17,6 +17,7 @@ from mdcluster.witness.etcd import EtcdWitness
 from mdcluster.witness.etcd_gateway import EtcdGateway
 from tests.cluster.harness import TIMEOUT_S, free_ports
 from tests.etcd import Etcd, three_members
+from tests.support.etcd_witness import connect
 from tests.unit.witness.kit import check_witness_contract, read, snapshot, terms, write
 
 pytestmark = pytest.mark.extended
@@ -26,12 +27,6 @@ pytestmark = pytest.mark.extended
 def etcd(tmp_path):
     with Etcd(tmp_path / "etcd") as server:
         yield server
-
-
-def connect(*urls, cluster="c"):
-    return WitnessClient(
-        EtcdWitness(QuorumSettings(etcd=urls, etcd_timeout_ms=20_000), cluster), cluster
-    )
 
 
 def test_the_witness_contract_with_two_clusters_and_a_dead_endpoint(etcd):

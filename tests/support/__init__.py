@@ -1,0 +1,1 @@
+"""Fakes, rigs and sample data that several test modules share."""
