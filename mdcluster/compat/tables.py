@@ -1468,13 +1468,16 @@ NAMES = {
         names_member=is_member_id new_name=check_new_name set_name=superblock_name
     """,
     "tools.commands.assembly": "Assembly=AssemblySelector",
-    "tools.commands.changes": "Changer=ChangeRunner proposal=new_proposal_id",
+    "tools.commands.changes": """
+        Changer=compat.commands: proposal=new_proposal_id create_args=tools.commands.create:
+        grow_args=tools.commands.grow: manage_args=tools.commands.manage:
+    """,
     "tools.commands.doctor": """
         Examined=NodeCheckup text=diagnosis_text NodeCheckup.offset_ms=clock_offset_ms
     """,
     "tools.commands.fence_test": "POWER=fence.power:POWER_STATES Result=PowerTestResult",
     "tools.commands.readiness": "EXPLAIN_S=WHY_INTERVAL_S REPLY_S=REPLY_TIMEOUT_S",
-    "tools.commands.reports": "error_code=failure_exit_code",
+    "tools.commands.reports": "error_code=failure_exit_code REPORTS=compat.commands:",
     "tools.inspection.bitmaps": """
         Slot=SlotBits perhaps_unequal=describe_possible_mismatch read_slots(member=scanned_device)
         SlotBits.steady=stable

@@ -1,4 +1,4 @@
-"""Selection of arrays and members for `--assemble`, from the command line and mdadm.conf.
+"""`mdcadm --assemble`, `--run` and `--stop`, and the selection of arrays through mdadm.conf.
 
 As in mdadm, a file given with `--config` restricts the selection. The exception is an array that
 the command line names and the file omits. The default mdadm.conf is not binding: it need not list
@@ -16,12 +16,66 @@ from itertools import islice
 
 from mdcluster.control.arrays import ArrayList, ArraySummary
 from mdcluster.control.client import Client, RefusedError
-from mdcluster.control.verbs import NoArgs, Scope, Verb
+from mdcluster.control.verbs import AssembleArgs, NoArgs, Scope, Verb
+from mdcluster.tools import queries
 from mdcluster.tools.cli import values
-from mdcluster.tools.cli.command import Command
+from mdcluster.tools.cli.command import Command, Step
+from mdcluster.tools.cli.options import Mode
+from mdcluster.tools.commands.changes import ChangeRunner, new_proposal_id, started_text
 from mdcluster.tools.mdadm import mdadmconf
 from mdcluster.tools.mdadm.mdadmconf import ArrayLine
 from mdcluster.tools.output import Output, device_of
+
+
+def assemble(runner: ChangeRunner) -> None:
+    runner.check_home_cluster()
+    if not runner.command.has("scan"):
+        _check_name_matches_device(runner)
+    selector = AssemblySelector(runner.command, runner.client, runner.output)
+    for name in selector.names():
+        with runner.reporting_refusals(array=name):
+            _start(runner, *selector.resolve(name))
+
+
+def start_degraded(runner: ChangeRunner, step: Step) -> None:
+    _start(runner, step.device, (), run=True)
+
+
+def _start(runner: ChangeRunner, array: str, devices: tuple[str, ...], run: bool = False) -> None:
+    command = runner.command
+    args = AssembleArgs(
+        new_proposal_id(),
+        array,
+        devices,
+        values.uuid(command.options["uuid"]) if command.has("uuid") else None,
+        command.has("force"),
+        run or command.has("run"),
+        command.has("readonly") and command.mode is Mode.ASSEMBLE,
+        scope=scope_of(command),
+        run_after_wait=command.has("run-after-wait"),
+    )
+    reply = runner.send(Verb.ASSEMBLE, args)
+    text = f"{device_of(array)} started" if runner.dry_run else started_text(array, reply)
+    runner.report_done(Verb.ASSEMBLE, reply, text, array=array)
+
+
+def stop(runner: ChangeRunner, step: Step) -> None:
+    target = device_of(step.device) + " on this node" * runner.command.has("local")
+    reply = runner.send_step(step, scope=scope_of(runner.command))
+    runner.report_step(step, reply, f"stopped {target}", f"stop {target}")
+
+
+def _check_name_matches_device(runner: ChangeRunner) -> None:
+    """Raise UsageError if `--name` and the md device refer to different arrays."""
+    wanted, device = runner.command.options.get("name"), runner.command.array
+    if wanted in (None, device):
+        return
+    name = values.without_host(str(wanted))
+    found = queries.detail(runner.client, name).name
+    if found != device:
+        raise values.UsageError(
+            f"--name={wanted} is {device_of(found)} in this cluster, not {device_of(device)}", 1
+        )
 
 
 class AssemblySelector:

@@ -215,17 +215,6 @@ def history(command: Command, client: Client, output: Output) -> int:
     return 0
 
 
-REPORTS = {
-    "detail": detail,
-    "mdstat": mdstat,
-    "cluster": cluster,
-    "why": why,
-    "history": history,
-    "wait": wait,
-    "wait-clean": wait_clean,
-}
-
-
 def failure_exit_code(command: Command) -> int:
     """Return the exit code for a command that failed as a whole, for example without a daemon."""
     actions = {step.action for step in command.steps}

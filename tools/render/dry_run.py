@@ -9,30 +9,10 @@ from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import Verb
 from mdcluster.formatting import printable
+from mdcluster.tools.cli.actions import BY_VERB
 from mdcluster.tools.output import device_of
 
 _WIDTH: Final = 9
-
-
-_ACTIONS: Final = {
-    Verb.CREATE: "create {array}",
-    Verb.ADOPT: "adopt {devices}",
-    Verb.RELEASE: "turn {array} into a plain md array",
-    Verb.ASSEMBLE: "start {array}",
-    Verb.ACTIVATE: "activate {array} on this node",
-    Verb.DEACTIVATE: "deactivate {array} on this node",
-    Verb.EXCLUSIVE: "make {array} exclusive",
-    Verb.SHARED: "make {array} shared",
-    Verb.READONLY: "make {array} read-only",
-    Verb.READWRITE: "make {array} writable",
-    Verb.ERASE: "erase the superblock on {device}",
-    Verb.TRANSFER: "make {node} the writer",
-    Verb.FENCE_ACK: "declare {node} fenced",
-    Verb.FENCE_DRILL: "fence {node}",
-    Verb.CONTINUE_WITHOUT: "continue without {node}",
-    Verb.RELOAD: "reload the configuration",
-    Verb.SHUTDOWN: "stop the daemons of all nodes",
-}
 _MEMBER_ACTION_WORDS: Final = {Verb.ATTACH: "add", Verb.READD: "re-add"}
 
 
@@ -40,7 +20,8 @@ def action(verb: Verb, **what: str) -> str:
     """Describe a request as a verb phrase, such as "stop /dev/md/data"."""
     if "array" in what:
         what["array"] = device_of(what["array"])
-    return _ACTIONS[verb].format(**what) if verb in _ACTIONS else " ".join([verb, *what.values()])
+    text = BY_VERB[verb].plan_text if verb in BY_VERB else ""
+    return text.format(**what) if text else " ".join([verb, *what.values()])
 
 
 def member_action(verb: Verb, device: str, by: str = "") -> str:

@@ -14,7 +14,8 @@ from mdcluster.tools.cli.command import Command, HelpRequest, Step
 from mdcluster.tools.cli.options import Mode, OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS, SYNONYMS, by_letter
 from mdcluster.tools.cli.values import UsageError
-from mdcluster.tools.commands.changes import create_args, grow_args
+from mdcluster.tools.commands.create import create_args
+from mdcluster.tools.commands.grow import grow_args
 
 UUID = "8a2d4b1c:0f3e4a5b:9c6d7e8f:90a1b2c3"
 CANONICAL = "8a2d4b1c-0f3e-4a5b-9c6d-7e8f90a1b2c3"

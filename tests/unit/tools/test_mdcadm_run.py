@@ -635,7 +635,9 @@ def test_detail_imports_little(path: Path) -> None:
 
 
 def test_changes_import_little():
-    script = "import sys, mdcluster.tools.commands.changes; print(*sys.modules)"
+    modules = ("changes", "create", "grow", "manage", "array_changes", "cluster_changes")
+    script = "import sys; " + "".join(f"import mdcluster.tools.commands.{m}; " for m in modules)
+    script += "print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True, timeout=30).split()
     slow = {
         "uuid",

@@ -1,0 +1,81 @@
+"""The misc-mode changes of an array that need more than a row in `cli/actions.py`."""
+
+from mdcluster.control.client import RefusedError
+from mdcluster.control.json_records import from_json
+from mdcluster.control.verbs import SplitArgs, SyncActionName, Verb
+from mdcluster.core.model.reasons import Code, prefixed
+from mdcluster.tools.cli import values
+from mdcluster.tools.cli.command import Step
+from mdcluster.tools.commands.changes import ChangeRunner, done_text, new_proposal_id, request
+from mdcluster.tools.output import device_of
+
+
+def change_activation(runner: ChangeRunner, step: Step) -> None:
+    """Send the request before building its message, since the array's path may appear or go."""
+    reply = runner.send_step(step)
+    explained = step.action == "deactivate" and reply.text and not runner.dry_run
+    runner.report_step(step, reply, reply.text if explained else done_text(step))
+
+
+def sync_action(runner: ChangeRunner, step: Step) -> None:
+    """Run `--action`. Unlike mdadm, print a confirmation."""
+    word, device = values.action(runner.command.options["action"]), device_of(step.device)
+    reply = runner.send_step(step, action=SyncActionName(word))
+    plan = f"{'cancel the check or repair of' if word == 'idle' else word} {device}"
+    runner.report_step(step, reply, f"{word} of {device}", plan)
+
+
+def split(runner: ChangeRunner) -> None:
+    command = runner.command
+    array, name = map(values.array_name, (command.devices[0], command.options["name"]))
+    member = "".join(command.daemon_paths[1:])
+    args = SplitArgs(new_proposal_id(), array, name, member, command.has("force"))
+    with runner.reporting_refusals(array=array):
+        reply = runner.send(Verb.SPLIT, args)
+        text = f"split snapshot {name} off {device_of(array)}"
+        if runner.dry_run:
+            runner.report_done(Verb.SPLIT, reply, text, text, array=array)
+            return
+        from mdcluster.control.arrays import SnapshotInfo  # noqa: PLC0415
+
+        pause_ms = from_json(SnapshotInfo, reply.data, "answer to split", strict=False).pause_ms
+        text += f"; writes paused for {pause_ms} ms."
+        runner.report_done(Verb.SPLIT, reply, text, array=array)
+        runner.results[-1]["snapshot"] = reply.data
+        runner.output.info(f"to read it, run mdcadm --assemble {name} on any node")
+
+
+def resolve_fork(runner: ChangeRunner, step: Step) -> None:
+    """Send the request without `force` first: the refusal says which data would be lost."""
+    keep, loss = runner.command.options["keep"], ""
+    path = values.absolute(keep)
+    try:
+        reply = runner.send_step(step, keep=path)
+    except RefusedError as error:
+        if error.code != Code.NEEDS_FORCE or not (runner.command.has("force") or runner.dry_run):
+            raise
+        runner.output.info(loss := error.refusal.cause)
+        reply = runner.send_step(step, keep=path, force=True)
+    device = device_of(step.device)
+    plan = f"keep the half of {device} on {keep}"
+    runner.report_step(step, reply, f"{device} keeps the half on {keep}", plan)
+    runner.results[-1]["text"] = loss
+
+
+def forget(runner: ChangeRunner, step: Step) -> None:
+    try:
+        request(runner, step)
+    except RefusedError as error:  # Older daemons reject `force`, so it is sent only if needed.
+        if error.code != Code.NEEDS_FORCE or not runner.command.has("force"):
+            raise
+        request(runner, step, force=True)
+
+
+def erase(runner: ChangeRunner, step: Step) -> None:
+    """Run `--zero-superblock`. A refusal has mdadm's message and exit code (Kill.c)."""
+    try:
+        request(runner, step)
+    except RefusedError as error:
+        text = prefixed(f"Couldn't open {step.device} for write - not zeroing", error.refusal)
+        runner.report_refusal(RefusedError(error.verb, text), device=step.device)
+        runner.exit_code |= 2
