@@ -29,6 +29,15 @@ def format_utc(time_s: float) -> str:
     return f"{whole}.{int(time_s * 1000) % 1000:03d}Z"
 
 
+def format_local(time_s: int, pattern: str = "") -> str:
+    """Format a local time by `pattern`, else like C's ctime(), or as a number if out of range."""
+    try:
+        local = time.localtime(time_s)
+        return time.strftime(pattern, local) if pattern else time.asctime(local)[:24]
+    except (OverflowError, ValueError, OSError):
+        return str(time_s)
+
+
 def _scaled(size_bytes: int) -> tuple[str, int, int]:
     """Return mdadm's unit letter, and the size in hundredths of the binary and decimal unit."""
     limit_unit = next(unit for unit in _UNITS if unit[0] is None or size_bytes < unit[0])

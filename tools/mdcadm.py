@@ -51,7 +51,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _reraise_interrupt(error: BaseException | None) -> bool:
-    """Re-raise an interrupt from a SIGALRM handler 10 ms later. Python discards an exception that
+    """Raise a discarded interrupt again after 10 ms, by SIGALRM. Python discards an exception that
     a signal handler raises inside a finalizer, so the command would otherwise keep running."""
     if not isinstance(error, KeyboardInterrupt | SystemExit):
         return False

@@ -22,7 +22,7 @@ from mdcluster.tools.inspection import bitmaps as inspect_bitmaps
 from mdcluster.tools.inspection import compare as inspect_compare
 from mdcluster.tools.inspection import verify as inspect_verify
 from mdcluster.tools.inspection import views as inspect_views
-from mdcluster.tools.inspection import voters as inspect_quorum
+from mdcluster.tools.inspection import voters as inspect_voters
 from mdcluster.tools.inspection.extract import extract
 from mdcluster.tools.inspection.forks import find_forks
 from mdcluster.tools.inspection.quorum_disk import add_quorum_disk, is_quorum_disk
@@ -34,14 +34,14 @@ EXIT_DAMAGED: Final = 1
 EXIT_UNUSABLE: Final = 2
 EXIT_INTERRUPTED: Final = 130
 RING_MEMBERS_MAX: Final = 64
-"""Limits memory use: a member's rings take up to 4 MiB, and many times more once decoded."""
+"""A limit on memory: a member's commit rings take up to 4 MiB, and far more once decoded."""
 SCANS_MAX: Final = 5
 SCAN_PAUSE_S: Final = 0.1
 """Pause between scans, long enough for a commit in flight to reach all members."""
 
 
 class View(NamedTuple):
-    """A subcommand. `make_report` builds its report, and `needs_rings` says whether it needs commit rings."""
+    """A subcommand of `mdcinspect`. With `needs_rings`, the scan also reads the commit rings."""
 
     make_report: Callable[[ScanResult], Report]
     text: str
@@ -74,7 +74,7 @@ VIEWS: Final = {
         needs_rings=True,
     ),
     "quorum-disk": View(
-        inspect_quorum.quorum,
+        inspect_voters.quorum,
         "cluster records on the disks: nodes, incarnations, newest commits, nonces",
         "mdcinspect quorum-disk /dev/sdb /dev/sdc",
         needs_rings=True,
@@ -142,7 +142,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     prepare_streams()
     try:
         return _run(argv)
-    except KeyboardInterrupt:  # The user may give up on a slow disk.
+    except KeyboardInterrupt:  # A scan of a slow disk may be interrupted.
         return EXIT_INTERRUPTED
 
 
@@ -231,7 +231,6 @@ def _print_section(section: Section) -> None:
 
 
 def _print_plain(table: Sequence[Sequence[str]]) -> None:
-    """Print a table as space-padded columns, for pipes and files."""
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     for row in table:
         cells = (cell.ljust(width) for cell, width in zip(row, widths, strict=True))

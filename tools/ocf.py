@@ -11,21 +11,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from mdcluster.control.arrays import ArrayDetail, ArrayList
 from mdcluster.control.client import Client, RefusedError, socket_path
 from mdcluster.control.errors import ControlError, NoDaemonError
 from mdcluster.control.protocol import Reply
-from mdcluster.control.verbs import (
-    ActivateArgs,
-    ArrayArgs,
-    AssembleArgs,
-    NoArgs,
-    Scope,
-    StopArgs,
-    Verb,
-)
+from mdcluster.control.verbs import ActivateArgs, AssembleArgs, Scope, StopArgs, Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.devnames import kernel_names
+from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.commands.changes import new_proposal_id
 from mdcluster.tools.output import one_line
@@ -39,7 +31,7 @@ SYS_BLOCK = Path("/sys/block")
 
 
 class ResourceAgent:
-    """The OCF actions for one array. An action raises ControlError if it should be retried."""
+    """The OCF actions for one array. An action raises ControlError to request a retry."""
 
     def __init__(
         self, name: str, client: Client, *, start_degraded: bool, limit_s: float = 90
@@ -53,19 +45,19 @@ class ResourceAgent:
 
     def monitor(self) -> int:
         try:
-            array = self._client.query(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
+            array = queries.detail(self._client, self._name)
         except (NoDaemonError, RefusedError) as error:
             unknown = isinstance(error, NoDaemonError) or error.code == Code.NOT_FOUND
             if not unknown or _runs_in_kernel(self._name):
                 raise
             return NOT_RUNNING
-        # Only warn. On failure Pacemaker would stop the array, hang on I/O, and fence this node.
+        # Problems only warn, or Pacemaker would stop the array, hang on I/O, and fence this node.
         for problem in array.problems:
             print(f"WARNING: {array.health}: {one_line(describe(problem))}", file=sys.stderr)
         return SUCCESS if array.nbd_uri or _runs_in_kernel(array.name) else NOT_RUNNING
 
     def start(self) -> int:
-        known = self._client.query(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail).name
+        known = queries.detail(self._client, self._name).name
         if known != self._name:  # If the daemon is down, only the real name can be found in sysfs.
             return _fail(ERR_CONFIGURED, f"{self._name} is an alias; set array={known}")
         args = AssembleArgs(
@@ -101,38 +93,35 @@ class ResourceAgent:
         return SUCCESS
 
     def _on_waiting(self, reply: Reply) -> None:
-        """Stop waiting once the array has stopped here or time is up. The commit may need a quorum
-        or a fence and outlast Pacemaker's timeout. The daemon still completes the request."""
+        """Give up waiting once the array has stopped here or time is up. The stop's commit may need
+        a quorum or fencing, and outlast Pacemaker's timeout. The daemon still completes it."""
         waited_s = time.monotonic() - self._began_s
         if waited_s >= STOP_COMMIT_WAIT_S and (waited_s >= self._limit_s or self._is_stopped()):
             raise ControlError(f"cannot stop {self._name}: {reply.text}")
 
     def _is_stopped(self) -> bool:
-        """Return whether the stop is final. md restarts the array if the commit is abandoned."""
+        """Return whether the array is stopped for good. An uncommitted stop can be undone."""
         if self.monitor() == SUCCESS:
             return False
         with suppress(NoDaemonError):
-            return not self._seen_running or self._detail().stopped_here
+            return not self._seen_running or queries.detail(self._client, self._name).stopped_here
         return True
 
-    def _detail(self) -> ArrayDetail:
-        return self._client.query(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
-
     def migrate_to(self) -> int:
-        """Check that the migration source runs the array. The later stop action releases it."""
+        """Check that this node, the migration's source, runs the array. `stop` follows later."""
         if self.monitor() != SUCCESS:
             return _fail(ERR_GENERIC, f"{self._name} does not run on this node")
         return SUCCESS
 
     def migrate_from(self) -> int:
         """Start the array on the migration target, even if it is exclusive to the source."""
-        if not self._detail().exclusive:
+        if not queries.detail(self._client, self._name).exclusive:
             return self.start()
         self._client.call(Verb.ACTIVATE, ActivateArgs(new_proposal_id(), self._name, migrate=True))
         return self._verify_started()
 
     def _needs_stop_request(self) -> bool:
-        arrays = self._client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+        arrays = queries.arrays(self._client)
         # An exclusive array may have an activation waiting for a fence, which a stop must cancel.
         return any(
             a.name == self._name and (a.exclusive or (a.active and not a.stopped_here))

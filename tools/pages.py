@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -81,10 +81,14 @@ def _row(option: Option) -> str:
     text = option.help_text
     if option.note:
         text = option.note if option.support is OptionSupport.REFUSED else f"{text}; {option.note}"
-    for why in dict.fromkeys(option.refused_in.values()):
-        modes = ", ".join(mode for mode, said in option.refused_in.items() if said == why)
-        text += f". Refused in {modes} mode: {why}"
+    text = ". ".join([text, *_refusals(option)])
     return f"| {_names(option)} | {_modes(option)} | {option.support} | {_cell(text)} |\n"
+
+
+def _refusals(option: Option) -> Iterator[str]:
+    for why in dict.fromkeys(option.refused_in.values()):
+        modes = ", ".join(mode for mode, reason in option.refused_in.items() if reason == why)
+        yield f"Refused in {modes} mode: {why}"
 
 
 def _names(option: Option) -> str:
@@ -132,6 +136,7 @@ def _bash() -> str:
         for value, words in _VALUE_COMPLETIONS.items()
         if _options_taking(value)
     )
+    paths = _options_taking("FILE", "PATH", "PROGRAM")
     return f"""\
 # bash completion of mdcadm; made from tools/cli/table.py by `make generated`.
 _mdcadm() {{
@@ -139,7 +144,7 @@ _mdcadm() {{
   if [ "$prev" = "=" ]; then prev="${{COMP_WORDS[COMP_CWORD-2]}}"; fi
   if [ "$cur" = "=" ]; then cur=""; fi
   case "$prev" in
-{cases}    {_options_taking("FILE", "PATH", "PROGRAM")}) COMPREPLY=($(compgen -f -- "$cur")); return ;;
+{cases}    {paths}) COMPREPLY=($(compgen -f -- "$cur")); return ;;
     {_options_taking("NODE")}) words="$(_mdcadm_names nodes)" ;;
     *)
       case "$cur" in
@@ -175,11 +180,8 @@ def _zsh_value(option: Option) -> str:
     text = f"[{_shell_safe(option.help_text)}]"
     if not option.metavar:
         return text
-    values = (
-        f"({_VALUE_COMPLETIONS[option.metavar]})"
-        if option.metavar in _VALUE_COMPLETIONS
-        else "_files"
-    )
+    words = _VALUE_COMPLETIONS.get(option.metavar)
+    values = f"({words})" if words else "_files"
     if option.metavar in ("N", "NAME", "UUID", "NODE", "SIZE", "OFFSET", "SECONDS", "ADDRESS"):
         values = ""
     return f"={text}:{option.metavar.lower().strip('[]')}:{values}"
@@ -190,11 +192,8 @@ def _fish() -> str:
     for option in _supported_options():
         line = f"complete -c mdcadm -l {option.name} -d '{_shell_safe(option.help_text)}'"
         if option.needs_value:
-            line += (
-                f" -x -a '{_VALUE_COMPLETIONS[option.metavar]}'"
-                if option.metavar in _VALUE_COMPLETIONS
-                else " -r"
-            )
+            words = _VALUE_COMPLETIONS.get(option.metavar)
+            line += f" -x -a '{words}'" if words else " -r"
         lines.append(line + "\n")
     return "".join(lines)
 
@@ -220,6 +219,19 @@ EXAMPLES: Final = (
      "mdcadm --detail --json /dev/md/data", "mdcadm --detail --test /dev/md/data"),
 )  # fmt: skip
 """The man page's examples, each a title followed by commands. Tests parse the commands."""
+_EXIT_STATUS: Final = {
+    "0": "done",
+    "1": "the command failed or was refused; with --wait: there was nothing to wait for",
+    "2": "usage error; with --wait: the array could not be queried",
+    "--detail --test": "0 all members in sync, 1 degraded, 2 not usable, 4 error",
+    "--cluster --test": "0 healthy, 1 degraded, 2 not usable, 4 error",
+    "130": "interrupted; the daemon may still complete the request",
+}
+_ENVIRONMENT: Final = {
+    "MDCLUSTER_SOCKET": "control socket of the daemon; /run/mdcluster/control.sock if unset",
+    "MDCADM_MDADM": "program that handles commands on local arrays; mdadm if unset",
+    "NO_COLOR": "disable colours",
+}
 
 
 def _man_page() -> str:
@@ -249,37 +261,9 @@ def _man_page() -> str:
         parts += [_man_option(option) for option in group]
     parts += [
         ".SH EXIT STATUS\n",
-        *_items(
-            (
-                ("0", "done"),
-                (
-                    "1",
-                    "the command failed or was refused; with \\-\\-wait: there was nothing to "
-                    "wait for",
-                ),
-                (
-                    "2",
-                    "usage error; with \\-\\-wait: the array could not be queried",
-                ),
-                (
-                    "\\-\\-detail \\-\\-test",
-                    "0 all members in sync, 1 degraded, 2 not usable, 4 error",
-                ),
-                ("\\-\\-cluster \\-\\-test", "0 healthy, 1 degraded, 2 not usable, 4 error"),
-                ("130", "interrupted; the daemon may still complete the request"),
-            )
-        ),
+        *(_man_item(code, text) for code, text in _EXIT_STATUS.items()),
         ".SH ENVIRONMENT\n",
-        *_items(
-            (
-                (
-                    "MDCLUSTER_SOCKET",
-                    "control socket of the daemon; /run/mdcluster/control.sock if unset",
-                ),
-                ("MDCADM_MDADM", "program that handles commands on local arrays; mdadm if unset"),
-                ("NO_COLOR", "disable colours"),
-            )
-        ),
+        *(_man_item(name, text) for name, text in _ENVIRONMENT.items()),
         ".SH EXAMPLES\n",
         *(_man_example(*one) for one in EXAMPLES),
         ".SH SEE ALSO\n.BR mdclusterd (8),\n.BR mdcinspect (8),\n.BR mdadm (8)\n",
@@ -288,11 +272,9 @@ def _man_page() -> str:
 
 
 def _man_option(option: Option) -> str:
-    names = ", ".join(
-        [f"\\-{option.letter}"] * bool(option.letter)
-        + [_roff(f"--{name}") for name in (option.name, *option.synonyms)]
-    )
-    names += _roff(f"={option.metavar}" if option.metavar else "")
+    names = f"-{option.letter}, " if option.letter else ""
+    names += ", ".join(f"--{name}" for name in (option.name, *option.synonyms))
+    names += f"={option.metavar}" if option.metavar else ""
     text = option.help_text[0].upper() + option.help_text[1:] + "."
     if option.support is OptionSupport.REFUSED:
         text += f" Not supported for cluster arrays: {option.note}."
@@ -300,14 +282,11 @@ def _man_option(option: Option) -> str:
         text += f" It is ignored for cluster arrays: {option.note}."
     elif option.note:
         text += f" {option.note[0].upper()}{option.note[1:]}."
-    for why in dict.fromkeys(option.refused_in.values()):
-        modes = ", ".join(mode for mode, said in option.refused_in.items() if said == why)
-        text += f" Refused in {modes} mode: {why}."
-    return f".TP\n.B {names}\n{_roff(text)}\n"
+    return _man_item(names, text + "".join(f" {refusal}." for refusal in _refusals(option)))
 
 
-def _items(items: Iterable[tuple[str, str]]) -> list[str]:
-    return [f".TP\n.B {name}\n{text}\n" for name, text in items]
+def _man_item(name: str, text: str) -> str:
+    return f".TP\n.B {_roff(name)}\n{_roff(text)}\n"
 
 
 def _man_example(title: str, *commands: str) -> str:

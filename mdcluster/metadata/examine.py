@@ -7,12 +7,11 @@ exception is that unprintable characters in a name are escaped, while mdadm prin
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from mdcluster.formatting import human_size, human_size_brief, printable, shell_value
+from mdcluster.formatting import format_local, human_size, human_size_brief, printable, shell_value
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.superblock import Superblock, md_uuid
 
@@ -71,13 +70,6 @@ def array_size_bytes(superblock: Superblock) -> int | None:
     if data <= 0 or copies == 0:
         return None
     return (superblock.size_sectors << 9) * data // copies
-
-
-def _date(timestamp: int) -> str:
-    try:
-        return time.ctime(timestamp & _SECONDS_MASK)[:24]
-    except (OverflowError, ValueError, OSError):
-        return str(timestamp & _SECONDS_MASK)
 
 
 def _raid10_layout(layout: int) -> str:
@@ -177,7 +169,7 @@ def _identity_lines(superblock: Superblock, homehost: str, md_cluster: str) -> I
     yield _line("Name", name)
     if md_cluster:
         yield _line("Cluster Name", f"{printable(md_cluster):<64}")
-    yield _line("Creation Time", _date(superblock.ctime))
+    yield _line("Creation Time", format_local(superblock.ctime & _SECONDS_MASK))
     yield _line("Raid Level", level_name(superblock.level) or "-unknown-")
     yield _line("Raid Devices", superblock.raid_disks)
     yield ""
@@ -239,7 +231,7 @@ def _reshape_lines(superblock: Superblock) -> Iterator[str]:
 
 
 def _update_lines(superblock: Superblock, stored: int | None) -> Iterator[str]:
-    yield _line("Update Time", _date(superblock.utime))
+    yield _line("Update Time", format_local(superblock.utime & _SECONDS_MASK))
     if superblock.bblog_size_sectors and superblock.bblog_offset_sectors:
         entries = superblock.bblog_size_sectors * 512 // 8
         text = f"{entries} entries available at offset {superblock.bblog_offset_sectors} sectors"

@@ -23,25 +23,17 @@ from mdcluster.tools.cli.values import UsageError
 
 REFUSED_EXIT: Final = 1
 
-_FORMATTED_REPORTS: Final = {
-    "detail",
-    "examine",
-    "examine-bitmap",
-    "examine-badblocks",
-    "detail-platform",
-}
 _DEVICE_ACTIONS: Final = ("examine", "examine-bitmap", "examine-badblocks", "zero-superblock")
 """Misc-mode actions whose arguments are member devices."""
-_REPORTS: Final = {*_FORMATTED_REPORTS, "query", "wait", "wait-clean", "udev-rules", "dump"} | {
+_REPORTS: Final = {
+    *("detail", "examine", "examine-bitmap", "examine-badblocks", "detail-platform", "query"),
     *("cluster", "mdstat", "why", "check-timing", "test-fencing", "events", "watch", "history"),
-    *("wait-ready", "doctor", "report"),
+    *("wait", "wait-clean", "wait-ready", "udev-rules", "dump", "doctor", "report"),
 }
 ARRAY_ACTIONS: Final = {
     *("detail", "stop", "run", "readonly", "readwrite", "rejoin"),
     *("action", "wait", "wait-clean", "release", "forget", "pause", "resume"),
-    "wait-ready",
-    *("exclusive", "shared", "activate", "deactivate"),
-    *("serve", "resolve-fork"),
+    *("wait-ready", "exclusive", "shared", "activate", "deactivate", "serve", "resolve-fork"),
     *OPTIONAL_ARRAY_ACTIONS,
 }
 """Misc-mode actions whose arguments are always arrays."""
@@ -50,7 +42,6 @@ _IGNORED_IN_MISC: Final = ("test", "config", "metadata", "scan")
 """Options that mdadm accepts with any of its actions, and ignores where they do not apply."""
 SETUP_ACTIONS: Final = ("setup", "add-node", "remove-node")
 _ALL_ARRAYS_BY_DEFAULT: Final = ("pause", "resume")
-"""Actions that apply to all arrays if no array is named."""
 
 
 def check(command: Command) -> None:
@@ -106,7 +97,6 @@ def _check_formats(command: Command) -> None:
 
 
 def _is_change(command: Command, actions: set[str]) -> bool:
-    """Return whether the command asks the daemon for a change."""
     if command.mode is Mode.MISC:
         return not actions & _REPORTS
     return command.mode is not Mode.MONITOR
@@ -174,8 +164,8 @@ def _check_misc_options(command: Command, action: str) -> None:
         if name in _IGNORED_IN_MISC and OPTIONS[action].support is not OptionSupport.MDCADM_ONLY:
             continue
         if command.has(name) and action not in actions:
-            places = " or ".join(f"--{one}" for one in actions)
-            raise UsageError(f"--{name} is only meaningful with {places}")
+            fitting = " or ".join(f"--{one}" for one in actions)
+            raise UsageError(f"--{name} is only meaningful with {fitting}")
     for name, check_value in (("metadata", values.metadata), ("action", values.action)):
         # `--examine` passes other metadata versions on to mdadm, except with `--json`.
         if command.has(name) and (action != "examine" or command.has("json")):
@@ -191,11 +181,7 @@ def _check_create(command: Command) -> None:
     level = values.level(given["level"])
     disks = values.count(given["raid-devices"], "raid devices", 1)
     spares = values.count(given.get("spare-devices", "0"), "spare-devices", 0)
-    if disks == 1 and "force" not in given:
-        raise UsageError(
-            "'1' is an unusual number of drives for an array, so it is probably a mistake. "
-            "If you really mean it you will need to specify --force."
-        )
+    _check_disk_count(disks, given)
     if level == 1 and "chunk" in given:
         raise UsageError("specifying chunk size is forbidden for this level", 1)
     if level == 1 and "layout" in given:
@@ -268,9 +254,7 @@ def _check_assemble(command: Command) -> None:
         if ("uuid" in given or "name" in given) and command.steps:
             raise UsageError("--scan with --uuid or --name takes no device name")
         return
-    if "missing" in command.devices:
-        raise UsageError("'missing' only meaningful with --create and --re-add")
-    _refuse_duplicates(command.devices)
+    _check_existing_devices(command)
 
 
 def _check_manage(command: Command) -> None:
@@ -287,9 +271,9 @@ def _check_manage(command: Command) -> None:
                 f"'{step.device}' only meaningful with {fit}, not --{step.action}; for a file of "
                 f"that name use ./{step.device}"
             )
-    olds = [step.action for step in command.steps]
-    for count, action in enumerate(olds):
-        before = olds[:count]
+    actions = [step.action for step in command.steps]
+    for count, action in enumerate(actions):
+        before = actions[:count]
         if action == "with" and before.count("with") >= before.count("replace"):
             device = command.steps[count].device
             raise UsageError(
@@ -320,15 +304,8 @@ def _check_grow(command: Command) -> None:
         if command.steps:
             raise UsageError(f"--size takes no device, but {command.steps[0].device} is given", 1)
         return
-    disks = values.count(given["raid-devices"], "raid devices", 1)
-    if disks == 1 and "force" not in given:
-        raise UsageError(
-            "'1' is an unusual number of drives for an array, so it is probably a mistake. "
-            "If you really mean it you will need to specify --force."
-        )
-    if "missing" in command.devices:
-        raise UsageError("'missing' only meaningful with --create and --re-add")
-    _refuse_duplicates(command.devices)
+    _check_disk_count(values.count(given["raid-devices"], "raid devices", 1), given)
+    _check_existing_devices(command)
 
 
 def _check_grow_bitmap(command: Command) -> None:
@@ -344,6 +321,20 @@ def _check_bitmap(given: dict[str, str]) -> None:
         raise UsageError("--bitmap=none and --bitmap-chunk contradict each other: give one of them")
     if "bitmap-chunk" in given:
         values.bitmap_chunk_sectors(given["bitmap-chunk"])
+
+
+def _check_disk_count(disks: int, given: dict[str, str]) -> None:
+    if disks == 1 and "force" not in given:
+        raise UsageError(
+            "'1' is an unusual number of drives for an array, so it is probably a mistake. "
+            "If you really mean it you will need to specify --force."
+        )
+
+
+def _check_existing_devices(command: Command) -> None:
+    if "missing" in command.devices:
+        raise UsageError("'missing' only meaningful with --create and --re-add")
+    _refuse_duplicates(command.devices)
 
 
 def _refuse_duplicates(devices: Sequence[str]) -> None:
@@ -370,18 +361,12 @@ def _check_monitor(command: Command) -> None:
         raise UsageError("please specify positive integer between 1 and 99 as rebuild increments.")
 
 
-def _no_check(command: Command) -> None:
-    """Check nothing. `_check_refused` has already refused the modes that use this function."""
-
-
 _CHECK_BY_MODE: Final = {
     Mode.CREATE: _check_create,
-    Mode.BUILD: _no_check,
     Mode.ASSEMBLE: _check_assemble,
     Mode.MANAGE: _check_manage,
     Mode.GROW: _check_grow,
     Mode.MISC: _check_misc,
     Mode.MONITOR: _check_monitor,
-    Mode.INCREMENTAL: _no_check,
-    Mode.AUTODETECT: _no_check,
 }
+"""A check for each mode, except those that `_check_refused` always refuses."""

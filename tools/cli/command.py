@@ -33,8 +33,8 @@ _MEMBER_ID_ACTIONS: Final = (*_KERNEL_NAME_ACTIONS, "re-add", "replace", "with",
 class Step(NamedTuple):
     """One action on one device. `device` is '' if the action takes none.
 
-    `typed_name` is an array's name as typed. `write_mostly` is True after `--write-mostly`, False after
-    `--readwrite`, and otherwise None.
+    `typed_name` is an array's name as typed. `write_mostly` is True after `--write-mostly`,
+    False after `--readwrite`, and otherwise None.
     """
 
     action: str
@@ -62,8 +62,8 @@ class Step(NamedTuple):
 class Command:
     """A parsed command line. `options` maps the long name of each given option to its value.
 
-    In modes that act on one array, `array` names it and `steps` lists its members, with the action
-    "member" if no other was given. In other modes, `steps` lists all devices in order.
+    In modes that act on one array, `array` names it and `steps` lists its members. A member without
+    an action option has the action "member". In other modes, `steps` lists all devices.
     """
 
     def __init__(
@@ -74,9 +74,7 @@ class Command:
         self.steps = steps
         self.options = options
         self.verbosity = verbosity
-        self.fence_ack_abbreviated = (
-            False  # True if `--fence-ack` was cut to the misleading `--fence`
-        )
+        self.fence_ack_abbreviated = False  # True if the user typed the misleading `--fence`
 
     def has(self, name: str) -> bool:
         return name in self.options
@@ -94,7 +92,6 @@ class Command:
         return [self.with_steps(tuple(steps)) for _, steps in grouped]
 
     def with_steps(self, steps: Sequence[Step]) -> "Command":
-        """Return a copy of this command that has only the given steps."""
         part = Command(self.mode, tuple(steps), self.options, self.verbosity)
         part.fence_ack_abbreviated = self.fence_ack_abbreviated
         return part
@@ -104,10 +101,10 @@ class Command:
         options = {name: value for name, value in self.options.items() if name not in MISC_ACTIONS}
         options = {self.action: self.options.get(self.action, ""), **options}
         louder = ["--verbose" if self.verbosity > 0 else "--quiet"] * abs(self.verbosity)
-        said = [f"--{name}={value}" if value else f"--{name}" for name, value in options.items()]
+        words = [f"--{name}={value}" if value else f"--{name}" for name, value in options.items()]
         # mdadm ignores devices after "--", so a leading dash is escaped with "./" instead.
         devices = [f"./{name}" if name.startswith("-") else name for name in self.devices]
-        return [*said, *louder, *devices]
+        return [*words, *louder, *devices]
 
     @property
     def devices(self) -> tuple[str, ...]:

@@ -89,8 +89,6 @@ def parse_unchecked(words: Sequence[str]) -> Command | HelpRequest:
 
 
 class _Parser:
-    """The parser's state while it consumes words from left to right."""
-
     def __init__(self, words: list[str]) -> None:
         self.words = words
         self.mode: Mode | None = None
@@ -98,12 +96,12 @@ class _Parser:
         self.steps: list[Step] = []
         self.options: dict[str, str] = {}
         self.verbosity = 0
-        self.pending_action = ""  # the latest action, until a device follows it
+        self.pending_action = ""  # the latest action option if no device has followed it yet
         self.write_mostly: bool | None = None
         self.fence_ack_abbreviated = False
 
     def run(self) -> None:
-        while self.words and not any(plea in self.options for plea in _HELP_OPTIONS):
+        while self.words and not any(name in self.options for name in _HELP_OPTIONS):
             word = self.words.pop(0)
             if word == "--":
                 while self.words:
@@ -149,9 +147,7 @@ class _Parser:
 
     def _option(self, option: Option, value: str, shown: str) -> None:
         if shown in ("-c", "--config") and not self.mode and value.startswith(("-h", "--h")):
-            self.options["help-config"] = (
-                ""  # As in mdadm, `-c --help` shows the config file's help.
-            )
+            self.options["help-config"] = ""  # mdadm's `-c --help` describes the config file.
             return
         if option.kind is not OptionKind.ANY:
             self._set_mode(option, shown)
@@ -186,22 +182,15 @@ class _Parser:
                 f'but it is already set to "{self.mode}".'
             )
         if self.mode not in option.modes:
-            places = " and ".join(option.modes)
-            raise UsageError(f"option {shown} not valid in {self.mode} mode, only in {places} mode")
+            modes = " and ".join(option.modes)
+            raise UsageError(f"option {shown} not valid in {self.mode} mode, only in {modes} mode")
 
     def _misc_action(self, option: Option, value: str) -> None:
-        """Set the action for the devices that follow. Any action overrides an unused `--query`."""
-        before = self.action
-        if (
-            self.pending_action == "query"
-            or {self.pending_action, option.name} <= _DROPPABLE_ACTIONS
-        ):
-            before = self.pending_action = ""
-        if (
-            self.pending_action
-            and self.pending_action != option.name
-            and option.kind is OptionKind.ACTION
-        ):
+        """Set the action for the devices that follow. It replaces a `--query` with no device."""
+        before, pending = self.action, self.pending_action
+        if pending == "query" or {pending, option.name} <= _DROPPABLE_ACTIONS:
+            before = pending = ""
+        if pending not in ("", option.name) and option.kind is OptionKind.ACTION:
             raise UsageError(
                 f"--{option.name} cannot be given with --{before} without a device in between"
             )
@@ -254,7 +243,6 @@ class _Parser:
             raise UsageError(f"--{self.pending_action} needs a device after it")
 
     def command(self) -> Command:
-        """Build the `Command` after all words have been consumed."""
         if self.mode is None and self.steps:  # As in mdadm, a lone device means `--query`.
             self.mode, self.steps = Mode.MISC, [Step("query", self.steps[0].device)]
         if self.mode is None:

@@ -27,9 +27,7 @@ class OptionKind(StrEnum):
     MODE = "mode"  # The option only sets the mode.
     ACTION = "action"  # a misc-mode action on the devices that follow
     DEVICELESS = "lone"  # a misc-mode action that takes no device
-    OPTIONAL_ARRAYS = (
-        "scoped"  # a misc-mode action on the arrays that follow, or on all if none follows
-    )
+    OPTIONAL_ARRAYS = "scoped"  # a misc-mode action on the listed arrays, or on all arrays
     NODE = "node"  # a misc-mode action whose value names a node
     MEMBER = "member"  # a manage-mode action on the members that follow
     PLAIN = "plain"  # The option is only recorded in `Command.options`.
@@ -47,10 +45,10 @@ class OptionSupport(StrEnum):
 
 
 class Option(NamedTuple):
-    """A long option. `synonyms` lists its synonyms, and `modes` the modes in which it is valid.
+    """A long option, which is valid in `modes`.
 
     `metavar` is the placeholder in the help: '' for no value, or in brackets for an optional value.
-    `required_mode` is a mode that the option sets and requires. `default_mode` applies only if no mode is set yet.
+    The option sets and requires `required_mode`. It sets `default_mode` only if no mode is set yet.
     `letter` is the short form. Where options share a letter in a mode, the first in the table wins.
     `refused_in` maps each mode in which cluster arrays do not support the option to the reason.
     `note` is the reason if the option is refused in all modes, and otherwise a note for the manual.

@@ -14,8 +14,6 @@ USAGE_EXIT: Final = 2
 """mdadm's exit code for a usage error."""
 
 NAME_MAX: Final = 32
-
-
 _UNITS: Final = {"": 2, "K": 2, "M": 2 << 10, "G": 2 << 20, "T": 2 << 30, "s": 1}
 _SIZE: Final = re.compile(r"([0-9]{1,18})([KMGTs]?)")
 _UUID: Final = re.compile(r"(?:[0-9a-fA-F][:. -]?){31}[0-9a-fA-F]")
@@ -52,20 +50,17 @@ def parse_size(text: str) -> int | None:
 
 
 def chunk_sectors(text: str) -> int:
-    """Parse a chunk size, which must be a power of two and at least 4 KiB."""
-    sectors = parse_size(text)
-    if sectors is None or sectors < 8 or sectors & sectors - 1:
-        raise UsageError(
-            f"invalid chunk/rounding value: {text}; expected a power of two, such as 512K"
-        )
-    return sectors
+    return _power_of_two_sectors(text, "chunk/rounding value", "512K")
 
 
 def bitmap_chunk_sectors(text: str) -> int:
-    """Parse a bitmap chunk size, which must be a power of two and at least 4 KiB."""
+    return _power_of_two_sectors(text, "bitmap chunksize", "64M")
+
+
+def _power_of_two_sectors(text: str, what: str, example: str) -> int:
     sectors = parse_size(text)
     if sectors is None or sectors < 8 or sectors & sectors - 1:
-        raise UsageError(f"invalid bitmap chunksize: {text}; expected a power of two, such as 64M")
+        raise UsageError(f"invalid {what}: {text}; expected a power of two, such as {example}")
     return sectors
 
 
@@ -135,7 +130,7 @@ def is_member_id(text: str) -> bool:
 
 
 def absolute(path: str) -> str:
-    """Make a relative path absolute. Resolve symlinks in its directory part, but not at its end."""
+    """Make a relative path absolute. Resolve symlinks, except in the last component."""
     if path.startswith("/"):
         return path
     folder, name = os.path.split(path)
@@ -148,7 +143,6 @@ def absolute(path: str) -> str:
 
 
 def metadata(text: str) -> str:
-    """Parse `--metadata`. Cluster arrays support only version 1.2."""
     if text in _METADATA:
         return "1.2"
     if text in _UNSUPPORTED_METADATA:
@@ -217,7 +211,6 @@ def data_offset(text: str) -> int:
 
 
 def consistency_policy(text: str) -> None:
-    """Accept only the policy "bitmap", or "resync" for an array without a bitmap."""
     if text in ("journal", "ppl"):
         raise UsageError(f"consistency policy {text} cannot be shared by nodes: use bitmap")
     if text not in ("bitmap", "resync"):

@@ -4,19 +4,12 @@ import os
 import time
 
 from mdcluster.control.client import Client, RefusedError
-from mdcluster.control.verbs import (
-    NodeArgs,
-    Verb,
-)
+from mdcluster.control.verbs import NodeArgs, Verb
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Step
-from mdcluster.tools.commands.changes import (
-    ChangeRunner,
-    done_text,
-    new_proposal_id,
-)
+from mdcluster.tools.commands.changes import ChangeRunner, done_text, new_proposal_id
 
 _WITNESS_WAIT_S = 10
 

@@ -11,8 +11,9 @@ from mdcluster.control.checkup import Checkup, Finding, Severity, Topic, errors,
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
-from mdcluster.control.verbs import CheckupArgs, NoArgs, Verb
+from mdcluster.control.verbs import CheckupArgs, Verb
 from mdcluster.core.model.reasons import Code
+from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.output import Output, one_line
 from mdcluster.tools.render.health import describe
@@ -21,7 +22,7 @@ SKEW_MAX_MS = 5000
 
 
 class NodeCheckup(NamedTuple):
-    """One node's self-check. `clock_offset_ms` is how far its clock is ahead of this host's clock."""
+    """One node's self-check. `clock_offset_ms` is how far its clock is ahead of this host's."""
 
     checkup: Checkup
     clock_offset_ms: int = 0
@@ -58,11 +59,11 @@ def diagnosis_text(found: Diagnosis) -> str:
 
 
 def diagnose(client: Client) -> Diagnosis:
-    results = examine_all(client.path, client.query(Verb.STATUS, NoArgs(), ClusterStatus).nodes)
+    results = examine_all(client.path, queries.status(client).nodes)
     for result in results.values():
         if isinstance(result, RefusedError) and result.code == Code.PERMISSION_DENIED:
             raise result
-    return compare(client.query(Verb.STATUS, NoArgs(), ClusterStatus), results)
+    return compare(queries.status(client), results)
 
 
 def examine_all(socket: str, nodes: Iterable[NodeInfo]) -> dict[str, NodeCheckup | ControlError]:
@@ -131,7 +132,7 @@ def _different_settings(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
 
 
 def _fewer_paths(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
-    """Compare path counts between nodes, since a path that was never set up is not shown down."""
+    """Compare the nodes' multipath counts, since a path that was never set up reports no fault."""
     most: defaultdict[str, int] = defaultdict(int)
     for member in (member for checkup in checkups.values() for member in checkup.members):
         most[member.uuid] = max(most[member.uuid], member.paths)

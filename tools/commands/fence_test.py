@@ -8,13 +8,13 @@ from mdcluster.config.fencing import AgentSettings
 from mdcluster.config.settings import SETTINGS_FILE, load_settings
 from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
-from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
-from mdcluster.control.verbs import NoArgs, Verb
+from mdcluster.control.status import NodeInfo, NodeRole
 from mdcluster.core.model.reasons import Code
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.agent_metadata import AgentMetadata
 from mdcluster.fence.power import query_power_state
+from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.doctor import NodeCheckup, examine_all
 from mdcluster.tools.output import Output
@@ -36,7 +36,7 @@ def run(command: Command, client: Client, output: Output) -> int:
     fence = AgentFence(agent, 0, read_agent_metadata=True)
     if refusal := (asyncio.run(fence.metadata()) or AgentMetadata()).why_unusable(agent):
         raise MdclusterError(refusal)
-    nodes = client.query(Verb.STATUS, NoArgs(), ClusterStatus).nodes
+    nodes = queries.status(client).nodes
     voters = [node for node in nodes if node.role is not NodeRole.SPECTATOR]
     daemons = {} if command.has("config") else examine_all(client.path, voters)
     for name, found in daemons.items():

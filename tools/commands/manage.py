@@ -1,16 +1,11 @@
-"""mdadm's manage mode: `--fail`, `--remove`, `--add` and the other changes of members (Manage.c)."""
+"""Manage mode: `--fail`, `--remove`, `--add` and the other changes of members (Manage.c)."""
 
 import os
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.json_records import from_json
 from mdcluster.control.protocol import Reply, ReplyState
-from mdcluster.control.verbs import (
-    ManageArgs,
-    ManageResult,
-    MemberStep,
-    Verb,
-)
+from mdcluster.control.verbs import ManageArgs, ManageResult, MemberStep, Verb
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.actions import ACTIONS, BY_VERB

@@ -11,11 +11,12 @@ from mdcluster.control.arrays import ArrayDetail, WaitInfo
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus, WhyData
-from mdcluster.control.verbs import ActivateArgs, ArrayArgs, NoArgs, Verb
+from mdcluster.control.verbs import ActivateArgs, NoArgs, Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.devnames import kernel_names
+from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.changes import new_proposal_id
@@ -25,7 +26,7 @@ from mdcluster.tools.render.health import describe
 DEFAULT_TIMEOUT = "90"
 POLL_S = 0.5
 WHY_INTERVAL_S = 2.0
-"""Interval between `--why` queries. They involve every node, so they are rarer than polls."""
+"""Interval between `--why` queries, which is long because each involves every node."""
 REPLY_TIMEOUT_S = 5.0
 RETRY_S = 2.0
 _TRANSIENT_CODES = (
@@ -139,16 +140,12 @@ def activate(command: Command, path: str, output: Output) -> int:
 
 def _activate(name: str, command: Command, path: str, waiting: Callable[[str], None]) -> None:
     while True:
-        args = ActivateArgs(
-            new_proposal_id(),
-            name,
-            command.has("migrate"),
-            run_after_wait=command.has("run-after-wait"),
-        )
+        migrate, after_wait = command.has("migrate"), command.has("run-after-wait")
+        args = ActivateArgs(new_proposal_id(), name, migrate, run_after_wait=after_wait)
         synced = False
         try:
             with Client(path, reconnect_timeout_s=0) as client:
-                synced = bool(client.query(Verb.STATUS, NoArgs(), ClusterStatus).io_lease_ms_left)
+                synced = bool(queries.status(client).io_lease_ms_left)
                 client.call(Verb.ACTIVATE, args, lambda reply: waiting(reply.text))
             return
         except ControlError as error:
@@ -160,7 +157,7 @@ def _activate(name: str, command: Command, path: str, waiting: Callable[[str], N
 
 def _waiting(names: tuple[str, ...], client: Client, *, explain: bool) -> list[WaitInfo]:
     try:
-        status = client.query(Verb.STATUS, NoArgs(), ClusterStatus)
+        status = queries.status(client)
         found = [wait for name in names if (wait := _why_not_ready(name, status, client))]
         if found and explain:
             subjects = {wait.subject for wait in found}
@@ -173,7 +170,7 @@ def _waiting(names: tuple[str, ...], client: Client, *, explain: bool) -> list[W
 
 def _why_not_ready(name: str, status: ClusterStatus, client: Client) -> WaitInfo | None:
     try:
-        array = client.query(Verb.DETAIL, ArrayArgs(name), ArrayDetail)
+        array = queries.detail(client, name)
     except RefusedError as error:
         if error.code != Code.NOT_FOUND:
             raise

@@ -1,13 +1,17 @@
-"""The read-only commands of `mdcadm` that query the daemon, with mdadm's exit codes."""
+"""The read-only commands of `mdcadm` that query the daemon, with mdadm's exit codes.
+
+Each command imports its own modules, because `--detail` must start quickly.
+"""
 
 from __future__ import annotations
 
-from mdcluster.control.arrays import ArrayDetail, ArrayList, MdstatData, SyncInfo, WaitResult
+from mdcluster.control.arrays import ArrayDetail, MdstatData, SyncInfo, WaitResult
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.json_records import from_json
 from mdcluster.control.protocol import Reply
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.output import Output, device_of
 
@@ -19,14 +23,10 @@ WAIT_ERROR = 2
 
 def detail(command: Command, client: Client, output: Output) -> int:
     """Run `--detail` on each array. As in mdadm, the exit codes are ORed."""
-    from mdcluster.tools.render import detail as printer  # noqa: PLC0415  imported late for a fast start
+    from mdcluster.tools.render import detail as printer  # noqa: PLC0415
 
     code, found = 0, []
-    words = {
-        step.device: step.typed_name
-        for step in command.steps
-        if step.typed_name.startswith("/dev/")
-    }
+    typed = {s.device: s.typed_name for s in command.steps if s.typed_name.startswith("/dev/")}
     for name in _names(command.steps, client, include_stopped=command.has("json")):
         try:
             array = client.query(Verb.DETAIL, ArrayArgs(name, command.has("test")), ArrayDetail)
@@ -46,23 +46,23 @@ def detail(command: Command, client: Client, output: Output) -> int:
                 printer.brief_text(array, command.verbosity > 0, command.has("no-devices"))
             )
         else:
-            output.print(printer.detail_text(array, words.get(name, "")))
+            output.print(printer.detail_text(array, typed.get(name, "")))
     if command.has("json"):
         output.print_json({"arrays": found})
     return code
 
 
 def _names(steps: tuple[Step, ...], client: Client, *, include_stopped: bool = False) -> list[str]:
-    """Return the named arrays, or all active arrays for `--scan`. `include_stopped` adds inactive ones."""
+    """Return the named arrays, or the cluster's arrays for `--scan`."""
     if steps[0].device:
         return [step.device for step in steps]
-    found = client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+    found = queries.arrays(client)
     return [array.name for array in found if array.active or include_stopped]
 
 
 def _resolve_names(given: tuple[str, ...], client: Client) -> frozenset[str]:
     """Resolve array names or UUIDs to names. Raise RefusedError for an unknown array."""
-    known = client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+    known = queries.arrays(client)
     names = {array.uuid: array.name for array in known} | {a.name: a.name for a in known}
     for name in given:
         if name not in names:
@@ -82,18 +82,17 @@ def mdstat(command: Command, client: Client, output: Output) -> int:
 
 
 def cluster(command: Command, client: Client, output: Output) -> int:
-    from mdcluster.control.status import ClusterStatus  # noqa: PLC0415
     from mdcluster.tools.render.cluster import cluster_text  # noqa: PLC0415
     from mdcluster.tools.render.health import problems  # noqa: PLC0415
 
-    status = client.query(Verb.STATUS, NoArgs(), ClusterStatus)
+    status = queries.status(client)
     if command.has("json"):
         output.print_json(status)
     else:
         output.print(cluster_text(status, output))
     if not command.has("test"):
         return 0
-    found = [*problems(status, client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays)]
+    found = [*problems(status, queries.arrays(client))]
     for _, text in found:
         output.info(text)
     return max((code for code, _ in found), default=0)
@@ -161,7 +160,7 @@ def wait_clean(command: Command, client: Client, output: Output) -> int:
 
     There is nothing to wait for, because bitmaps, not superblocks, track writes in flight.
     """
-    arrays = client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+    arrays = queries.arrays(client)
     known = {word for array in arrays for word in (array.name, array.uuid)}
     names = [step.device for step in command.steps if step.device] or [a.name for a in arrays]
     for name in names:
@@ -184,19 +183,12 @@ def check_timing(command: Command, output: Output) -> int:
     settings = load_settings(path, required=command.has("config"))
     timing, fencing = settings.timing, list(describe_fencing(settings))
     stall_ms = longest_stall_ms(settings, metadata_of(settings.fence.agent))
-    told, broken = proof(timing), violations(timing)
+    proof_lines, broken = proof(timing), violations(timing)
     if command.has("json"):
-        output.print_json(
-            {
-                "timing": timing,
-                "proof": told,
-                "fencing": fencing,
-                "violations": broken,
-                "longest_stall_ms": stall_ms,
-            }
-        )
+        report = {"timing": timing, "proof": proof_lines, "fencing": fencing}
+        output.print_json({**report, "violations": broken, "longest_stall_ms": stall_ms})
     else:
-        output.print("".join(f"{line}\n" for line in [*told, *fencing, describe_stall(stall_ms)]))
+        output.print("\n".join([*proof_lines, *fencing, describe_stall(stall_ms), ""]))
     for text in broken:
         output.error(text)
     return 1 if broken else 0

@@ -6,11 +6,11 @@ is part of the committed state, so a later writer does not repeat the work.
 
 import time
 
-from mdcluster.control.arrays import ArrayDetail, ArrayList, SyncState
+from mdcluster.control.arrays import ArrayDetail, SyncState
 from mdcluster.control.client import Client, RefusedError
-from mdcluster.control.status import ClusterStatus
-from mdcluster.control.verbs import ActionArgs, ArrayArgs, NoArgs, SyncActionName, Verb
+from mdcluster.control.verbs import ActionArgs, ArrayArgs, SyncActionName, Verb
 from mdcluster.errors import MdclusterError
+from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.changes import new_proposal_id
@@ -18,14 +18,14 @@ from mdcluster.tools.commands.reports import wait_for_sync
 from mdcluster.tools.output import Output, device_of
 
 DEFAULT_DAYS = "25"
-"""A weekly timer then checks every fourth week, even if the last check began three days late."""
+"""With 25 days, a weekly timer checks every fourth week, even after a start three days late."""
 DAY_S = 86_400
 
 
 def run(command: Command, client: Client, output: Output) -> int:
     """Check every array that is due. Return 1 if a check could not be completed."""
     days = values.count(command.options.get("older-than", DEFAULT_DAYS), "days", 0)
-    status = client.query(Verb.STATUS, NoArgs(), ClusterStatus)
+    status = queries.status(client)
     if not status.writer:
         raise MdclusterError("cannot check arrays without a writer; see mdcadm --why")
     if status.feature_level < 3:
@@ -54,7 +54,7 @@ def _check(
 ) -> tuple[str, str]:
     while True:
         last = _detail(name, client).last_check
-        # abs() keeps a date from a clock that was far ahead from postponing checks for years.
+        # Without abs(), a date from a clock that ran far ahead would postpone checks for years.
         if last and abs(time.time() - last.started_s) < days * DAY_S:
             return "not_due", f"checked within the last {days} days"
         if dry_run:
@@ -75,7 +75,7 @@ def _check(
 
 
 def _started_arrays(client: Client) -> list[str]:
-    arrays = client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+    arrays = queries.arrays(client)
     return [array.name for array in arrays if array.active or array.unowned]
 
 

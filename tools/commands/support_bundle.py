@@ -12,9 +12,9 @@ from pathlib import Path
 from mdcluster.control.checkup import Diagnostics
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
-from mdcluster.control.status import ClusterStatus
-from mdcluster.control.verbs import DiagnosticsArgs, NoArgs, Verb
+from mdcluster.control.verbs import DiagnosticsArgs, Verb
 from mdcluster.errors import MdclusterError
+from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.commands import doctor
@@ -44,7 +44,7 @@ def run(command: Command, client: Client, output: Output) -> int:
 
 def _collect(client: Client, output: Output, missing: dict[str, str]) -> Iterator[tuple[str, str]]:
     try:
-        nodes = client.query(Verb.STATUS, NoArgs(), ClusterStatus).nodes
+        nodes = queries.status(client).nodes
     except ControlError as error:
         if isinstance(error, RefusedError):
             raise

@@ -13,29 +13,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from mdcluster.formatting import printable
-from mdcluster.metadata import examine, plain_md, scan
+from mdcluster.metadata import errors, examine, plain_md, scan
+from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.bitmap import BITMAP_HEADER_BYTES
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.errors import (
-    BadChecksumError,
-    DeviceError,
-    DeviceLocation,
-    MetadataError,
-    NoSuperblockError,
-    TooSmallError,
-    UnsupportedError,
-)
-from mdcluster.metadata.superblock import (
-    FEATURE_BITMAP,
-    ROLE_FAULTY,
-    SECTOR,
-    SUPER_BYTES,
-    SUPER_OFFSET_BYTES,
-    Superblock,
-    decode,
-    md_uuid,
-    stored_checksum,
-)
+from mdcluster.metadata.superblock import Superblock
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.mdadm.examine_other import examine_with_mdadm, has_raid_metadata
@@ -44,8 +26,8 @@ from mdcluster.tools.render.detail import quoted
 
 
 class ExaminedMember(NamedTuple):
-    """A device and the superblock to print. `stored_checksum` is the on-disk checksum, and is set only if
-    the checksum is wrong or the device is shorter than its superblock says."""
+    """A device and the superblock to print. `stored_checksum`, the checksum on disk, is set only
+    if the checksum is wrong or the device is shorter than its superblock says."""
 
     member: scan.ScannedDevice
     superblock: Superblock
@@ -70,29 +52,26 @@ def run(command: Command, output: Output) -> int:
         found = [replace(m, problems=(*m.problems, *forks.get(m.path, ()))) for m in members]
         return _report(found, command, output)
     code = 0
-    # An ARRAY line covers several members, so with `--brief` one program must see all devices.
+    # An ARRAY line covers several members, so with `--brief` mdadm gets all devices or none.
     for batch in [members] if command.brief else [[device] for device in members]:
         theirs = [device for device in batch if _needs_mdadm(device, command)]
-        handed = (
-            examine_with_mdadm(command, [device.path for device in batch], output)
-            if theirs
-            else None
-        )
-        if handed is None:
+        paths = [device.path for device in batch]
+        batch_code = examine_with_mdadm(command, paths, output) if theirs else None
+        if batch_code is None:
             for device in theirs:
                 output.error(
                     f"{device.path}: skipped: install mdadm to read metadata other than 1.2"
                 )
-            handed = _report([one for one in batch if one not in theirs], command, output)
-            handed |= bool(theirs) and not command.brief
-        code |= handed
+            batch_code = _report([one for one in batch if one not in theirs], command, output)
+            batch_code |= bool(theirs) and not command.brief
+        code |= batch_code
     for (fork,) in forks.values():
         output.error(str(fork))
     return code
 
 
-def _forks(members: list[scan.ScannedDevice]) -> dict[str, tuple[MetadataError]]:
-    """Return fork errors by device path. Detecting a fork takes at least two members."""
+def _forks(members: list[scan.ScannedDevice]) -> dict[str, tuple[errors.MetadataError]]:
+    """Return an error, by device path, for each array whose members have diverged (forked)."""
     if sum(m.superblock is not None and m.superblock.has_guard_bit for m in members) < 2:
         return {}
     from mdcluster.tools.inspection.forks import find_forks  # noqa: PLC0415 - slow to import
@@ -104,9 +83,9 @@ def _needs_mdadm(device: scan.ScannedDevice, command: Command) -> bool:
     if command.options.get("metadata", "1.2") not in ("1.2", "1", "default"):
         return True
     first = device.problems[0] if device.problems and device.superblock is None else None
-    if isinstance(first, NoSuperblockError):
+    if isinstance(first, errors.NoSuperblockError):
         return has_raid_metadata(device.path)
-    return isinstance(first, UnsupportedError)
+    return isinstance(first, errors.UnsupportedError)
 
 
 def _report(members: list[scan.ScannedDevice], command: Command, output: Output) -> int:
@@ -131,9 +110,9 @@ def _report(members: list[scan.ScannedDevice], command: Command, output: Output)
 
 
 def _skip_silently(device: scan.ScannedDevice, command: Command) -> bool:
-    """Return whether to skip a device silently: a summary skips non-members, and `--scan` also
+    """Return whether to skip a device silently: `--brief` skips non-members, and `--scan` also
     skips devices that cannot be opened."""
-    if any(isinstance(problem, DeviceError) for problem in device.problems):
+    if any(isinstance(problem, errors.DeviceError) for problem in device.problems):
         return command.has("scan")
     return command.brief
 
@@ -164,17 +143,17 @@ def examine_member(scanned_device: scan.ScannedDevice) -> ExaminedMember | None:
     """Return the superblock to print, even if it is damaged, or None if the device has none."""
     if scanned_device.superblock is not None:
         return ExaminedMember(scanned_device, scanned_device.superblock)
-    shows = (BadChecksumError, TooSmallError)
+    shows = (errors.BadChecksumError, errors.TooSmallError)
     if not any(isinstance(problem, shows) for problem in scanned_device.problems):
         return None
     try:
         with DeviceReader(scanned_device.path) as device:
-            raw = device.read(SUPER_OFFSET_BYTES, SUPER_BYTES)
-        location = DeviceLocation(scanned_device.path, SUPER_OFFSET_BYTES)
+            raw = device.read(sb.SUPER_OFFSET_BYTES, sb.SUPER_BYTES)
+        location = errors.DeviceLocation(scanned_device.path, sb.SUPER_OFFSET_BYTES)
         return ExaminedMember(
-            scanned_device, decode(raw, location, verify_checksum=False), stored_checksum(raw)
+            scanned_device, sb.decode(raw, location, verify_checksum=False), sb.stored_checksum(raw)
         )
-    except MetadataError:
+    except errors.MetadataError:
         return None
 
 
@@ -194,13 +173,13 @@ def _print_member(one: ExaminedMember, command: Command, output: Output) -> None
 def _md_cluster_name(one: ExaminedMember) -> str:
     """Return the md-cluster name in the member's bitmap header, or "" if there is none."""
     found = one.superblock
-    at = SUPER_OFFSET_BYTES + found.bitmap_offset * SECTOR
-    if not found.feature_map & FEATURE_BITMAP or at < 0:
+    at = sb.SUPER_OFFSET_BYTES + found.bitmap_offset * sb.SECTOR
+    if not found.feature_map & sb.FEATURE_BITMAP or at < 0:
         return ""
     try:
         with DeviceReader(one.member.path) as device:
             head = plain_md.decode_bitmap_header(device.read(at, BITMAP_HEADER_BYTES))
-    except MetadataError:
+    except errors.MetadataError:
         return ""
     if not head.nodes or not head.looks_valid or head.uuid != found.set_uuid.bytes:
         return ""
@@ -208,7 +187,7 @@ def _md_cluster_name(one: ExaminedMember) -> str:
 
 
 def _no_superblock_message(device: scan.ScannedDevice) -> str:
-    if not device.problems or isinstance(device.problems[0], NoSuperblockError):
+    if not device.problems or isinstance(device.problems[0], errors.NoSuperblockError):
         return f"No md superblock detected on {device.path}."
     return str(device.problems[0])
 
@@ -223,13 +202,8 @@ def _as_json(device: scan.ScannedDevice, one: ExaminedMember | None) -> dict[str
 
 
 _ARRAY_IDENTITY_FIELDS: Final = (
-    "set_uuid",
-    "ctime",
-    "level",
-    "layout",
-    "size_sectors",
-    "chunksize_sectors",
-)
+    "set_uuid", "ctime", "level", "layout", "size_sectors", "chunksize_sectors", "raid_disks",
+)  # fmt: skip
 """Fields that mdadm compares to group members into arrays (super1.c, compare_super1)."""
 
 
@@ -237,9 +211,7 @@ def _brief(members: list[ExaminedMember], verbose: bool) -> str:
     """Format one ARRAY line per array. Like mdadm, print the last array found first."""
     groups: dict[tuple[object, ...], list[ExaminedMember]] = {}
     for one in members:
-        key = tuple(
-            getattr(one.superblock, name) for name in (*_ARRAY_IDENTITY_FIELDS, "raid_disks")
-        )
+        key = tuple(getattr(one.superblock, name) for name in _ARRAY_IDENTITY_FIELDS)
         groups.setdefault(key, []).append(one)
     return "".join(_array_line(found, verbose) for found in reversed(groups.values()))
 
@@ -255,8 +227,8 @@ def _array_line(found: list[ExaminedMember], verbose: bool) -> str:
     line += " metadata=1.2 "
     if verbose:
         line += f"num-devices={newest.raid_disks} "
-    line += f"UUID={md_uuid(newest.set_uuid)}" + (f" name={quoted(name)}" if name else "") + "\n"
-    spares = sum(one.superblock.role >= ROLE_FAULTY for one in found)
+    line += f"UUID={sb.md_uuid(newest.set_uuid)}" + (f" name={quoted(name)}" if name else "") + "\n"
+    spares = sum(one.superblock.role >= sb.ROLE_FAULTY for one in found)
     more = f"   spares={spares}" if spares else ""
     if verbose:
         more += f"   devices={','.join(printable(one.member.path) for one in found)}"

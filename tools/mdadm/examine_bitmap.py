@@ -16,18 +16,12 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.formatting import human_size, printable
 from mdcluster.members.records import last_commit
 from mdcluster.metadata import bitmap, plain_md, scan
+from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.bitmap import BITMAP_HEADER_BYTES
 from mdcluster.metadata.bitmap_slot import strip_header
 from mdcluster.metadata.device import READ_BYTES_MAX, DeviceReader
 from mdcluster.metadata.errors import MetadataError
-from mdcluster.metadata.superblock import (
-    BLOCK,
-    FEATURE_BITMAP,
-    SECTOR,
-    SUPER_OFFSET_BYTES,
-    Superblock,
-    md_uuid,
-)
+from mdcluster.metadata.superblock import SECTOR, Superblock, md_uuid
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.output import Output
 
@@ -68,10 +62,8 @@ def run(command: Command, output: Output) -> int:
     for path in command.devices:
         try:
             one = _read(path)
-        except MetadataError as exc:
-            output.error(str(exc))
-            code = 1
-            continue
+        except MetadataError as error:
+            one = str(error)
         if isinstance(one, str):
             output.error(one)
             code = 1
@@ -85,24 +77,21 @@ def run(command: Command, output: Output) -> int:
     return code
 
 
-# --- reading bitmaps ------------------------------------------------------------------
-
-
 def _read(path: str) -> DeviceBitmaps | str:
     """Return the device's bitmaps, or a message if it has none. May raise MetadataError."""
     scanned_device = scan.read_member(path)
     one = scanned_device.superblock
     if one is not None and one.has_guard_bit and scanned_device.header is not None:
-        commit = last_commit(scanned_device)  # The slots exist on disk even with `--bitmap=none`.
+        commit = last_commit(scanned_device)  # Bitmap slots exist even with `--bitmap=none`.
         if commit and isinstance(commit.state, ArrayState) and not commit.state.writes_bitmap:
             return f"{path} doesn't have bitmap"
         return _read_cluster_slots(scanned_device)
     with DeviceReader(path) as device:
         if one is None:
             return _read_native_bitmap(device, 0, None)
-        if not one.feature_map & FEATURE_BITMAP:
+        if not one.feature_map & sb.FEATURE_BITMAP:
             return f"{path} doesn't have bitmap"
-        return _read_native_bitmap(device, SUPER_OFFSET_BYTES + one.bitmap_offset * SECTOR, one)
+        return _read_native_bitmap(device, sb.SUPER_OFFSET_BYTES + one.bitmap_offset * SECTOR, one)
 
 
 def _read_cluster_slots(scanned_device: scan.ScannedDevice) -> DeviceBitmaps:
@@ -157,7 +146,7 @@ def _native_summaries(
     """Yield md's only bitmap, or one bitmap per md-cluster node. md-cluster stores its bitmaps
     consecutively, each padded to whole blocks (super1.c, locate_bitmap1)."""
     length = BITMAP_HEADER_BYTES
-    stride = -(-(length + -(-first.chunks // 8)) // BLOCK) * BLOCK
+    stride = -(-(length + -(-first.chunks // 8)) // sb.BLOCK) * sb.BLOCK
     for slot in range(min(max(first.nodes, 1), NODES_MAX)):
         start = at + slot * stride
         if start < 0 or start + length > device.size_bytes:

@@ -121,7 +121,7 @@ def _read(path: str) -> str:
         raise ConfError(f"{path} is larger than {FILE_BYTES_MAX >> 20} MiB")
     utf16 = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = raw.decode("utf-16" if utf16 else "utf-8-sig", "replace")
-    if text.count("\0") > len(text) // 4:  # Tolerate stray NULs, which spoil only their own line.
+    if text.count("\0") > len(text) // 4:  # A few NULs spoil only their own lines.
         raise ConfError(f"{path} contains NUL bytes (UTF-16, or not a text file); save it as UTF-8")
     return text.lstrip()  # An indented first line must not continue the previous file's last line.
 

@@ -11,6 +11,7 @@ import os
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from mdcluster.errors import MdclusterError
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.checks import ARRAY_ACTIONS
 from mdcluster.tools.cli.command import Command, Step
@@ -46,9 +47,8 @@ def pass_to_mdadm(command: Command, words: list[str], output: Output) -> int:
     """
     if command.mode is Mode.CREATE:
         _refuse_name_in_use(command.array)
-    if command.mode is Mode.CREATE or any(
-        map(_is_mdcadm_option, (command.action, *command.options))
-    ):
+        return 0
+    if any(map(_is_mdcadm_option, (command.action, *command.options))):
         return 0
     if command.mode is Mode.MISC and command.action not in _ALWAYS_MDADM_ACTIONS:
         theirs = _steps_for_mdadm(command)
@@ -156,11 +156,7 @@ def _targets_local_arrays(
     if not any(found.values()):
         return False
     known = _known_arrays(command)
-    theirs = [
-        array
-        for array, kernel in found.items()
-        if kernel and not _names_cluster_array(array, known)
-    ]
+    theirs = [array for array in found if found[array] and not _names_cluster_array(array, known)]
     if not theirs:
         return False
     if rest := [array for array in arrays if array not in theirs]:
@@ -175,7 +171,6 @@ def _targets_local_arrays(
 
 
 def _starts_local_array(command: Command) -> bool:
-    """Return whether an `--assemble` or `--build` command starts a local array."""
     if not command.array:
         return False  # `--assemble --scan` means the cluster's arrays.
     devices = _paths(command)
@@ -218,12 +213,10 @@ def _line_matches_cluster(line: ArrayLine, known: frozenset[str]) -> bool:
 def _is_local_incremental(command: Command) -> bool:
     """Return whether mdadm may run `--incremental`, which it must not do on cluster devices.
 
-    The daemon finds its own members. For them mdcadm fails, so udev's rules leave the device alone.
+    mdcadm fails for a cluster member, so that udev's rules leave the device to the daemon.
     """
     if command.has("scan"):
-        return (
-            not _cluster_kernel_arrays()
-        )  # mdadm would start arrays that the daemon is setting up.
+        return not _cluster_kernel_arrays()  # mdadm would start the daemon's half-built arrays.
     for word in command.devices:
         gone = command.has("fail") or command.has("remove")
         if gone and _is_attached(os.path.basename(word)):
@@ -266,22 +259,21 @@ def _kernel_name(path: str) -> str:
 
 
 def _refuse_name_in_use(word: str) -> None:
-    """Refuse to create an array under a local array's name, which the user would then write to.
+    """Refuse a new array the name of a local array, or the user would write to the wrong array.
     An array in state "clear" does not count: merely opening an md device node creates one."""
     kernel = _local_array_name(word)
-    if kernel and _attribute(kernel, "array_state") != "clear":
+    if kernel and _attribute(kernel, "md/array_state") != "clear":
         raise UsageError(f"{word} is in use by the local array {kernel}", REFUSED_EXIT)
 
 
 def _is_cluster_array(kernel: str) -> bool:
-    """Return whether mdclusterd manages the md array with this kernel name."""
-    return _attribute(kernel, "metadata_version") == "external:mdcluster"
+    return _attribute(kernel, "md/metadata_version") == "external:mdcluster"
 
 
 def _attribute(kernel: str, name: str) -> str:
-    """Read an md array's sysfs attribute. Return "" if it is unreadable."""
+    """Read a block device's sysfs attribute. Return "" if it is unreadable."""
     try:
-        with open(f"{SYS}/block/{kernel}/md/{name}") as file:
+        with open(f"{SYS}/block/{kernel}/{name}") as file:
             return file.read(64).strip()
     except OSError:
         return ""
@@ -303,18 +295,10 @@ def _member_kernel_names(kernel: str) -> list[str]:
 
 def _below_error_gates(device: str) -> set[str]:
     """Return the members underneath an error gate, or `device` itself if it is no error gate."""
-    try:
-        with open(f"{SYS}/block/{device}/dm/name") as file:
-            is_gate = file.read(64).startswith("mdcluster-gate-")
-    except OSError:
-        is_gate = False
-    if not is_gate:
+    if not _attribute(device, "dm/name").startswith("mdcluster-gate-"):
         return {device}
-    return {
-        one
-        for below in _list_directory(f"{SYS}/block/{device}/slaves")
-        for one in _below_error_gates(below)
-    }
+    slaves = _list_directory(f"{SYS}/block/{device}/slaves")
+    return {member for slave in slaves for member in _below_error_gates(slave)}
 
 
 def _list_directory(folder: str) -> list[str]:
@@ -338,28 +322,24 @@ def expand_short_names(command: Command) -> None:
         return
     known = _known_arrays(command) or frozenset()
 
-    def whole(word: str) -> str:
-        so_called = (
-            values.is_short_md_name(word) and word in known and values.array_name(word) not in known
-        )
-        return f"/dev/md/{word}" if so_called else word
+    def expand(word: str) -> str:
+        is_name = values.is_short_md_name(word) and word in known
+        return f"/dev/md/{word}" if is_name and values.array_name(word) not in known else word
 
-    command.array = whole(command.array)
+    command.array = expand(command.array)
     command.steps = tuple(
-        Step(step.action, whole(step.device)) if is_array(step) else step for step in command.steps
+        Step(step.action, expand(step.device)) if is_array(step) else step for step in command.steps
     )
 
 
 def _known_arrays(command: Command) -> frozenset[str] | None:
     """Return the names and UUIDs of the cluster's arrays, or None if the daemon is unreachable."""
-    from mdcluster.control.arrays import ArrayList  # noqa: PLC0415
     from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
-    from mdcluster.control.verbs import NoArgs, Verb  # noqa: PLC0415
-    from mdcluster.errors import MdclusterError  # noqa: PLC0415
+    from mdcluster.tools import queries  # noqa: PLC0415
 
     try:
         with Client(socket_path(command.options.get("socket"))) as client:
-            arrays = client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+            arrays = queries.arrays(client)
     except MdclusterError:
         return None
     return frozenset(
@@ -387,7 +367,7 @@ def _names_cluster_array(word: str, known: frozenset[str] | None) -> bool:
 
 
 def _paths(command: Command) -> tuple[str, ...]:
-    return tuple(place for place in command.daemon_paths if place.startswith("/"))
+    return tuple(path for path in command.daemon_paths if path.startswith("/"))
 
 
 def _refuse_cluster_devices(paths: Iterable[str]) -> None:

@@ -72,10 +72,8 @@ def _query_cluster_array(
     level = examine.level_name(array.level)
     if array.state is ArrayStateName.INACTIVE:
         option = "--activate" if array.exclusive else "--assemble"
-        return (
-            None,
-            f"{printable(word)}: inactive {level} array.  Use mdcadm {option} to start it.\n",
-        )
+        advice = f"Use mdcadm {option} to start it."
+        return None, f"{printable(word)}: inactive {level} array.  {advice}\n"
     data: dict[str, object] = {
         "level": level,
         "raid_devices": array.raid_disks,
@@ -87,12 +85,11 @@ def _query_cluster_array(
 
 def _detail(name: str, command: Command) -> ArrayDetail:
     """Fetch an array's details. Raise MdclusterError if the daemon or the array is missing."""
-    from mdcluster.control.arrays import ArrayDetail  # noqa: PLC0415
     from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
-    from mdcluster.control.verbs import ArrayArgs, Verb  # noqa: PLC0415
+    from mdcluster.tools import queries  # noqa: PLC0415
 
     with Client(socket_path(command.options.get("socket"))) as client:
-        return client.query(Verb.DETAIL, ArrayArgs(name), ArrayDetail)
+        return queries.detail(client, name)
 
 
 def _superblock(path: str, output: Output) -> Superblock | None:
@@ -166,7 +163,6 @@ def _member_activity(
 
 
 def _same_device(one: str, other: str) -> bool:
-    """Return whether both paths name the same device. A missing path matches nothing."""
     try:
         return os.path.samefile(one, other)
     except OSError:

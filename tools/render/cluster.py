@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Sequence
 from typing import Final
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
+from mdcluster.formatting import format_local
 from mdcluster.tools.output import Output, duration, one_line
 
 _TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
@@ -24,8 +24,8 @@ def cluster_text(status: ClusterStatus, output: Output) -> str:
         lines += ["  " + one_line(f"{x.total} {x.reason}, last {x.latest}") for x in status.refused]
     if status.warnings:
         lines += ["", "Warnings", *(f"  {one_line(text)}" for text in status.warnings)]
-    told = {wait.key for wait in status.waiting}
-    if problems := [one for one in status.problems if one.key not in told]:
+    shown = {wait.key for wait in status.waiting}
+    if problems := [one for one in status.problems if one.key not in shown]:
         lines += ["", "Problems", *(f"  {line}" for line in why_lines(problems))]
     if status.waiting:
         lines += ["", "Waiting", *(f"  {line}" for line in why_lines(status.waiting))]
@@ -39,8 +39,7 @@ def why_lines(waiting: Sequence[WaitInfo]) -> Iterator[str]:
         age = f"for {duration(wait.since_ms)}" if wait.since_ms else ""
         by = f"waiting on {', '.join(wait.by)}" if wait.by else ""
         ends = f"ends when {wait.ends}" if wait.ends else ""
-        facts = "; ".join(filter(None, [age, by, ends]))
-        if facts:
+        if facts := "; ".join(filter(None, [age, by, ends])):
             yield f"    {one_line(facts)}"
 
 
@@ -121,7 +120,7 @@ def _row(node: NodeInfo, local_uuid: str) -> tuple[str, ...]:
         one_line(node.name) + mark,
         node.role,
         node_state(node),
-        _date(node.since_s),
+        format_local(node.since_s, "%Y-%m-%d %H:%M:%S") if node.since_s else "-",
         one_line(node.version) or "-",
         ", ".join(map(_link, node.links)) or "-",
     )
@@ -134,15 +133,6 @@ def node_state(node: NodeInfo) -> str:
     return "suspect" if node.suspect else "alive"
 
 
-def _date(seconds: int) -> str:
-    if not seconds:
-        return "-"
-    try:
-        return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
-    except (OverflowError, ValueError, OSError):
-        return str(seconds)
-
-
 def link_endpoints(link: LinkInfo) -> str:
     """Format a link as "local-remote". The local address is unknown while the link is down."""
     return one_line("-".join(filter(None, (link.local, link.remote))))
@@ -150,4 +140,5 @@ def link_endpoints(link: LinkInfo) -> str:
 
 def _link(link: LinkInfo) -> str:
     rtt = "" if link.rtt_us is None else f" {link.rtt_us / 1000:.1f} ms"
-    return f"{link_endpoints(link)} {'up' if link.up else 'DOWN'}{' encrypted' if link.key else ''}{rtt}"
+    state = ("up" if link.up else "DOWN") + " encrypted" * bool(link.key)
+    return f"{link_endpoints(link)} {state}{rtt}"

@@ -8,7 +8,6 @@ prints "Cluster Name" only for md-cluster arrays.
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterator
 from typing import Final
 
@@ -21,7 +20,7 @@ from mdcluster.control.arrays import (
     SyncKindName,
     SyncState,
 )
-from mdcluster.formatting import human_size, printable, shell_value
+from mdcluster.formatting import format_local, human_size, printable, shell_value
 from mdcluster.tools.output import device_of, duration, link_of
 from mdcluster.tools.render.health import EXIT_CODES, describe
 
@@ -109,7 +108,7 @@ def state_text(array: ArrayDetail) -> str:
 
 
 def detail_text(array: ArrayDetail, typed_path: str = "") -> str:
-    """Format the full report. If given, `typed_path` replaces the device path in the heading."""
+    """Format `--detail`. If given, `typed_path` replaces the device path in the heading."""
     blocks = (
         _header_rows(array, typed_path),
         _counts(array),
@@ -137,19 +136,11 @@ def _size_text(sectors: int) -> str:
     return f"{sectors // 2}{human_size(sectors << 9)}"
 
 
-def _date(seconds: int) -> str:
-    """Format a time like C's ctime(), or as a plain number if it is out of range."""
-    try:
-        return time.ctime(seconds)[:24]
-    except (OverflowError, ValueError, OSError):
-        return str(seconds)
-
-
-def _header_rows(array: ArrayDetail, word: str) -> Iterator[str]:
-    yield f"{printable(word) or device_of(printable(array.name))}:"
+def _header_rows(array: ArrayDetail, typed_path: str) -> Iterator[str]:
+    yield f"{printable(typed_path) or device_of(printable(array.name))}:"
     yield _row("Version", "1.2")
     if array.created_s:
-        yield _row("Creation Time", _date(array.created_s))
+        yield _row("Creation Time", format_local(array.created_s))
     yield _row("Raid Level", f"raid{array.level}")
     if array.array_sectors:
         yield _row("Array Size", _size_text(array.array_sectors))
@@ -162,7 +153,7 @@ def _header_rows(array: ArrayDetail, word: str) -> Iterator[str]:
         yield _row("Intent Bitmap", "Internal(Clustered)")
         yield ""
     if array.updated_s:
-        yield _row("Update Time", _date(array.updated_s))
+        yield _row("Update Time", format_local(array.updated_s))
     yield _row("State", f"{state_text(array)} ")  # mdadm also prints the trailing space.
 
 
@@ -208,7 +199,7 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     if array.nbd_uri:
         yield _row("NBD Address", printable(array.nbd_uri))
     for member in array.members:
-        if member.ordering:  # Print no path here: scripts find the member table's rows by path.
+        if member.ordering:  # This row has no path, since scripts find a member's row by its path.
             text = f"{member.write_cache}, {'FUA' if member.fua else 'no FUA'}"
             text += f", ordering: {member.ordering}"
             yield _row(f"Member {member.number} Cache", printable(text))
@@ -225,7 +216,7 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     if check := array.last_check:
         verb = "repaired" if check.kind is SyncKindName.REPAIR else "differ"
         found = f"{check.mismatched_sectors} sectors {verb}" if check.mismatched_sectors else ""
-        yield _row("Last Check", f"{_date(check.started_s)}, {found or 'no mismatches'}")
+        yield _row("Last Check", f"{format_local(check.started_s)}, {found or 'no mismatches'}")
     if array.mismatched_sectors:
         yield _row("Mismatches", f"{array.mismatched_sectors} sectors at the last check or repair")
     yield from _problems(array)
@@ -245,8 +236,8 @@ def _problems(array: ArrayDetail) -> Iterator[str]:
         yield _row("Health", array.health)
     for problem in array.problems:
         yield _row("Problem", printable(describe(problem)))
-    told = {problem.key for problem in array.problems}
-    for wait in (one for one in array.waiting if one.key not in told):
+    reported = {problem.key for problem in array.problems}
+    for wait in (one for one in array.waiting if one.key not in reported):
         text = f"{wait.subject}: {wait.reason} (for {duration(wait.since_ms)})"
         yield _row("Waiting", printable(text))
 
@@ -266,7 +257,9 @@ def _snapshot(array: ArrayDetail) -> Iterator[str]:
         yield _row("Split From", printable(snapshot.array))
     else:
         where = f", assembled on {', '.join(snapshot.readers)}" if snapshot.readers else ""
-        yield _row("Snapshot", printable(f"{snapshot.name}, {_date(snapshot.created_s)}{where}"))
+        yield _row(
+            "Snapshot", printable(f"{snapshot.name}, {format_local(snapshot.created_s)}{where}")
+        )
     yield _row("Split Pause", f"{snapshot.pause_ms} ms" if snapshot.ready else "not confirmed yet")
     yield _row("Rejoin Copies", "changed chunks" if snapshot.by_bitmap else "everything")
 
@@ -318,7 +311,7 @@ def _mirror_set_suffix(array: ArrayDetail, role: int) -> str:
 
 
 def quoted(text: str) -> str:
-    """Quote `text` if it contains blanks or quotes. Mixed quotes are not handled."""
+    """Quote `text` if it has blanks or quotes. Text with both kinds of quote is not handled."""
     if not any(char in text for char in " \t'\""):
         return text
     quote = "'" if '"' in text else '"'

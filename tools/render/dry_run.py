@@ -45,7 +45,7 @@ def _does_nothing(plan: DryRunData) -> bool:
 
 
 def verbose_text(data: object, success_text: str) -> str:
-    """Format the detailed plan. `success_text` is the message that the real command prints on success."""
+    """Format the plan of `--dry-run --verbose`. `success_text` is the real command's message."""
     plan = from_json(DryRunData, data, "answer to a dry run", strict=False)
     lines = [f"dry run, nothing is changed: {success_text.rstrip('.')}"]
     lines += [_line("waits", why) for why in plan.waits]

@@ -70,8 +70,8 @@ def _lines(entries: tuple[HistoryEntry, ...]) -> Iterator[str]:
 def describe_event(event: str, array: str, node: str, text: str, by: str) -> str:
     """Describe an event for the user, as in "changed data: ... (requested by root@a)"."""
     about = ", ".join(filter(None, (array, node)))
-    asked = f" (requested by {by})" if by else ""
-    return f"{title(event)}{' ' if about else ''}{about}{': ' if text else ''}{text}{asked}"
+    requester = f" (requested by {by})" if by else ""
+    return f"{title(event)}{' ' if about else ''}{about}{': ' if text else ''}{text}{requester}"
 
 
 def local_time(text: str, time_format: str = "%Y-%m-%d %H:%M:%S") -> str:

@@ -39,10 +39,10 @@ class LineProgress:
     def show(self, sync: SyncInfo | None, text: str) -> None:
         step = int(_percent(sync) // self.STEP_PERCENT)
         reason = _reason(sync, text)
-        place = (f"{sync.kind} {sync.state} {reason}" if sync is not None else reason, step)
-        if place == self._last:
+        position = (f"{sync.kind} {sync.state} {reason}" if sync is not None else reason, step)
+        if position == self._last:
             return
-        self._last = place
+        self._last = position
         words = (sync_line(sync).strip() if sync is not None else "", reason)
         self._output.info(f"{self._device}: {': '.join(filter(None, words)) or 'waiting'}")
 
@@ -95,7 +95,7 @@ def make_progress(device: str, output: Output) -> ProgressDisplay:
 
 
 def _reason(sync: SyncInfo | None, text: str) -> str:
-    """Return why the sync is waiting. A running sync's waits are too brief to show."""
+    """Return why the sync operation is waiting. While it runs, its waits are too brief to show."""
     return "" if sync is not None and sync.state == "running" else text
 
 

@@ -12,10 +12,9 @@ from mdcluster.config.settings import SETTINGS_FILE, load_settings
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.client import Client
 from mdcluster.control.protocol import KEEPALIVE_S
-from mdcluster.control.status import ClusterStatus
-from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.errors import MdclusterError
+from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.output import Output, one_line
@@ -58,8 +57,8 @@ def run(command: Command, path: str, output: Output) -> int:
     config = command.options.get("config", SETTINGS_FILE)
     wait_ms = load_settings(config, required=command.has("config")).policy.degraded_wait_ms
     with Client(path, silence_timeout_s=KEEPALIVE_S + 2, reconnect_timeout_s=0) as daemon:
-        array = daemon.query(Verb.DETAIL, ArrayArgs(command.named_devices[0]), ArrayDetail)
-        check_servable(array, daemon.query(Verb.STATUS, NoArgs(), ClusterStatus))
+        array = queries.detail(daemon, command.named_devices[0])
+        check_servable(array, queries.status(daemon))
         uri = f"{'nbds' if tls else 'nbd'}://{Address(address.host)}:{address.port}/{array.name}"
         report = Reporter(array.name, uri, output, as_json=command.has("json"))
         try:
@@ -114,7 +113,7 @@ def _tls(command: Command) -> list[str]:
 
 @contextmanager
 def _lock(run_dir: Path, array: ArrayDetail) -> Iterator[None]:
-    """Allow one server per array on this node. Two servers would share one activation."""
+    """Allow one server per array on this node. One would deactivate the other's array."""
     fd = os.open(run_dir / f"serve-{array.uuid}.lock", os.O_RDONLY | os.O_CREAT, 0o600)
     try:
         try:

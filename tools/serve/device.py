@@ -11,7 +11,7 @@ from urllib.parse import parse_qs, urlsplit
 
 
 class PinnedDevice:
-    """A device tied to one activation. `device` is valid only in a process that inherits `fds`."""
+    """An array's device until its next stop. `device` is valid in a process that inherits `fds`."""
 
     def __init__(self, device: str) -> None:
         """Pin a block device or an NBD URI. Raise OSError if the array's socket is gone."""
@@ -24,7 +24,7 @@ class PinnedDevice:
             self.device = f"nbd+unix:///?socket=/proc/self/fd/{self.fds[0]}"
 
     def is_current(self) -> bool:
-        """Return False once the pinned activation has ended, even if another has begun."""
+        """Return False once the array has been deactivated, even if it is active again."""
         try:
             return all(os.path.samestat(os.fstat(fd), os.stat(self._socket)) for fd in self.fds)
         except FileNotFoundError:

@@ -18,8 +18,9 @@ from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError, NoDaemonError
 from mdcluster.control.protocol import Reply
 from mdcluster.control.status import ClusterStatus, NodeRole
-from mdcluster.control.verbs import ActivateArgs, ArrayArgs, ExclusiveArgs, NoArgs, Verb
+from mdcluster.control.verbs import ActivateArgs, ExclusiveArgs, Verb
 from mdcluster.errors import MdclusterError
+from mdcluster.tools import queries
 from mdcluster.tools.commands.changes import new_proposal_id
 from mdcluster.tools.commands.readiness import local_device
 from mdcluster.tools.serve import qemu
@@ -30,7 +31,7 @@ from mdcluster.write_gate import boottime_ms
 POLL_S = 0.5
 RENEW_MIN_S = 0.1
 RETRY_S = 1.5
-"""Pause after an error, longer than QEMU's first reconnect delay so that QEMU switches nodes."""
+"""Pause after an error. It exceeds QEMU's first reconnect delay, so that QEMU switches nodes."""
 DEACTIVATE_TIMEOUT_S = 60
 LEASE_GRACE_MS = 5000
 """How long a connection survives without an I/O lease. This is enough for an election."""
@@ -67,7 +68,7 @@ class Export:
         self._report = report
         self._listener: socket.socket | None = None
         self._lease_until_ms = 0
-        self._activated = False  # Also True while the outcome of an activation is unknown.
+        self._activated = False  # It is also True if an `--activate` request may have succeeded.
         self._degraded_since_ms: int | None = None
 
     def run(self) -> None:
@@ -102,7 +103,7 @@ class Export:
         if status.io_lease_ms_left == 0:
             self._stand_by("this node has no I/O lease; see mdcadm --why")
             return
-        array = self._detail()
+        array = queries.detail(self._daemon, self._name)
         self._activated &= array.exclusive
         check_servable(array, status)
         if self._activated or local_device(array):
@@ -118,7 +119,7 @@ class Export:
                 self._serve(listener)
 
     def _serve(self, listener: socket.socket) -> None:
-        array = self._detail()
+        array = queries.detail(self._daemon, self._name)
         device = local_device(array)
         if not (device and array.exclusive and len(array.running) == 1):
             raise ControlError("the array was changed during its activation")
@@ -145,7 +146,9 @@ class Export:
         while not relay.ended.is_set() and pinned.is_current():
             try:
                 status = self._renew_lease()
-                if status.io_lease_ms_left and not local_device(self._detail()):
+                if status.io_lease_ms_left and not local_device(
+                    queries.detail(self._daemon, self._name)
+                ):
                     return
                 relay.lease_until_ms = self._lease_until_ms
             except ControlError:
@@ -171,7 +174,7 @@ class Export:
         try:
             activate(degraded=waited)
         except RefusedError:
-            # Time the wait for a missing member only while a degraded start would succeed.
+            # `degraded_wait_ms` counts only while a start without the missing member would succeed.
             activate(degraded=True, dry_run=True)
             self._degraded_since_ms = since_ms or boottime_ms()
             raise
@@ -187,16 +190,13 @@ class Export:
             self._report("waiting", reply.text)
 
     def _renew_lease(self) -> ClusterStatus:
-        asked_ms = boottime_ms()  # Read the clock first, so a late reply cannot extend the lease.
-        status = self._daemon.query(Verb.STATUS, NoArgs(), ClusterStatus)
+        sent_ms = boottime_ms()  # Read the clock first, so a late reply cannot extend the lease.
+        status = queries.status(self._daemon)
         if status.io_lease_ms_left:
-            self._lease_until_ms = asked_ms + status.io_lease_ms_left
+            self._lease_until_ms = sent_ms + status.io_lease_ms_left
         else:
-            self._lease_until_ms = min(self._lease_until_ms, asked_ms)
+            self._lease_until_ms = min(self._lease_until_ms, sent_ms)
         return status
-
-    def _detail(self) -> ArrayDetail:
-        return self._daemon.query(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
 
     def _stand_by(self, reason: str, wait_s: float = POLL_S) -> None:
         self._stop_listening()

@@ -85,8 +85,8 @@ def server(
             deadline_s = time.monotonic() + START_TIMEOUT_S
             while connection.connect_ex(path):
                 if process.poll() is not None:
-                    said = process.communicate()[1] or f"exit code {process.returncode}"
-                    raise StartError(f"{PROGRAM} did not start: {said}")
+                    message = process.communicate()[1] or f"exit code {process.returncode}"
+                    raise StartError(f"{PROGRAM} did not start: {message}")
                 if time.monotonic() > deadline_s:
                     raise StartError(f"{PROGRAM} did not start within {START_TIMEOUT_S:g} s")
                 time.sleep(0.02)

@@ -13,16 +13,14 @@ from mdcluster.write_gate import boottime_ms
 
 BUFFER_BYTES = 256 * 1024
 CLIENT_TIMEOUT_S = 15
-"""An unreachable client is dropped after this long, so that it can use another path."""
+"""An unreachable client is dropped after this long, so that it can reconnect to another node."""
 KEEPALIVE_S = 5
 LEASE_POLL_S = 0.05
 
 
 def listen(address: Address) -> socket.socket:
-    family, _, _, _, place = socket.getaddrinfo(
-        address.host, address.port, type=socket.SOCK_STREAM
-    )[0]
-    listener = socket.create_server(place, family=family)
+    family, *_, local = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)[0]
+    listener = socket.create_server(local, family=family)
     # Accepted connections inherit these socket options.
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in (

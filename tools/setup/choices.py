@@ -18,7 +18,7 @@ _KERNEL_NAME: Final = re.compile(r"/dev/(sd|vd|xvd|nvme|dm-|loop)[^/]*")
 
 
 class SharedDisk(NamedTuple):
-    """A disk that all hosts see. `unusable_reason` says why it cannot be a member, or is '' if it can."""
+    """A disk that all hosts see. `unusable_reason` is '' if the disk can become a member."""
 
     path: str
     size_bytes: int
@@ -65,20 +65,20 @@ def shared_disks(seen: Sequence[Sequence[DiskInfo]]) -> list[SharedDisk]:
         if not all(views):
             continue
         every = [view for of_host in views for view in of_host]
-        obstacle = next((f"holds {view.contents}" for view in every if view.contents), "")
+        reason = next((f"holds {view.contents}" for view in every if view.contents), "")
         if len(every) > len(views):
-            obstacle = "has several paths; set up multipath"
+            reason = "has several paths; set up multipath"
         named = len({view.path for view in every}) == 1 and is_stable_path(every[0].path)
         reservable = named and all(view.reservable for view in every)
-        found.append(SharedDisk(every[0].path, size_bytes, reservable, obstacle))
+        found.append(SharedDisk(every[0].path, size_bytes, reservable, reason))
     return found
 
 
 def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> Table:
     """Return the fencing settings to add. `disks` must not include the quorum disk.
 
-    A watchdog is the last resort, since it resets all hosts during a long loss of quorum. An agent
-    alone is not enough with sites, because a site's fence devices fail together with the site.
+    A watchdog is the last resort, since it resets all hosts during a long loss of quorum. A fence
+    agent is not enough with sites, because a site's fence devices fail together with the site.
     """
     fence = settings.fence
     if fence.reservations or fence.watchdog or fence.order or settings.driver.kind != "kernel":

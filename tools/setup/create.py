@@ -32,22 +32,18 @@ def plan(
     if ("driver", "kind") not in files.values_of(text) and is_new:
         text = files.with_settings(text, {"driver": {"kind": "kernel"}})
     witness = None
-    if (
-        path := requested.get("quorum", {}).get("disk")
-        or files.parse_planned_settings(text).quorum.disk
-    ):
+    path = requested.get("quorum", {}).get("disk") or files.parse_planned_settings(text).quorum.disk
+    if path:
         witness = _witness_disk(hosts, path, is_new=is_new)
-        requested = requested | (
-            {"quorum": {"disk": witness.path}} if "quorum" in requested else {}
-        )
+        if "quorum" in requested:
+            requested = requested | {"quorum": {"disk": witness.path}}
     text = files.with_settings(text, requested)
     text = files.with_settings(text, steps.fence_options(specs, hosts))
-    disks = _shared_disks(hosts, files.parse_planned_settings(text), witness) if is_new else []
-    if is_new:
-        text = files.with_settings(
-            text, choices.pick_fencing(files.parse_planned_settings(text), disks)
-        )
     settings = files.parse_planned_settings(text)
+    disks = _shared_disks(hosts, settings, witness) if is_new else []
+    if is_new:
+        text = files.with_settings(text, choices.pick_fencing(settings, disks))
+        settings = files.parse_planned_settings(text)
     voters = [line.name for line in lines if not line.spectator]
     choices.check_cluster(settings, lines)
     for host in hosts:
@@ -77,7 +73,7 @@ def _steps(
         run_on_all(stale, lambda host: host.write(ConfigFile.CLUSTERIPS, whole))
 
     def write_settings() -> None:
-        for host in hosts:  # Keep this order: a repeated run starts from the first host's file.
+        for host in hosts:  # The first host comes first, since a repeated set-up reads its file.
             if files.values_of(host.files[ConfigFile.SETTINGS]) != files.values_of(text):
                 steps.write_settings(host, text)
 
@@ -142,13 +138,10 @@ def _witness_disk(hosts: Sequence[HostSession], path: str, *, is_new: bool) -> D
             f"{path} is another cluster's quorum disk; if that cluster is gone, run mdcadm "
             "--init-quorum-disk --force on it"
         )
+    identity = (disk.serial, disk.size_bytes, disk.witness)
     views = run_on_all(hosts, lambda host: _one_disk(host, disk.path))
     for host, view in zip(hosts, views, strict=True):
-        if (view.serial, view.size_bytes, view.witness) != (
-            disk.serial,
-            disk.size_bytes,
-            disk.witness,
-        ):
+        if (view.serial, view.size_bytes, view.witness) != identity:
             raise SetupError(f"{disk.path} is not the same disk on {host.name} and {hosts[0].name}")
         if not disk.witness and (view.contents or not is_new):
             why = f"holds {view.contents}" if view.contents else "is not a quorum disk"

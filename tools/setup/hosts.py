@@ -63,7 +63,7 @@ class HostSession:
 
     def _read_greeting(self) -> None:
         assert self._process.stdout is not None
-        for line in self._process.stdout:  # A login script may print lines before the greeting.
+        for line in self._process.stdout:  # A login script may print lines before `GREETING`.
             _, found, version = line.decode(errors="replace").strip().partition(GREETING)
             if found and version != VERSION:
                 raise SetupError(f"{self.name} has mdcluster {version}; install {VERSION} there")
@@ -77,7 +77,7 @@ class HostSession:
         )
 
     def close(self) -> None:
-        """Close the remote helper's input. The helper finishes its current request and exits."""
+        """Close the input of `mdclusterd --provision`, which finishes its request and exits."""
         assert self._process.stdin is not None
         with suppress(OSError):
             self._process.stdin.close()
@@ -118,7 +118,7 @@ class HostSession:
 
 
 class Sessions(ExitStack):
-    """Opens one host at a time, because ssh may prompt for a password or a host key."""
+    """A set of host sessions. They open one by one, as ssh may ask for a password or host key."""
 
     def open(self, target: str) -> HostSession:
         host = HostSession(target)

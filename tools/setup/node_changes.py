@@ -41,7 +41,7 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
     _check_new_host(new, others, text, force=force)
 
     def write_new() -> None:
-        # Write the settings first, because they name the state directory that receives the key.
+        # The settings come first, because they name the state directory for the node's new key.
         steps.write_settings(new, text)
         own = replace(line, keys=(new.call(Op.KEYGEN),) if keyed else ())
         whole = files.with_node(local.files[ConfigFile.CLUSTERIPS], own)
@@ -76,8 +76,7 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
 
 def _check_new_host(new: HostSession, others: Nodes, text: str, *, force: bool) -> None:
     present = files.nodes_of(new.files[ConfigFile.CLUSTERIPS])
-    knows_us = any(others.get(name) == node for name, node in (present or {}).items())
-    if knows_us and new.survey.node == new.name:  # The host was partly added, or removed earlier.
+    if _is_of_cluster(new, others):  # The host was partly added, or removed earlier.
         return
     if new.survey.has_state:
         raise SetupError(
@@ -127,8 +126,8 @@ def plan_remove(sessions: Sessions, name: str) -> SetupPlan:
 def _removal_steps(
     name: str, members: list[HostSession], leaver: HostSession | None, *, has_spare_vote: bool
 ) -> Iterator[SetupStep]:
-    """Yield the steps that remove node `name`. `has_spare_vote` means that the others have a quorum without
-    it. The node is then stopped first, so that it cannot become the writer."""
+    """Yield the steps that remove node `name`. With `has_spare_vote`, the other nodes have a quorum
+    on their own, and the node is stopped first so that it cannot become the writer."""
 
     def stop_arrays(host: HostSession) -> None:
         status = members[0].status()
@@ -139,12 +138,9 @@ def _removal_steps(
             host.mdcadm("--stop", "--local", f"/dev/md/{array}")
 
     def edit(host: HostSession) -> None:
-        steps.write_settings(
-            host, files.without_fence_options(host.files[ConfigFile.SETTINGS], name)
-        )
-        host.write(
-            ConfigFile.CLUSTERIPS, files.without_node(host.files[ConfigFile.CLUSTERIPS], name)
-        )
+        settings, clusterips = host.files[ConfigFile.SETTINGS], host.files[ConfigFile.CLUSTERIPS]
+        steps.write_settings(host, files.without_fence_options(settings, name))
+        host.write(ConfigFile.CLUSTERIPS, files.without_node(clusterips, name))
 
     def edit_all() -> None:
         _refuse_if_running_arrays(members[0], name)
@@ -191,8 +187,8 @@ def _open_local(sessions: Sessions) -> tuple[HostSession, Nodes]:
 def _open_nodes(
     sessions: Sessions, local: HostSession, nodes: Nodes, changing: str
 ) -> list[HostSession]:
-    """Open a session with every node. A node that missed the change could not reach or fence the
-    node `changing`, so all must be running."""
+    """Open a session with every node. All must be running, because a node that missed the
+    edit could not reach or fence `changing`, the node that is being added or removed."""
     hosts = []
     for name, node in nodes.items():
         host = local if name == local.name else sessions.open(_target(name, node))
@@ -220,8 +216,12 @@ def _open_leaving_node(
     except UnreachableError:
         return None
     host.name = name
-    knows_us = any(others.get(other) == line for other, line in _nodes(host).items())
-    return host if knows_us and host.survey.node == name else None
+    return host if _is_of_cluster(host, others) else None
+
+
+def _is_of_cluster(host: HostSession, others: Nodes) -> bool:
+    lists_a_peer = any(others.get(name) == node for name, node in _nodes(host).items())
+    return lists_a_peer and host.survey.node == host.name
 
 
 def _target(name: str, node: NodeLine) -> str:

@@ -108,7 +108,7 @@ def write_settings(host: HostSession, text: str) -> None:
 
 
 def reload_all(hosts: Sequence[HostSession]) -> None:
-    """Reload all hosts, the writer last, so that all know the new nodes when the voters change."""
+    """Reload all hosts. The writer is last, so that all know the nodes before the voters change."""
     status = hosts[0].status()
     writer = status.writer if status else ""
     for group in (False, True):
