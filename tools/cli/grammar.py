@@ -60,7 +60,7 @@ _LAST_WINS: Final = (
     *("home-cluster", "bitmap-chunk", "consistency-policy"),
 )
 _FIRST_WINS: Final = ("mail", "program", "delay", "pid-file")
-_SOLE_ACTIONS: Final = ("examine", "adopt", "split", "setup")
+_UNCOMBINABLE_ACTIONS: Final = ("examine", "adopt", "split", "setup")
 _DROPPABLE_ACTIONS: Final = {"detail", "query", "wait", "wait-clean"}
 """Actions that are dropped if no device follows them. mdadm drops any such action, and Pacemaker's
 Raid1 agent relies on that when it runs `--stop ARRAY --wait-clean -W`."""
@@ -194,7 +194,12 @@ class _Parser:
             raise UsageError(
                 f"--{option.name} cannot be given with --{before} without a device in between"
             )
-        exclusive = (*DEVICELESS_ACTIONS, *OPTIONAL_ARRAY_ACTIONS, *NODE_ACTIONS, *_SOLE_ACTIONS)
+        exclusive = (
+            *DEVICELESS_ACTIONS,
+            *OPTIONAL_ARRAY_ACTIONS,
+            *NODE_ACTIONS,
+            *_UNCOMBINABLE_ACTIONS,
+        )
         if before and before != option.name and (before in exclusive or option.name in exclusive):
             raise UsageError(f"--{option.name} cannot be given with --{before}")
         if option.kind is OptionKind.NODE:

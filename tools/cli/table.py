@@ -29,13 +29,13 @@ _SAME_ON_ALL: Final = "every node must read and write each member in the same wa
 _NO_BACKUP: Final = (
     "only a reshape that moves data needs one, and cluster arrays do not support that"
 )
-_CONTAINER: Final = "cluster arrays use native superblocks, not containers"
-_RAID5: Final = "journals are for raid4, raid5 and raid6, which nodes cannot share"
+_NO_CONTAINER: Final = "cluster arrays use native superblocks, not containers"
+_NO_JOURNAL: Final = "journals are for raid4, raid5 and raid6, which nodes cannot share"
 
 _mode = partial(Option, kind=OptionKind.MODE)
 _anywhere = partial(Option, kind=OptionKind.ANY)
 _action = partial(Option, kind=OptionKind.ACTION, required_mode=Mode.MISC)
-_soft_action = partial(Option, kind=OptionKind.ACTION, default_mode=Mode.MISC, modes=_MISC)
+_default_misc = partial(Option, kind=OptionKind.ACTION, default_mode=Mode.MISC, modes=_MISC)
 """An action that selects misc mode only if no mode is set yet."""
 _member_action = partial(Option, kind=OptionKind.MEMBER, default_mode=Mode.MANAGE, modes=_MANAGE)
 _own_action = partial(_action, support=_OWN)
@@ -83,13 +83,13 @@ _REPORTS: Final = (
     _action("examine-badblocks", "print the bad blocks of a member"),
     _action("query", "print a one-line summary of an array or member", letter="Q", support=_DIFFERS,
         note="an array of the cluster is described as the daemon knows it"),
-    _soft_action("detail-platform", "print the platform's firmware RAID capabilities",
-        support=_REFUSED, note=_CONTAINER),
-    _soft_action("wait", "wait for resync, recovery or check to finish", letter="W",
+    _default_misc("detail-platform", "print the platform's firmware RAID capabilities",
+        support=_REFUSED, note=_NO_CONTAINER),
+    _default_misc("wait", "wait for resync, recovery or check to finish", letter="W",
         support=_CLUSTER),
-    _soft_action("wait-clean", "wait until an array is marked clean",
+    _default_misc("wait-clean", "wait until an array is marked clean",
         note="it returns at once, as for native metadata: bitmaps track pending writes"),
-    _soft_action("udev-rules", "print udev rules for POLICY lines", "[FILE]", support=_REFUSED,
+    _default_misc("udev-rules", "print udev rules for POLICY lines", "[FILE]", support=_REFUSED,
         note="POLICY lines do not apply to cluster members"),
     _action("dump", "copy superblocks to files in DIRECTORY", "DIRECTORY", support=_REFUSED,
         note="restoring a dump would undo committed changes"),
@@ -133,7 +133,7 @@ _CLUSTER_CHANGES: Final = (
         "nodes can still write"),
     _own_action("release", "convert a cluster array back to a plain md array"),
     _own_action("forget", "drop a snapshot, or a stopped array whose disks are lost"),
-    _soft_action("exclusive", "let only one node at a time run an array; also with --create",
+    _default_misc("exclusive", "let only one node at a time run an array; also with --create",
         modes=(*_CREATE, *_MISC), support=_OWN,
         note="the array keeps running on this node and stops on all others"),
     _own_action("shared", "undo --exclusive",
@@ -201,30 +201,30 @@ _SETUP: Final = (
 )
 
 _CHANGES: Final = (
-    _soft_action("stop", "stop an array; see --local", letter="S", modes=(*_MISC, *_MANAGE),
+    _default_misc("stop", "stop an array; see --local", letter="S", modes=(*_MISC, *_MANAGE),
         support=_CLUSTER, note="with --scan it stops all arrays of the cluster"),
     _anywhere("local", "stop or assemble on this node only", support=_OWN),
     _anywhere("all-nodes",
         "stop or assemble on all nodes (the default unless the policy says node)", support=_OWN),
-    _soft_action("run", "start even if degraded; create without confirmation", letter="R",
+    _default_misc("run", "start even if degraded; create without confirmation", letter="R",
         support=_CLUSTER, modes=(*_CREATE_OR_BUILD, *_ASSEMBLE, *_MANAGE, *_MISC, *_INCREMENTAL)),
-    _soft_action("readonly", "make an array read-only", letter="o",
+    _default_misc("readonly", "make an array read-only", letter="o",
         modes=(*_CREATE, *_ASSEMBLE, *_MANAGE, *_MISC), support=_CLUSTER,
         note="it is refused while the array is open, and lasts until --readwrite or --stop",
         refused_in={Mode.CREATE: "the initial resync must write; set the array read-only "
         "afterwards"}),
-    _soft_action("readwrite", "make an array writable", letter="w", modes=(*_MANAGE, *_MISC),
+    _default_misc("readwrite", "make an array writable", letter="w", modes=(*_MANAGE, *_MISC),
         support=_CLUSTER),
     _action("action", "start a check or repair; idle cancels it", "WORD", support=_CLUSTER,
         note="frozen is refused: use --pause"),
-    _soft_action("zero-superblock", "erase the superblock on a device", support=_CLUSTER,
+    _default_misc("zero-superblock", "erase the superblock on a device", support=_CLUSTER,
         note="a member of a running array is refused: --remove it or --stop the array first. "
         "Erasing the last copy of any data destroys the array. A member of another cluster needs "
         "--force"),
-    _soft_action("kill-subarray", "delete array N from a container", "N", support=_REFUSED,
-        note=_CONTAINER),
-    _soft_action("update-subarray", "change array N of a container", "N", support=_REFUSED,
-        note=_CONTAINER),
+    _default_misc("kill-subarray", "delete array N from a container", "N", support=_REFUSED,
+        note=_NO_CONTAINER),
+    _default_misc("update-subarray", "change array N of a container", "N", support=_REFUSED,
+        note=_NO_CONTAINER),
     _action("restore", "restore superblocks saved by --dump", "DIRECTORY", support=_REFUSED,
         note="it would undo committed changes"),
 )
@@ -250,7 +250,7 @@ _MEMBERS: Final = (
         "one); only the writes that the member missed are copied"),
     _member_action("replace", "replace the listed devices with spares", support=_CLUSTER),
     _member_action("with", "spares to use for --replace, in the same order", support=_CLUSTER),
-    _member_action("add-journal", "add a journal device", support=_REFUSED, note=_RAID5),
+    _member_action("add-journal", "add a journal device", support=_REFUSED, note=_NO_JOURNAL),
     _member_action("cluster-confirm", "confirm a new device to md-cluster", support=_REFUSED,
         note="each node finds and verifies a new member automatically"),
     Option("write-mostly", "avoid reading from the listed devices", letter="W",
@@ -305,7 +305,7 @@ _GEOMETRY_OPTIONS: Final = (
     Option("write-behind", "limit of outstanding writes to write-mostly members", "[N]",
         modes=_GEOMETRY_MODES, support=_REFUSED, note=_SAME_ON_ALL),
     Option("write-journal", "device for a journal", "DEVICE", modes=_CREATE, support=_REFUSED,
-        note=_RAID5),
+        note=_NO_JOURNAL),
     Option("consistency-policy", "resync, bitmap, journal or ppl", "POLICY", letter="k",
         modes=(*_CREATE, *_GROW), support=_DIFFERS,
         note="only bitmap and resync (the same as --bitmap=none) are supported",

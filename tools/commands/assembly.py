@@ -128,10 +128,8 @@ class AssemblySelector:
             return self._resolve_by_device(name)
         for array in self._arrays if self._config_is_binding else ():
             if name in (array.name, array.uuid, values.without_host(array.set_name)):
-                line = next(
-                    (line for line in self._array_lines if _line_matches(line, array)), None
-                )
-                return name, self._allowed_members(array, line)
+                lines = (line for line in self._array_lines if _line_matches(line, array))
+                return name, self._allowed_members(array, next(lines, None))
         return name, ()
 
     def _resolve_by_device(self, name: str) -> tuple[str, tuple[str, ...]]:

@@ -85,9 +85,9 @@ def examine_all(socket: str, nodes: Iterable[NodeInfo]) -> dict[str, NodeCheckup
 def compare(status: ClusterStatus, results: Mapping[str, NodeCheckup | ControlError]) -> Diagnosis:
     examined = {name: one for name, one in results.items() if isinstance(one, NodeCheckup)}
     checkups = {name: one.checkup for name, one in examined.items()}
-    found = [*_unexamined(status, results), *_health(status), *_merge_findings(checkups)]
+    found = [*_unexamined(status, results), *_health_findings(status), *_merge_findings(checkups)]
     found += [*_different_settings(checkups), *_fewer_paths(checkups), *_clock_skew(examined)]
-    found += _versions(status)
+    found += _different_versions(status)
     findings = tuple(sorted(found, key=lambda one: one.severity != Severity.ERROR))
     return Diagnosis(verdict(findings), tuple(examined), findings)
 
@@ -104,7 +104,7 @@ def _unexamined(status: ClusterStatus, results: Mapping[str, object]) -> Iterato
         yield Finding(severity, topic, f"not examined: {why}", (node.name,))
 
 
-def _health(status: ClusterStatus) -> list[Finding]:
+def _health_findings(status: ClusterStatus) -> list[Finding]:
     silent = {node.name for node in status.nodes if not node.alive or node.suspect}
     texts = (describe(wait) for wait in status.problems if wait.subject not in silent)
     slow = (describe(wait) for wait in status.waiting if wait.cause == "slow")
@@ -152,7 +152,7 @@ def _clock_skew(examined: Mapping[str, NodeCheckup]) -> Iterator[Finding]:
         )
 
 
-def _versions(status: ClusterStatus) -> Iterator[Finding]:
+def _different_versions(status: ClusterStatus) -> Iterator[Finding]:
     versions = {node.name: node.version for node in status.nodes if node.alive and node.version}
     if len(set(versions.values())) > 1:
         text = f"mdcluster differs: {_group_by_value(versions)}; finish the upgrade"

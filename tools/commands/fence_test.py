@@ -49,7 +49,7 @@ def run(command: Command, client: Client, output: Output) -> int:
     )
     results = []
     for node in voters:
-        result = _test(agent, fence, node)
+        result = _test_node(agent, fence, node)
         problem = result.problem or next(daemon_problems(node.name, daemons), "")
         results.append(result._replace(problem=problem))
         if not command.has("json"):
@@ -71,7 +71,7 @@ def daemon_problems(node: str, daemons: Mapping[str, object]) -> Iterator[str]:
                 yield f"on {name}: {power.problem}"
 
 
-def _test(agent: AgentSettings, fence: AgentFence, node: NodeInfo) -> PowerTestResult:
+def _test_node(agent: AgentSettings, fence: AgentFence, node: NodeInfo) -> PowerTestResult:
     if node.name not in agent.nodes:
         cure = f"add [fence.agent.nodes.{node.name}]"
         return PowerTestResult(node.name, "unknown", f"it cannot be fenced; {cure}")

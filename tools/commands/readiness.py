@@ -37,14 +37,14 @@ _TRANSIENT_CODES = (
     Code.OUTCOME_UNKNOWN,
 )
 SYS_BLOCK = Path("/sys/block")
-_BLOCKING = (
+_NOT_READY_CAUSES = (
     WaitCause.CATCHING_UP,
     WaitCause.LEAVING,
     WaitCause.LEFT,
     WaitCause.HUNG,
     WaitCause.LEASE,
 )
-_CLUSTER_WIDE = (
+_CLUSTER_WIDE_CAUSES = (
     WaitCause.WRITER,
     WaitCause.LEASE,
     WaitCause.REFUSED,
@@ -56,7 +56,7 @@ _CLUSTER_WIDE = (
 def run(command: Command, path: str, output: Output) -> int:
     """Run `--wait-ready`. Return 0 once all arrays are ready, or 1 at the timeout."""
     timeout = command.options.get("timeout", DEFAULT_TIMEOUT)
-    timeout_s = _seconds(timeout)
+    timeout_s = _parse_timeout_s(timeout)
     notifier = SystemdNotifier()
     began_s = explain_s = time.monotonic()
     shown: set[object] = set()
@@ -64,7 +64,7 @@ def run(command: Command, path: str, output: Output) -> int:
         while True:
             expired = time.monotonic() - began_s >= timeout_s
             explain = expired or time.monotonic() >= explain_s
-            waiting = _waiting(command.named_devices, client, explain=explain)
+            waiting = _current_waits(command.named_devices, client, explain=explain)
             if expired or not waiting:
                 break
             if explain:
@@ -102,7 +102,7 @@ def local_device(array: ArrayDetail) -> str:
     return ""
 
 
-def _seconds(text: str) -> float:
+def _parse_timeout_s(text: str) -> float:
     if text == "infinity":
         return float(text)
     return values.count(text.removesuffix("s"), "seconds for --timeout", 0, digits_max=6)
@@ -110,7 +110,7 @@ def _seconds(text: str) -> float:
 
 def activate(command: Command, path: str, output: Output) -> int:
     """Run `--activate --timeout`, retrying while the daemon or the quorum is missing at boot."""
-    deadline_s = time.monotonic() + _seconds(command.options["timeout"])
+    deadline_s = time.monotonic() + _parse_timeout_s(command.options["timeout"])
     notifier, shown, results = SystemdNotifier(), set[str](), list[dict[str, str]]()
 
     def waiting(text: str) -> None:
@@ -155,14 +155,14 @@ def _activate(name: str, command: Command, path: str, waiting: Callable[[str], N
         time.sleep(RETRY_S)
 
 
-def _waiting(names: tuple[str, ...], client: Client, *, explain: bool) -> list[WaitInfo]:
+def _current_waits(names: tuple[str, ...], client: Client, *, explain: bool) -> list[WaitInfo]:
     try:
         status = queries.status(client)
         found = [wait for name in names if (wait := _why_not_ready(name, status, client))]
         if found and explain:
             subjects = {wait.subject for wait in found}
             causes = client.query(Verb.WHY, NoArgs(), WhyData).waiting
-            found += [w for w in causes if w.subject in subjects or w.cause in _CLUSTER_WIDE]
+            found += [w for w in causes if w.subject in subjects or w.cause in _CLUSTER_WIDE_CAUSES]
     except ControlError as error:
         return [WaitInfo("mdclusterd", str(error), cause="daemon")]
     return list({wait.key: wait for wait in found}.values())
@@ -181,4 +181,4 @@ def _why_not_ready(name: str, status: ClusterStatus, client: Client) -> WaitInfo
         return WaitInfo(array.name, "is not running on this node", cause=WaitCause.NOT_RUNNING)
     if not array.nbd_uri and not os.path.exists(link := link_of(array.name)):
         return WaitInfo(array.name, f"{link} does not exist yet", cause=WaitCause.NOT_RUNNING)
-    return next((wait for wait in array.waiting if wait.cause in _BLOCKING), None)
+    return next((wait for wait in array.waiting if wait.cause in _NOT_READY_CAUSES), None)

@@ -27,7 +27,7 @@ def detail(command: Command, client: Client, output: Output) -> int:
 
     code, found = 0, []
     typed = {s.device: s.typed_name for s in command.steps if s.typed_name.startswith("/dev/")}
-    for name in _names(command.steps, client, include_stopped=command.has("json")):
+    for name in _selected_arrays(command.steps, client, include_stopped=command.has("json")):
         try:
             array = client.query(Verb.DETAIL, ArrayArgs(name, command.has("test")), ArrayDetail)
         except RefusedError as error:
@@ -52,7 +52,9 @@ def detail(command: Command, client: Client, output: Output) -> int:
     return code
 
 
-def _names(steps: tuple[Step, ...], client: Client, *, include_stopped: bool = False) -> list[str]:
+def _selected_arrays(
+    steps: tuple[Step, ...], client: Client, *, include_stopped: bool = False
+) -> list[str]:
     """Return the named arrays, or the cluster's arrays for `--scan`."""
     if steps[0].device:
         return [step.device for step in steps]
@@ -122,7 +124,7 @@ def why(command: Command, client: Client, output: Output) -> int:
 def wait(command: Command, client: Client, output: Output) -> int:
     """Run `--wait`. Return 0 after waiting, 1 if an array had no sync, or 2 on an error."""
     code, results = 0, []
-    for name in _names(command.steps, client):
+    for name in _selected_arrays(command.steps, client):
         try:
             waited = wait_for_sync(name, client, output)
         except RefusedError as error:

@@ -102,7 +102,7 @@ def _report(members: list[scan.ScannedDevice], command: Command, output: Output)
         pairs = zip(members, found, strict=True)
         output.print_json({"members": [_as_json(device, one) for device, one in pairs]})
     elif command.brief:
-        output.print(_brief(good, verbose=command.verbosity > 0))
+        output.print(_array_lines(good, verbose=command.verbosity > 0))
     else:
         for one in good:
             _print_member(one, command, output)
@@ -207,7 +207,7 @@ _ARRAY_IDENTITY_FIELDS: Final = (
 """Fields that mdadm compares to group members into arrays (super1.c, compare_super1)."""
 
 
-def _brief(members: list[ExaminedMember], verbose: bool) -> str:
+def _array_lines(members: list[ExaminedMember], verbose: bool) -> str:
     """Format one ARRAY line per array. Like mdadm, print the last array found first."""
     groups: dict[tuple[object, ...], list[ExaminedMember]] = {}
     for one in members:

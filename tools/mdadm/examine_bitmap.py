@@ -159,9 +159,6 @@ def _native_summaries(
         yield BitmapSummary(slot, "", head.events, head.events_cleared, head.state, bits, dirty)
 
 
-# --- text and JSON output -------------------------------------------------------------
-
-
 def _line(label: str, value: object) -> str:
     return f"{label:>16} : {value}"
 

@@ -8,12 +8,13 @@ meaning that the device has the guard bit, a cluster area or a nonce, or is unre
 from __future__ import annotations
 
 import os
+import stat
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from mdcluster.errors import MdclusterError
 from mdcluster.tools.cli import values
-from mdcluster.tools.cli.checks import ARRAY_ACTIONS
+from mdcluster.tools.cli.checks import ARRAY_ACTIONS, REFUSED_EXIT
 from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.cli.options import Mode, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS
@@ -27,7 +28,6 @@ MDADM_ENV: Final = "MDCADM_MDADM"
 """Environment variable that overrides the mdadm executable, for tests or if it is not in PATH."""
 _LOOP_GUARD_ENV: Final = "MDCADM_HANDED_OVER"
 SYS = "/sys"
-REFUSED_EXIT: Final = 1
 
 _ALWAYS_MDADM_ACTIONS: Final = ("auto-detect", "detail-platform", "udev-rules", "dump")
 """Actions that are always passed to mdadm, because they cannot modify a cluster array."""
@@ -139,7 +139,7 @@ def is_for_mdadm(command: Command) -> bool:
     if command.mode in (Mode.ASSEMBLE, Mode.BUILD):
         return _starts_local_array(command)
     if command.mode in (Mode.MANAGE, Mode.GROW):
-        return _targets_local_arrays(command, (command.array,), _paths(command))
+        return _targets_local_arrays(command, (command.array,), _device_paths(command))
     return command.mode is Mode.MONITOR and _targets_local_arrays(
         command, command.named_devices, ()
     )
@@ -173,7 +173,7 @@ def _targets_local_arrays(
 def _starts_local_array(command: Command) -> bool:
     if not command.array:
         return False  # `--assemble --scan` means the cluster's arrays.
-    devices = _paths(command)
+    devices = _device_paths(command)
     known = _known_arrays(command)
     if _names_cluster_array(command.array, known):
         return False
@@ -246,8 +246,6 @@ def _local_array_name(word: str) -> str:
 
 def _kernel_name(path: str) -> str:
     """Return a block device's kernel name, such as "md127", or "" for any other path."""
-    import stat  # noqa: PLC0415
-
     try:
         status = os.stat(path)
         if not stat.S_ISBLK(status.st_mode):
@@ -366,7 +364,7 @@ def _names_cluster_array(word: str, known: frozenset[str] | None) -> bool:
     return True
 
 
-def _paths(command: Command) -> tuple[str, ...]:
+def _device_paths(command: Command) -> tuple[str, ...]:
     return tuple(path for path in command.daemon_paths if path.startswith("/"))
 
 

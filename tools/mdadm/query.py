@@ -108,9 +108,8 @@ def _device_number(path: str) -> str | None:
     """Return "major:minor", or None for a regular file. Raise OSError if it cannot be opened."""
     os.close(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
     status = os.stat(path)
-    if not stat.S_ISBLK(status.st_mode):
-        return None
-    return f"{os.major(status.st_rdev)}:{os.minor(status.st_rdev)}"
+    is_block = stat.S_ISBLK(status.st_mode)
+    return f"{os.major(status.st_rdev)}:{os.minor(status.st_rdev)}" if is_block else None
 
 
 def _read_md_array(number: str | None) -> dict[str, object] | None:
@@ -207,9 +206,6 @@ def _query_data(
         "member": None if member is None else {name: member[name] for name in (*names, "guarded")},
         "used_by": user,
     }
-
-
-# --- bad blocks -----------------------------------------------------------------------
 
 
 def badblocks(command: Command, output: Output) -> int:

@@ -111,10 +111,10 @@ def detail_text(array: ArrayDetail, typed_path: str = "") -> str:
     """Format `--detail`. If given, `typed_path` replaces the device path in the heading."""
     blocks = (
         _header_rows(array, typed_path),
-        _counts(array),
+        _count_rows(array),
         _layout_rows(array),
         _identity_rows(array),
-        _table(array),
+        _member_table(array),
     )
     return "".join(f"{line}\n" for block in blocks for line in block)
 
@@ -157,7 +157,7 @@ def _header_rows(array: ArrayDetail, typed_path: str) -> Iterator[str]:
     yield _row("State", f"{state_text(array)} ")  # mdadm also prints the trailing space.
 
 
-def _counts(array: ArrayDetail) -> Iterator[str]:
+def _count_rows(array: ArrayDetail) -> Iterator[str]:
     """Yield the device counts. As in md.c (get_array_info), a rebuilding member is a spare."""
     states = [member.state for member in array.members if not member.snapshot]
     active, failed = states.count(MemberStateName.IN_SYNC), states.count(MemberStateName.FAULTY)
@@ -193,7 +193,7 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     if array.exclusive:
         use = ("not activated", "activated", "migrating")[min(len(array.running), 2)]
         yield _row("Exclusive", f"yes, {use}")
-    yield from _nodes(array)
+    yield from _node_rows(array)
     if array.stopped_here:
         yield _row("This Node", "stopped")
     if array.nbd_uri:
@@ -223,7 +223,7 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     yield ""
 
 
-def _nodes(array: ArrayDetail) -> Iterator[str]:
+def _node_rows(array: ArrayDetail) -> Iterator[str]:
     silent = [name for name in array.running if array.health and name not in array.serving]
     if serving := [name for name in array.running if name not in silent]:
         yield _row("Running On", printable(", ".join(serving)))
@@ -264,7 +264,7 @@ def _snapshot(array: ArrayDetail) -> Iterator[str]:
     yield _row("Rejoin Copies", "changed chunks" if snapshot.by_bitmap else "everything")
 
 
-def _table(array: ArrayDetail) -> Iterator[str]:
+def _member_table(array: ArrayDetail) -> Iterator[str]:
     """Yield the member table: each role and its replacement, then spares and faulty members."""
     yield "    Number   Major   Minor   RaidDevice State"
     first = {m.role: m for m in array.members if m.role >= 0 and not m.replacement}

@@ -12,7 +12,7 @@ from mdcluster.formatting import printable
 from mdcluster.tools.cli.actions import BY_VERB
 from mdcluster.tools.output import device_of
 
-_WIDTH: Final = 9
+_LABEL_WIDTH: Final = 9
 _MEMBER_ACTION_WORDS: Final = {Verb.ATTACH: "add", Verb.READD: "re-add"}
 
 
@@ -50,25 +50,25 @@ def verbose_text(data: object, success_text: str) -> str:
     lines = [f"dry run, nothing is changed: {success_text.rstrip('.')}"]
     lines += [_line("waits", why) for why in plan.waits]
     for change in plan.changes:
-        lines += _change(change)
+        lines += _change_lines(change)
     if _does_nothing(plan):
         lines.append("  nothing to do")
     return "".join(f"{printable(line)}\n" for line in lines)
 
 
-def _change(change: ChangePlan) -> list[str]:
+def _change_lines(change: ChangePlan) -> list[str]:
     lines = [f"  {change.change}"]
-    lines += _nodes("first", change.first)
+    lines += _node_lines("first", change.first)
     lines += [_line("entry", what) for what in change.entry]
     lines += [_line("commit", change.commit)] if change.commit else []
-    lines += _nodes("then", change.nodes)
+    lines += _node_lines("then", change.nodes)
     lines += [_line("release", change.release)] if change.release else []
     return [*lines, *(_line("after", what) for what in change.afterwards)]
 
 
-def _nodes(word: str, plans: tuple[NodePlan, ...]) -> list[str]:
+def _node_lines(word: str, plans: tuple[NodePlan, ...]) -> list[str]:
     return [_line(word, f"{plan.node}: {step}") for plan in plans for step in plan.steps]
 
 
 def _line(word: str, what: str) -> str:
-    return f"  {word:>{_WIDTH}} : {what}"
+    return f"  {word:>{_LABEL_WIDTH}} : {what}"

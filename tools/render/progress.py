@@ -75,12 +75,8 @@ class BarProgress:
             return
         eta = "" if sync.eta_s is None else f"  {sync.eta_s // 60}:{sync.eta_s % 60:02d} left"
         rest = f"{sync.speed_kib} KiB/s{eta}" if sync.state == "running" else text or sync.state
-        self._bar.update(
-            self._task,
-            completed=_percent(sync),
-            description=f"{self._device} {sync.kind}",
-            rest=rest,
-        )
+        title = f"{self._device} {sync.kind}"
+        self._bar.update(self._task, completed=_percent(sync), description=title, rest=rest)
 
     def close(self) -> None:
         self._bar.stop()

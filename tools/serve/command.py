@@ -53,7 +53,7 @@ def run(command: Command, path: str, output: Output) -> int:
     if len(command.named_devices) != 1:
         raise UsageError("--serve takes one array; run it once for each, with different ports")
     address = _address(command.options.get("listen", ""))
-    tls = _tls(command)
+    tls = _tls_options(command)
     config = command.options.get("config", SETTINGS_FILE)
     wait_ms = load_settings(config, required=command.has("config")).policy.degraded_wait_ms
     with Client(path, silence_timeout_s=KEEPALIVE_S + 2, reconnect_timeout_s=0) as daemon:
@@ -99,7 +99,7 @@ def _address(text: str) -> Address:
     return address if ":" in text.rpartition("]")[2] else Address(address.host, NBD_PORT)
 
 
-def _tls(command: Command) -> list[str]:
+def _tls_options(command: Command) -> list[str]:
     if not command.has("tls-creds"):
         return []
     directory = command.options["tls-creds"]

@@ -166,7 +166,7 @@ class Export:
     def _activate(self) -> None:
         def activate(*, degraded: bool, dry_run: bool = False) -> None:
             args = ActivateArgs(new_proposal_id(), self._name, run=degraded)
-            self._daemon.call(Verb.ACTIVATE, args, self._progress, dry_run=dry_run)
+            self._daemon.call(Verb.ACTIVATE, args, self._report_waiting, dry_run=dry_run)
 
         since_ms, self._degraded_since_ms = self._degraded_since_ms, None
         waited = since_ms is not None and boottime_ms() - since_ms >= self._degraded_wait_ms
@@ -181,11 +181,11 @@ class Export:
 
     def _deactivate(self) -> None:
         self._daemon.call(
-            Verb.DEACTIVATE, ExclusiveArgs(new_proposal_id(), self._name), self._progress
+            Verb.DEACTIVATE, ExclusiveArgs(new_proposal_id(), self._name), self._report_waiting
         )
         self._activated = False
 
-    def _progress(self, reply: Reply) -> None:
+    def _report_waiting(self, reply: Reply) -> None:
         if reply.text and boottime_ms() > self._lease_until_ms:  # Report only long waits.
             self._report("waiting", reply.text)
 

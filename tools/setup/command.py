@@ -24,7 +24,7 @@ def run(command: Command, output: Output) -> int:
             report["plan"] = {title: rows for title, rows in plan.sections.items() if rows}
             report["steps"] = [step.text for step in plan.steps]
             if not command.has("json"):
-                output.print(_text(report["plan"], report["steps"]))
+                output.print(_plan_text(report["plan"], report["steps"]))
                 output.out.flush()
             if command.has("dry-run"):
                 report["state"] = "planned"
@@ -56,7 +56,7 @@ def _plan(command: Command, sessions: Sessions, output: Output) -> SetupPlan:
     return node_changes.plan_remove(sessions, specs[0].target)
 
 
-def _text(sections: dict[str, list[str]], steps: list[str]) -> str:
+def _plan_text(sections: dict[str, list[str]], steps: list[str]) -> str:
     numbered = [f"{number}. {text}" for number, text in enumerate(steps, start=1)]
     return "".join(
         f"{title}:\n" + "".join(f"  {one_line(row)}\n" for row in rows)

@@ -149,15 +149,11 @@ def _removal_steps(
     def gone(status: ClusterStatus) -> bool:
         return all(node.name != name for node in status.nodes)
 
-    stop = []
-    if leaver is not None:
-        stop.append(
-            steps.step_on_all(f"stop and disable the services on {name}", [leaver], Op.STOP)
-        )
-        if leaver.survey.running:
-            yield SetupStep(
-                f"move the writer role, and stop the arrays on {name}", partial(stop_arrays, leaver)
-            )
+    text = f"stop and disable the services on {name}"
+    stop = [steps.step_on_all(text, [leaver], Op.STOP)] if leaver else []
+    if leaver and leaver.survey.running:
+        text = f"move the writer role, and stop the arrays on {name}"
+        yield SetupStep(text, partial(stop_arrays, leaver))
     yield from stop * has_spare_vote
     yield SetupStep(f"delete {name} from the other nodes' files", edit_all)
     yield SetupStep("reload the other nodes", lambda: steps.reload_all(members))
@@ -191,7 +187,7 @@ def _open_nodes(
     edit could not reach or fence `changing`, the node that is being added or removed."""
     hosts = []
     for name, node in nodes.items():
-        host = local if name == local.name else sessions.open(_target(name, node))
+        host = local if name == local.name else sessions.open(_ssh_target(name, node))
         host.name = name
         if host.survey.node != name:
             raise SetupError(f"'ssh {host.target}' does not lead to the node {name}; correct that")
@@ -212,7 +208,7 @@ def _open_leaving_node(
     if node is None and not resolve(name):
         return None
     try:
-        host = sessions.open(_target(name, node) if node else name)
+        host = sessions.open(_ssh_target(name, node) if node else name)
     except UnreachableError:
         return None
     host.name = name
@@ -224,7 +220,7 @@ def _is_of_cluster(host: HostSession, others: Nodes) -> bool:
     return lists_a_peer and host.survey.node == host.name
 
 
-def _target(name: str, node: NodeLine) -> str:
+def _ssh_target(name: str, node: NodeLine) -> str:
     return name if resolve(name) else node.addresses[0].host
 
 

@@ -79,9 +79,8 @@ def host_tests(
         for host, line in idle:
             address = {"host": line.addresses[0].host, "port": line.addresses[0].port}
             host.call(Op.LISTEN, **address)
-            step_on_all(
-                "", [one for one in everyone if one is not host], Op.CONNECT, **address
-            ).run()
+            peers = [one for one in everyone if one is not host]
+            step_on_all("", peers, Op.CONNECT, **address).run()
 
     if idle:
         yield SetupStep("test the network", try_network)
