@@ -10,6 +10,8 @@ from mdcluster.config.settings import Settings
 from mdcluster.config.sites import SiteSettings
 from mdcluster.core.events import Event, SitesFound
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.quorum.stable_state import majority
+from mdcluster.core.rules.cluster.witness_votes import target_votes
 from mdcluster.members import MemberDisks
 
 POLL_S = 2.0
@@ -55,15 +57,14 @@ def site_warnings(settings: Settings, file: ClusterFile) -> Iterator[str]:
 
 
 def _quorum_warnings(settings: Settings, file: ClusterFile, site: str) -> Iterator[str]:
-    voters = len(file.voters)
+    voters, quorum = len(file.voters), settings.quorum
     left = sum(node.site != site for node in file.voters)
-    quorum = settings.quorum
-    witness_votes = voters - 1 if quorum.last_man_standing else 1 - voters % 2
-    witness_votes *= bool(quorum.disk or quorum.etcd)
-    majority = (voters + witness_votes) // 2 + 1
-    if left >= majority:
+    has_witness = quorum.disk or quorum.etcd
+    witness_votes = target_votes(voters, quorum.last_man_standing) if has_witness else 0
+    needed = majority(voters + witness_votes)
+    if left >= needed:
         return
-    if left + witness_votes < majority:
+    if left + witness_votes < needed:
         yield (
             f"the loss of site {site} would leave {left} of {voters} voters, which is no quorum; "
             "give both sites as many voters, and put a witness or a voter in a third place"

@@ -1348,7 +1348,7 @@ NAMES = {
         DeviceLook=DeviceScanner Requests=RequestBuilder RequestBuilder.__init__(forks=detector)
         RequestBuilder.wishes=build_changes
     """,
-    "requests.scope": "scoped=with_scope with_scope(wish=request)",
+    "requests.scope": "is_stopped_here=status.views: scoped=with_scope with_scope(wish=request)",
     "requests.snapshots": "named=named_snapshot wish_for=snapshot_change",
     "runtime.attribution": """
         BY_MAX=NAME_MAX_CHARS DEVICES_MAX=DEVICES_MAX_CHARS asker=proposer_of facts=request_fields

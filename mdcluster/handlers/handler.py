@@ -65,7 +65,6 @@ from mdcluster.requests.errors import RequestError
 from mdcluster.requests.exclusive import deactivation_note
 from mdcluster.requests.names import find_array, find_snapshot, printable, with_paths
 from mdcluster.requests.requests import RequestBuilder
-from mdcluster.requests.scope import is_stopped_here
 from mdcluster.runtime import attribution, observe
 from mdcluster.runtime.effects.snapshots import LocalSnapshots
 from mdcluster.runtime.loop import Runtime
@@ -286,7 +285,7 @@ class Handler:
         return self._mdstat_rows.refresh(view, state, self._requests.scope, self._last_conditions)
 
     def _stopped_here(self, state: ArrayState) -> bool:
-        return is_stopped_here(self._brief_view(), state, self._requests.scope)
+        return views.is_stopped_here(self._brief_view(), state, self._requests.scope)
 
     def _waiting(self, view: NodeView) -> tuple[WaitInfo, ...]:
         return self._why(view).waiting

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
+from mdcluster.core.quorum.stable_state import majority
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.metadata.superblock import SECTOR
@@ -26,7 +27,7 @@ class DisplayNames:
 
     @property
     def quorum(self) -> str:
-        needed = (len(self.voters) + self.witness_votes) // 2 + 1
+        needed = majority(len(self.voters) + self.witness_votes)
         witness = f", the witness (counts as {self.witness_votes})" if self.witness_votes else ""
         return f"{needed} of {', '.join(self.voters)}{witness}"
 

@@ -8,7 +8,6 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.view import NodeView
-from mdcluster.requests.scope import is_stopped_here
 from mdcluster.status import views
 from mdcluster.status.health import HealthReport, mdstat_with_health
 from mdcluster.status.speed import SyncSpeeds
@@ -37,7 +36,7 @@ class MdstatRows:
             row = self._rows.get(state.uuid)
             if row is None or row[0] is not state or state.sync is not None:
                 # Cluster managers assume that an array listed in /proc/mdstat runs on this host.
-                hidden = is_stopped_here(view, state, scope)
+                hidden = views.is_stopped_here(view, state, scope)
                 row = (
                     state,
                     None if hidden else views.mdstat_array(view, local_state, state, self._speeds),

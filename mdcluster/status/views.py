@@ -49,7 +49,7 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.quorum.stable_state import votes_of
+from mdcluster.core.quorum.stable_state import majority, votes_of
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
     needs_sync,
@@ -67,7 +67,6 @@ from mdcluster.md.driver import ArrayStatus
 from mdcluster.members.discovery.registry import OwnedMember
 from mdcluster.mesh.roster import LinkStatus
 from mdcluster.metadata import bitmap
-from mdcluster.requests.scope import is_stopped_here
 from mdcluster.status.speed import SyncSpeeds
 
 WRITER = "writer"
@@ -109,6 +108,12 @@ def versions_of(view: NodeView) -> dict[str, CommitVersion]:
 def names_of(view: NodeView) -> dict[NodeId, str]:
     names = {v.node: v.name for v in view.cluster.voters if v.node is not None}
     return names | dict(view.names) | {view.me.node: view.name}
+
+
+def is_stopped_here(view: NodeView, state: ArrayState, default: Scope) -> bool:
+    """Return whether the array counts as absent from this host, as after mdadm's `--stop`."""
+    me, per_node = view.me.node, state.active or state.exclusive or default is Scope.NODE
+    return per_node and view.cluster.voter(me) is not None and not state.is_started_on(me)
 
 
 def listed_incarnations(view: NodeView) -> set[Incarnation]:
@@ -175,7 +180,7 @@ def quorum_of(view: NodeView) -> QuorumInfo:
     votes = votes_of(view.cluster)
     if view.cluster.witness is not None and view.witness_usable:
         there |= {view.cluster.witness.id}
-    needed = 1 if view.waived else len(votes) // 2 + 1
+    needed = 1 if view.waived else majority(len(votes))
     return QuorumInfo(len(votes), needed, sum(node in there for node in votes))
 
 

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.quorum.stable_state import votes_of
+from mdcluster.core.quorum.stable_state import majority, votes_of
 from mdcluster.core.quorum.waiver import sole_peer
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ def shortfall(node: "Node", up: set[NodeId]) -> Shortfall | None:
     """Return the shortfall of votes, or None if the nodes in `up` can elect a writer."""
     cluster = node.stable_state.cluster
     votes, witness = votes_of(cluster), cluster.witness
-    hosts = len(votes) // 2 + 1 - sum(vote in up for vote in votes)
+    hosts = majority(len(votes)) - sum(vote in up for vote in votes)
     if hosts <= 0 or node.waiver.peer is not None:
         return None
     if peer := sole_peer(cluster, node.me.node):

@@ -190,7 +190,11 @@ def is_quorum(cluster: ClusterState, nodes: Iterable[NodeId], names: dict[NodeId
         present_names = {names[n] for n in present if n in names}
         return bool(cluster.voters) and all(v.name in present_names for v in cluster.voters)
     votes = votes_of(cluster)
-    return 2 * sum(1 for node in votes if node in present) > len(votes)
+    return sum(1 for node in votes if node in present) >= majority(len(votes))
+
+
+def majority(votes: int) -> int:
+    return votes // 2 + 1
 
 
 def votes_of(cluster: ClusterState) -> list[NodeId]:
