@@ -9,7 +9,7 @@ from prometheus_client import Metric, ProcessCollector
 from mdcluster.config.address import Address
 from mdcluster.core.node import Node
 from mdcluster.daemon.node_verbs import member_counters
-from mdcluster.handlers.handler import Handler
+from mdcluster.handlers.queries import Queries
 from mdcluster.md.driver import MdDriver
 from mdcluster.metrics.recorder import Recorder
 from mdcluster.metrics.server import MetricsServer
@@ -24,7 +24,7 @@ def start_metrics(
     listen: Address,
     node: Node,
     runtime: Runtime,
-    handler: Handler,
+    queries: Queries,
     journal: TimedJournal,
     driver: MdDriver | None = None,
 ) -> None:
@@ -37,7 +37,7 @@ def start_metrics(
     def collect() -> Iterator[Metric]:
         suspended_s = recorder.suspended_ages_s(node.suspensions.reports())
         counters = member_counters(driver) if driver else ()
-        yield from families(*handler.metrics_snapshot(), suspended_s, counters)
+        yield from families(*queries.metrics_snapshot(), suspended_s, counters)
         yield from recorder.registry.collect()
 
     serving = asyncio.create_task(MetricsServer(listen.host, listen.port, collect).run())

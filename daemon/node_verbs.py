@@ -4,17 +4,11 @@ import asyncio
 from collections.abc import Callable
 
 from mdcluster.config.settings import SPEED_KIB_MAX
+from mdcluster.control import verbs
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.member_io import MemberCounters, NodeCounters
 from mdcluster.control.server import ReplySink
-from mdcluster.control.verbs import (
-    Args,
-    CheckupArgs,
-    DiagnosticsArgs,
-    NoArgs,
-    NodeArgs,
-    SyncSpeedArgs,
-)
+from mdcluster.control.verbs import Args, NodeArgs, SyncSpeedArgs
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
@@ -71,19 +65,13 @@ class NodeVerbs:
         }
 
     async def answer(self, args: Args, sink: ReplySink) -> None:
-        if isinstance(args, CheckupArgs):
-            sink.done(
-                "",
-                await self._remote.call(
-                    self._connected_node(args.node), "checkup", "", CHECKUP_TIMEOUT_S
-                ),
-            )
-        elif isinstance(args, DiagnosticsArgs):
+        if isinstance(args, verbs.CheckupArgs):
             node = self._connected_node(args.node)
-            sink.done(
-                "", await self._remote.call(node, "diagnostics", args.file[:60], FILE_TIMEOUT_S)
-            )
-        elif isinstance(args, NoArgs):
+            sink.done("", await self._remote.call(node, "checkup", "", CHECKUP_TIMEOUT_S))
+        elif isinstance(args, verbs.DiagnosticsArgs):
+            node, name = self._connected_node(args.node), args.file[:60]
+            sink.done("", await self._remote.call(node, "diagnostics", name, FILE_TIMEOUT_S))
+        elif isinstance(args, verbs.NoArgs):
             sink.done("", await self._member_io())
         elif isinstance(args, SyncSpeedArgs):
             sink.done(await self._sync_speed(args))
@@ -95,9 +83,7 @@ class NodeVerbs:
         if isinstance(args, NodeArgs):
             return self._drill.plan(self._connected_node(args.node))
         assert isinstance(args, SyncSpeedArgs)
-        nodes = tuple(
-            NodePlan(name, ("applies the limit",)) for name in self._connected_voters(args)
-        )
+        nodes = tuple(NodePlan(x, ("applies the limit",)) for x in self._connected_voters(args))
         return DryRunData(self._view().name, (ChangePlan("SyncSpeed", nodes=nodes),))
 
     def _connected_node(self, word: str) -> NodeId:
@@ -134,13 +120,9 @@ class NodeVerbs:
         """Set the limit on all connected voters: the writer copies, and any may become writer."""
         voters = self._connected_voters(args)
         speed = "" if args.speed_max_kib is None else str(args.speed_max_kib)
-        calls = (
-            self._remote.call(node, "sync_speed", speed, CALL_TIMEOUT_S) for node in voters.values()
-        )
-        results = dict(
-            zip(voters, await asyncio.gather(*calls, return_exceptions=True), strict=True)
-        )
-        if failed := [f"{name}: {error}" for name, error in results.items() if error]:
+        calls = (self._remote.call(x, "sync_speed", speed, CALL_TIMEOUT_S) for x in voters.values())
+        results = zip(voters, await asyncio.gather(*calls, return_exceptions=True), strict=True)
+        if failed := [f"{name}: {error}" for name, error in results if error]:
             cause = f"the limit is not set everywhere: {'; '.join(failed)}"
             raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, "repeat the command"))
         absent = [voter.name for voter in self._view().cluster.voters if voter.name not in voters]

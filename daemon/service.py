@@ -68,10 +68,14 @@ from mdcluster.daemon.timings import current_hello, starting_timing, with_live_t
 from mdcluster.fence.build import check_names
 from mdcluster.fence.process import ProcessLock, is_only_daemon
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, configured_watchdog
+from mdcluster.handlers.dispatcher import Dispatcher
 from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.handlers.fork_monitor import ForkMonitor
-from mdcluster.handlers.handler import Handler, HandlerContext
+from mdcluster.handlers.health_monitor import HealthMonitor
 from mdcluster.handlers.health_samples import HealthSampler
+from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.handlers.proposals import Proposals
+from mdcluster.handlers.queries import MeshInfo, Queries
 from mdcluster.handlers.shutdown import Shutdown
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.error_gate_driver import ERROR_GATES_LEVEL, ErrorGateDriver
@@ -128,7 +132,7 @@ class DaemonConfig:
 
 
 class Service:
-    """One daemon. Call `run` once. Signal handlers call `request_stop`, `request_restart` and `request_reload`."""
+    """One daemon. Call `run` once. Signal handlers call the `request_*` methods."""
 
     def __init__(self, config: DaemonConfig, notifier: SystemdNotifier) -> None:
         self._config = config
@@ -181,10 +185,10 @@ class Service:
 
     async def _reload_on_signal(self) -> None:
         with contextlib.suppress(ConfigError):
-            await self._prepare_reload()
+            await self.prepare_reload()
             self.reload()
 
-    async def _prepare_reload(self) -> None:
+    async def prepare_reload(self) -> None:
         """Wait until the keys that clusterips revokes can go safely, or raise ConfigError."""
         try:
             await self._revocations.wait_until_safe(lambda: revoked_in(self._read_files()[1]))
@@ -539,53 +543,41 @@ class Service:
     ) -> MdstatCopy:
         """Start the mesh and the control socket, and with them all input from outside the node."""
         paths, view = self._settings.paths, ViewCache(node, runtime)
-        handler: Handler  # The handler and the mdstat copy refer to each other.
+        forks, space = ForkMonitor(disks.forks), SpaceWatch(paths.state_dir)
+        snapshots, scope = LocalSnapshots(driver, disks, view), Scope(self._settings.policy.stop)
+        access = NodeAccess(runtime, node.view, view, driver, disks.registry, scope)
+        monitor = HealthMonitor(
+            access,
+            peers.mesh.links,
+            lambda name: (*journal.waiting(name), *space.waiting(name)),
+            self._evidence,
+            forks,
+        )
+        runtime.wait_exchange.local_waits = monitor.local_waits
+        mesh = MeshInfo(peers.mesh.links, self._spectators, self._add_mesh_status)
+        queries = Queries(access, monitor, mesh, snapshots, forks)
         mdstat: MdstatCopy = MdstatCopy(
             paths.run_dir,
-            lambda: handler.mdstat(mdstat.unreported_states),
+            lambda: queries.mdstat_rows(mdstat.unreported_states),
             self._settings.mdstat.bind,
             has_error_gates=self._settings.driver.kind == "kernel",
         )
-        forks, space = ForkMonitor(disks.forks), SpaceWatch(paths.state_dir)
-        around = HandlerContext(
-            driver,
-            disks.registry,
-            links=peers.mesh.links,
-            spectators=self._spectators,
-            reload=self.reload,
-            history=history.entries_after,
-            flush_mdstat=mdstat.show,
-            add_mesh_status=self._add_mesh_status,
-            prepare_reload=self._prepare_reload,
-            snapshots=LocalSnapshots(driver, disks, view),
-            forks=forks,
-            health_sampler=self._evidence,
-            shutdown=Shutdown(runtime.wait_exchange, view, driver, self.request_stop),
-            version=VERSION,
+        builder = RequestBuilder(
+            disks, view, scope=scope, detector=disks.forks, sites=lambda: self._settings.sites
         )
-        handler = Handler(
-            runtime,
-            node.view,
-            RequestBuilder(
-                disks,
-                view,
-                scope=Scope(self._settings.policy.stop),
-                detector=disks.forks,
-                sites=lambda: self._settings.sites,
-            ),
-            around,
-            view,
-            lambda name: (*journal.waiting(name), *space.waiting(name)),
-        )
-        runtime.wait_exchange.local_waits = handler.local_waits
-        handler.node_verbs = NodeVerbs(
+        proposals = Proposals(access, builder, mdstat.show, snapshots, forks)
+        shutdown = Shutdown(runtime.wait_exchange, view, driver, self.request_stop)
+        node_verbs = NodeVerbs(
             runtime.remote,
             view,
             NodeChecker(self._configuration, view, disks.registry, self._live_findings),
-            SupportBundle(self._configuration, handler.metrics_snapshot, history.entries_after),
+            SupportBundle(self._configuration, queries.metrics_snapshot, history.entries_after),
             FenceDrill(runtime.remote, node.view, self._fencing.stall_ms, runtime.fall_silent),
             driver,
             self._set_speed,
+        )
+        handler = Dispatcher(
+            access, queries, monitor, proposals, node_verbs, history.entries_after, self, shutdown
         )
         entries = node.stable_state.entries.values()
         names = partial(naming.commit_names, node, disks.registry)
@@ -602,7 +594,7 @@ class Service:
         if listen := self._settings.metrics.listen:
             from mdcluster.daemon.metrics import start_metrics  # noqa: PLC0415 - costs memory
 
-            start_metrics(owned, listen, node, runtime, handler, journal, driver)
+            start_metrics(owned, listen, node, runtime, queries, journal, driver)
         await peers.mesh.start()
         owned.push_async_callback(peers.stop)
         await server.start()
@@ -613,7 +605,7 @@ class Service:
         owned.callback(asyncio.create_task(forks.run()).cancel)
         owned.callback(asyncio.create_task(space.run()).cancel)
         owned.callback(asyncio.create_task(self._evidence.rescan()).cancel)
-        owned.callback(asyncio.create_task(handler.watch_health()).cancel)
+        owned.callback(asyncio.create_task(monitor.run()).cancel)
         sites = report_member_sites(lambda: self._settings.sites, disks, runtime.feed)
         owned.callback(asyncio.create_task(sites).cancel)
         return mdstat

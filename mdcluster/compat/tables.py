@@ -192,7 +192,7 @@ MODULES = {
     "runtime.fence_ack": "handlers.fence_ack",
     "runtime.forks": "handlers.fork_monitor",
     "runtime.gate_waits": "handlers.error_gate_waits",
-    "runtime.handler": "handlers.handler",
+    "runtime.handler": "compat.handler",
     "runtime.inquiry": "runtime.wait_exchange",
     "runtime.lane": "runtime.effect_queue",
     "runtime.latency": "runtime.timed_journal",
@@ -260,6 +260,18 @@ MODULES = {
 }
 
 NAMES = {
+    "compat.handler": """
+        FOLLOW_UP_S=handlers.proposals: KEPT_MAX=handlers.proposals:CACHED_REQUESTS_MAX
+        HEALTH_PAUSE_MAX_S=handlers.health_monitor:HEALTH_INTERVAL_MAX_S
+        HEALTH_S=handlers.health_monitor:HEALTH_INTERVAL_S
+        HEALTH_SHARE=handlers.health_monitor:HEALTH_CPU_SHARE
+        LOOK_S=handlers.queries:REFRESH_DELAY_S LOOK_SHARE=handlers.queries:REFRESH_CPU_SHARE
+        PROGRESS_S=handlers.node_access: STATUSES_AT_ONCE=handlers.queries:
+        Surroundings=HandlerContext
+        Handler.__init__(requests=builder,around=context,slow_disk=disk_waits)
+        Handler.snapshot=metrics_snapshot HandlerContext.shown=flush_mdstat
+        HandlerContext.with_mesh=add_mesh_status
+    """,
     "blockdev": "GATE_PREFIX=ERROR_GATE_PREFIX is_gate=is_error_gate",
     "config.clusterips": "ClusterFile.keyed=uses_keys",
     "config.errors": """
@@ -798,6 +810,7 @@ NAMES = {
         MdstatCopy.__init__(gated=has_error_gates) MdstatCopy.applied=on_applied
         MdstatCopy.unreported=unreported_states
     """,
+    "daemon.metrics": "start_metrics(handler=queries)",
     "daemon.node_verbs": """
         CALL_S=CALL_TIMEOUT_S CHECKUP_S=CHECKUP_TIMEOUT_S COUNTERS_S=COUNTERS_TIMEOUT_S
         FILE_S=FILE_TIMEOUT_S NodeVerbs.__init__(examiner=checker)
@@ -895,14 +908,6 @@ NAMES = {
     """,
     "handlers.fence_drill": "CALL_S=CALL_TIMEOUT_S Drill=FenceDrill",
     "handlers.fork_monitor": "ForkMonitor.__init__(forks=detector)",
-    "handlers.handler": """
-        HEALTH_PAUSE_MAX_S=HEALTH_INTERVAL_MAX_S HEALTH_S=HEALTH_INTERVAL_S
-        HEALTH_SHARE=HEALTH_CPU_SHARE KEPT_MAX=CACHED_REQUESTS_MAX LOOK_S=REFRESH_DELAY_S
-        LOOK_SHARE=REFRESH_CPU_SHARE Surroundings=HandlerContext
-        Handler.__init__(requests=builder,around=context,slow_disk=disk_waits)
-        Handler.snapshot=metrics_snapshot HandlerContext.shown=flush_mdstat
-        HandlerContext.with_mesh=add_mesh_status
-    """,
     "handlers.shutdown": "Shutdown.__init__(inquiry=exchange)",
     "md.aio": "Contexts=ContextPool ContextPool.give_back=release ContextPool.take=acquire",
     "md.buffers": "aligned=as_aligned",

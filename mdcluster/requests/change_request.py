@@ -22,3 +22,6 @@ class ChangeRequest:
     force: bool = False
     step: MemberStep | None = None
     warning: str = ""
+
+
+Changes = tuple[ChangeRequest, ...]

@@ -2,36 +2,14 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Protocol
+from typing import Any, Final, Protocol
 
 from mdcluster.config.sites import SiteSettings
-from mdcluster.control.verbs import (
-    ActionArgs,
-    ActivateArgs,
-    AdoptArgs,
-    Args,
-    ArrayModeArgs,
-    AssembleArgs,
-    CreateArgs,
-    EraseArgs,
-    ExclusiveArgs,
-    GrowArgs,
-    ManageArgs,
-    MemberArgs,
-    MemberStep,
-    NodeArgs,
-    RejoinArgs,
-    ReleaseArgs,
-    ReplaceArgs,
-    ResolveForkArgs,
-    Scope,
-    SplitArgs,
-    StopArgs,
-    Verb,
-)
-from mdcluster.core.model.array import ArrayState
+from mdcluster.control import verbs
+from mdcluster.control.verbs import Args, MemberArgs, MemberStep, ReplaceArgs, Scope, Verb
+from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.changes import AddMember, AdoptArray, ReAddMember
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import MEMBERS_MAX, DeviceId
@@ -45,7 +23,7 @@ from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.ownership import adopted_reason, outdated_hint
 from mdcluster.requests import build, snapshots
-from mdcluster.requests.change_request import ChangeRequest
+from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.creation import create_or_replace
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.exclusive import exclusive_change, with_local_owner
@@ -54,6 +32,9 @@ from mdcluster.requests.names import find_array, printable, with_paths
 from mdcluster.requests.placement import Placement, new_paths, with_placement
 from mdcluster.requests.scope import with_scope
 from mdcluster.status.views import alive, names_of, states_of
+
+_PlacingArgs = verbs.CreateArgs | verbs.ManageArgs | MemberArgs | verbs.GrowArgs
+"""The arguments of requests that may add members, each of which then needs a site."""
 
 
 class DeviceScanner(Protocol):
@@ -98,42 +79,34 @@ class RequestBuilder:
         self._view = view
         self._now_s = now_s
 
-    async def build_changes(self, verb: Verb, args: Args) -> tuple[ChangeRequest, ...]:
+    async def build_changes(self, verb: Verb, args: Args) -> Changes:
         """Return the changes to propose, in order, or no changes if there is nothing to do.
 
         Raise RequestError if the arguments are invalid, or if the verb is not a change.
         """
-        if isinstance(args, SplitArgs):
-            looks = await self._devices.look([args.device] if args.device.startswith("/") else [])
-            return (snapshots.split(args, self._view(), looks, self._known_paths, self._now_s()),)
-        if isinstance(args, ResolveForkArgs) and self._forks is not None:
-            keep = build.scan_of(args.keep, await self._devices.look([args.keep]))
-            seen = await self._devices.look((await self._devices.present()).values())
-            found = (keep, *seen.values())
-            return await resolve_fork(args, states_of(self._view()), found, self._forks)
-        if isinstance(args, RejoinArgs):
-            await self._devices.present()  # Rescan, since nothing else tracks a split-off member.
-        if request := snapshots.snapshot_change(verb, args, self._view(), self._known_paths):
-            return (request,)
-        requests = await self._array_or_node_changes(verb, args)
-        if not isinstance(args, CreateArgs):  # `--create` has already asked for confirmation.
+        if verb not in BUILDERS:
+            raise RequestError(f"{verb} is not a change")
+        starts_or_stops = isinstance(args, verbs.AssembleArgs | verbs.StopArgs)
+        if starts_or_stops and (requests := self._snapshot_changes(verb, args)):
+            return requests
+        requests = await BUILDERS[verb](self, verb, args)
+        if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # These two ask for confirmation instead.
             requests = tuple(map(self._with_warning, requests))
-        if isinstance(args, CreateArgs | ManageArgs | MemberArgs | GrowArgs):
+        if isinstance(args, _PlacingArgs):
             return await self._with_placement(requests, args)
         return requests
 
+    def _states(self) -> tuple[ArrayState, ...]:
+        return states_of(self._view())
+
     def _with_warning(self, request: ChangeRequest) -> ChangeRequest:
         array = getattr(request.change, "array", None)
-        state = next((state for state in states_of(self._view()) if state.uuid == array), None)
+        state = next((state for state in self._states() if state.uuid == array), None)
         warning = state and data_loss.loss_warning(state, request.change)
         return replace(request, warning=warning) if warning else request
 
-    async def _with_placement(
-        self,
-        requests: tuple[ChangeRequest, ...],
-        args: CreateArgs | ManageArgs | MemberArgs | GrowArgs,
-    ) -> tuple[ChangeRequest, ...]:
-        flagged = args.write_mostly if isinstance(args, CreateArgs | ManageArgs) else ()
+    async def _with_placement(self, requests: Changes, args: _PlacingArgs) -> Changes:
+        flagged = args.write_mostly if isinstance(args, verbs.CreateArgs | verbs.ManageArgs) else ()
         view, settings = self._view(), self._sites()
         if view.cluster.level < SITES_LEVEL:
             if flagged:
@@ -145,7 +118,7 @@ class RequestBuilder:
         placement = Placement(
             dict(zip(paths, found, strict=True)),
             await self._all_names(flagged),
-            await self._all_names(args.readwrite if isinstance(args, ManageArgs) else ()),
+            await self._all_names(args.readwrite if isinstance(args, verbs.ManageArgs) else ()),
         )
         return tuple(
             with_placement(request, placement, states_of(view), force=args.force)
@@ -158,98 +131,101 @@ class RequestBuilder:
         looks = (await self._devices.look(paths)).values() if paths else ()
         return {*paths, *(name for seen in looks for name in (seen.path, seen.stable_path) if name)}
 
-    async def _array_or_node_changes(self, verb: Verb, args: Args) -> tuple[ChangeRequest, ...]:  # noqa: PLR0912
-        if isinstance(args, CreateArgs):
-            looks = await self._devices.look(build.devices_named(args))
-            self._refuse_moved_array(looks.values())
-            if any(seen.header for seen in looks.values()):
-                looks = await self._devices.with_history(looks)
-            made = create_or_replace(
-                args, looks, states_of(self._view()), self._now_s(), self.scope
-            )
-            return with_local_owner(made, self._view()) if args.exclusive else made
-        if isinstance(args, ActivateArgs | ExclusiveArgs):
-            return (exclusive_change(verb, args, self._view()),)
-        if isinstance(args, AdoptArgs):
-            return (await self._adopt(args),)
-        if isinstance(args, ReleaseArgs):
-            await self._refuse_adopted(find_array(states_of(self._view()), args.array))
-            return (build.release(args, states_of(self._view())),)
-        if isinstance(args, AssembleArgs):
-            looks = await self._devices.look(build.devices_named(args))
-            return await self._assemble(args, looks)
-        if isinstance(args, StopArgs):
-            request = build.forget if verb is Verb.FORGET else build.stop
-            view = self._view()
-            return (with_scope(request(args, states_of(view)), args.scope or self.scope, view),)
-        if isinstance(args, ArrayModeArgs):
-            return (
-                build.set_readonly_or_paused(verb, args, states_of(self._view()), self._now_s()),
-            )
-        if isinstance(args, ActionArgs):
-            view = self._view()
-            # Feature level 2 cannot store the start time.
-            now_s = self._now_s() if view.cluster.level >= 3 else 0
-            return (build.sync_action(args, states_of(view), now_s),)
-        if isinstance(args, GrowArgs):
-            if args.raid_disks is None and (args.size_max or args.size_sectors is not None):
-                present = await self._devices.present()
-                members = find_array(states_of(self._view()), args.array).members
-                paths = [present[m.device] for m in members if m.device in present]
-                return build.grow(args, states_of(self._view()), await self._devices.look(paths))
-            looks = await self._devices.look(build.devices_named(args))
-            return build.grow(args, states_of(self._view()), looks)
-        if isinstance(args, EraseArgs):
-            return await self._erase(args)
-        if isinstance(args, ManageArgs):
-            return await self._manage(args)
-        if isinstance(args, MemberArgs | ReplaceArgs):
-            return await self._members(verb, args, states_of(self._view()))
-        if isinstance(args, NodeArgs) and verb in (Verb.TRANSFER, Verb.ADMIT):
-            return (self._node(verb, args),)
-        raise RequestError(f"{verb} is not a change")
+    async def _create(self, _verb: Verb, args: verbs.CreateArgs) -> Changes:
+        looks = await self._devices.look(build.devices_named(args))
+        self._refuse_moved_array(looks.values())
+        if any(seen.header for seen in looks.values()):
+            looks = await self._devices.with_history(looks)
+        made = create_or_replace(args, looks, self._states(), self._now_s(), self.scope)
+        return with_local_owner(made, self._view()) if args.exclusive else made
 
-    async def _assemble(
-        self, args: AssembleArgs, looks: dict[str, DeviceScan]
-    ) -> tuple[ChangeRequest, ...]:
-        await self._refuse_copies(looks.values())
-        start = build.assemble(args, states_of(self._view()), looks)
-        state, visible = find_array(states_of(self._view()), args.array), {}
-        if args.force and not state.running:
+    async def _exclusive(
+        self, verb: Verb, args: verbs.ActivateArgs | verbs.ExclusiveArgs
+    ) -> Changes:
+        return (exclusive_change(verb, args, self._view()),)
+
+    async def _release(self, _verb: Verb, args: verbs.ReleaseArgs) -> Changes:
+        state = find_array(self._states(), args.array)
+        for seen in (await self._devices.look(await self._visible(state.writable))).values():
+            if seen.other_cluster:
+                hint = outdated_hint(state.name)
+                raise RequestError(adopted_reason(seen.path, seen.other_cluster, hint))
+        return (build.release(args, self._states()),)
+
+    async def _stop(self, verb: Verb, args: verbs.StopArgs) -> Changes:
+        request = (build.forget if verb is Verb.FORGET else build.stop)(args, self._states())
+        return (with_scope(request, args.scope or self.scope, self._view()),)
+
+    async def _set_mode(self, verb: Verb, args: verbs.ArrayModeArgs) -> Changes:
+        return (build.set_readonly_or_paused(verb, args, self._states(), self._now_s()),)
+
+    async def _sync_action(self, _verb: Verb, args: verbs.ActionArgs) -> Changes:
+        # Feature level 2 cannot store the start time.
+        now_s = self._now_s() if self._view().cluster.level >= 3 else 0
+        return (build.sync_action(args, self._states(), now_s),)
+
+    async def _grow(self, _verb: Verb, args: verbs.GrowArgs) -> Changes:
+        if args.raid_disks is None and (args.size_max or args.size_sectors is not None):
             present = await self._devices.present()
-            paths = [present[m.device] for m in state.in_sync if m.device in present]
+            members = find_array(self._states(), args.array).members
+            paths = [present[m.device] for m in members if m.device in present]
+            return build.grow(args, self._states(), await self._devices.look(paths))
+        looks = await self._devices.look(build.devices_named(args))
+        return build.grow(args, self._states(), looks)
+
+    async def _split(self, _verb: Verb, args: verbs.SplitArgs) -> Changes:
+        looks = await self._devices.look([args.device] if args.device.startswith("/") else [])
+        return (snapshots.split(args, self._view(), looks, self._known_paths, self._now_s()),)
+
+    async def _rejoin(self, verb: Verb, args: verbs.RejoinArgs) -> Changes:
+        await self._devices.present()  # Rescan, since nothing else tracks a split-off member.
+        return self._snapshot_changes(verb, args)
+
+    def _snapshot_changes(self, verb: Verb, args: Args) -> Changes:
+        request = snapshots.snapshot_change(verb, args, self._view(), self._known_paths)
+        return (request,) if request else ()
+
+    async def _resolve_fork(self, verb: Verb, args: verbs.ResolveForkArgs) -> Changes:
+        if self._forks is None:
+            raise RequestError(f"{verb} is not a change")
+        keep = build.scan_of(args.keep, await self._devices.look([args.keep]))
+        seen = await self._devices.look((await self._devices.present()).values())
+        return await resolve_fork(args, self._states(), (keep, *seen.values()), self._forks)
+
+    async def _assemble(self, _verb: Verb, args: verbs.AssembleArgs) -> Changes:
+        looks = await self._devices.look(build.devices_named(args))
+        await self._refuse_copies(looks.values())
+        start = build.assemble(args, self._states(), looks)
+        state, visible = find_array(self._states(), args.array), {}
+        if args.force and not state.running:
+            paths = await self._visible(state.in_sync)
             visible = await self._devices.with_history(await self._devices.look(paths) | looks)
             looks = {name: visible[name] for name in looks}
-        first = build.restore_before_start(args, states_of(self._view()), looks, visible)
+        first = build.restore_before_start(args, self._states(), looks, visible)
         return (*first, with_scope(start, args.scope or self.scope, self._view()))
 
-    def _node(self, verb: Verb, args: NodeArgs) -> ChangeRequest:
+    async def _transfer(self, _verb: Verb, args: verbs.NodeArgs) -> Changes:
+        return (build.transfer(args, names_of(view := self._view()), alive(view)),)
+
+    async def _admit(self, _verb: Verb, args: verbs.NodeArgs) -> Changes:
         view = self._view()
-        names, there = names_of(view), alive(view)
-        if verb is Verb.TRANSFER:
-            return build.transfer(args, names, there)
-        return build.admit(args, view.cluster, names, there)
+        return (build.admit(args, view.cluster, names_of(view), alive(view)),)
+
+    async def _visible(self, members: Iterable[Member]) -> list[str]:
+        """Return the paths of the members that this node can see now."""
+        present = await self._devices.present()
+        return [present[m.device] for m in members if m.device in present]
 
     def _refuse_moved_array(self, looks: Iterable[DeviceScan]) -> None:
         """Keep a boot script's `--create --run` from destroying an array that changed clusters."""
         view = self._view()
-        known = {s.uuid for s in states_of(view)} | {
-            tombstone.array for tombstone in view.cluster.tombstones
-        }
+        known = {s.uuid for s in states_of(view)} | {t.array for t in view.cluster.tombstones}
         for seen in looks:
             if seen.other_cluster and seen.array in known:
                 cause = f"{seen.path} belongs to another {seen.other_cluster}"
                 cure = mdcadm("--zero-superblock", "--force", seen.path, risky=True)
                 hint = Hint("only if that cluster no longer exists, run ", cure)
                 raise RequestError(Reason(Code.CONFLICT, cause, hint))
-
-    async def _refuse_adopted(self, state: ArrayState) -> None:
-        present = await self._devices.present()
-        paths = [present[m.device] for m in state.writable if m.device in present]
-        for seen in (await self._devices.look(paths)).values():
-            if seen.other_cluster:
-                hint = outdated_hint(state.name)
-                raise RequestError(adopted_reason(seen.path, seen.other_cluster, hint))
 
     async def _refuse_copies(self, listed: Collection[DeviceScan]) -> None:
         """Refuse a copy of a member: members are found by UUID, so the original would start."""
@@ -262,14 +238,14 @@ class RequestBuilder:
                     f"{path} is a copy of member {member}, or another path to it; list {member}"
                 )
 
-    async def _adopt(self, args: AdoptArgs) -> ChangeRequest:
+    async def _adopt(self, _verb: Verb, args: verbs.AdoptArgs) -> Changes:
         """Build an adoption. Raise MdclusterError if any of the devices cannot be adopted."""
         paths = tuple(dict.fromkeys(args.devices))
         if bad := [path for path in paths if not path.startswith("/")]:
             raise RequestError(f"{printable(bad[0])} is not an absolute device path")
         if not 0 < len(paths) <= MEMBERS_MAX:
             raise RequestError(f"{len(paths)} devices to adopt; expected 1 to {MEMBERS_MAX}")
-        arrays = {state.uuid: state.name for state in states_of(self._view())}
+        arrays = {state.uuid: state.name for state in self._states()}
         looks = (await self._devices.look(paths)).values()
         for seen in looks:
             if seen.array in arrays:
@@ -280,31 +256,27 @@ class RequestBuilder:
                         f"this cluster has its own array {name}: first run ", forget_command(name)
                     )
                     raise RequestError(Reason(Code.CONFLICT, cause, hint))
-                raise RequestError(
-                    Reason(
-                        Code.CONFLICT,
-                        f"{seen.path} already belongs to array {name} of this cluster",
-                    )
-                )
+                cause = f"{seen.path} already belongs to array {name} of this cluster"
+                raise RequestError(Reason(Code.CONFLICT, cause))
         everywhere = [seen.stable_path or seen.path for seen in looks]
         change = await self._devices.adoption(everywhere, args.name, args.force)
-        return build.adopt(args, change, states_of(self._view()))
+        return (build.adopt(args, change, self._states()),)
 
-    async def _erase(self, args: EraseArgs) -> tuple[ChangeRequest, ...]:
+    async def _erase(self, _verb: Verb, args: verbs.EraseArgs) -> Changes:
         present = await self._devices.present()
         named = build.devices_named(args)
         looks = await self._devices.look(named)
         owners = [seen.member_ids[1] for seen in looks.values() if seen.member_ids is not None]
         looks |= await self._devices.look([present[one] for one in owners if one in present])
-        return build.erase(args, states_of(self._view()), looks, build.MemberPaths({}, present))
+        return build.erase(args, self._states(), looks, build.MemberPaths({}, present))
 
-    async def _manage(self, args: ManageArgs) -> tuple[ChangeRequest, ...]:
+    async def _manage(self, _verb: Verb, args: verbs.ManageArgs) -> Changes:
         """Build the changes for several steps, each against the state that earlier steps leave."""
-        arrays = states_of(self._view())
+        arrays = self._states()
         new: dict[str, DeviceId] = {}  # UUIDs of added devices, which have no superblock yet
         requests: list[ChangeRequest] = []
         refused = ""  # the first predicted refusal, which explains any later errors
-        doubts: list[str] = []  # the warnings of all steps, since one confirmation overrides all
+        warnings: list[str] = []  # the warnings of all steps, since one confirmation overrides all
         for step, named in _expand_sets(args.steps, find_array(arrays, args.array)):
             device, by = new.get(named, named), new.get(step.by or "", step.by)
             one: MemberArgs | ReplaceArgs = MemberArgs(
@@ -313,23 +285,25 @@ class RequestBuilder:
             if step.verb is Verb.REPLACE:
                 one = ReplaceArgs(args.proposal, args.array, device, by, args.force)
             try:
-                meant = await self._members(step.verb, one, arrays)
+                built = await self._members(step.verb, one, arrays)
             except RequestError as error:
-                told = with_paths(refused, arrays, self._devices.paths, self._devices.former_paths)
-                if told or error.refusal.code != Code.NEEDS_CONFIRMATION:
-                    raise RequestError(told or error.refusal) from None
-                doubts.append(error.refusal.cause)
-                meant = await self._members(step.verb, one._replace(force=True), arrays)
-            for request in meant:
+                earlier = with_paths(
+                    refused, arrays, self._devices.paths, self._devices.former_paths
+                )
+                if earlier or error.refusal.code != Code.NEEDS_CONFIRMATION:
+                    raise RequestError(earlier or error.refusal) from None
+                warnings.append(error.refusal.cause)
+                built = await self._members(step.verb, one._replace(force=True), arrays)
+            for request in built:
                 arrays, why = build.predict_states(arrays, request)
                 refused = refused or why
                 if isinstance(request.change, AddMember):
                     new[step.device] = request.change.member.device
                 requests.append(replace(request, step=self._reported_step(step, request)))
-        if doubts:
+        if warnings:
             # Check the site rules now, because a confirmed retry would override them.
             await self._with_placement(tuple(requests), args)
-            raise RequestError(Reason(Code.NEEDS_CONFIRMATION, "; ".join(doubts), OVERWRITE_HINT))
+            raise RequestError(Reason(Code.NEEDS_CONFIRMATION, "; ".join(warnings), OVERWRITE_HINT))
         return tuple(requests)
 
     def _reported_step(self, step: MemberStep, request: ChangeRequest) -> MemberStep:
@@ -348,8 +322,10 @@ class RequestBuilder:
         return {**self._devices.former_paths, **self._devices.paths}
 
     async def _members(
-        self, verb: Verb, args: MemberArgs | ReplaceArgs, arrays: Sequence[ArrayState]
-    ) -> tuple[ChangeRequest, ...]:
+        self, verb: Verb, args: MemberArgs | ReplaceArgs, arrays: Sequence[ArrayState] | None = None
+    ) -> Changes:
+        """Build one member step, against `arrays` if given and else against the current state."""
+        arrays = self._states() if arrays is None else arrays
         looks = await self._devices.look(build.devices_named(args))
         if isinstance(args, ReplaceArgs):
             paths = build.MemberPaths(self._known_paths, {})
@@ -368,13 +344,45 @@ class RequestBuilder:
 
     async def _refuse_forked(self, requests: Sequence[ChangeRequest]) -> None:
         """Refuse to re-add a forked member. The writer would first advise overwriting the disk."""
-        paths = [
-            request.change.path for request in requests if isinstance(request.change, ReAddMember)
-        ]
+        paths = [x.change.path for x in requests if isinstance(x.change, ReAddMember)]
         if self._forks is not None and paths:
             for seen in (await self._devices.look(paths)).values():
                 if why := await self._forks.refusal(seen):
                     raise RequestError(why)
+
+
+BUILDERS: Final[Mapping[Verb, Callable[[RequestBuilder, Verb, Any], Awaitable[Changes]]]] = {
+    Verb.CREATE: RequestBuilder._create,
+    Verb.ADOPT: RequestBuilder._adopt,
+    Verb.RELEASE: RequestBuilder._release,
+    Verb.ASSEMBLE: RequestBuilder._assemble,
+    Verb.STOP: RequestBuilder._stop,
+    Verb.FORGET: RequestBuilder._stop,
+    Verb.ACTIVATE: RequestBuilder._exclusive,
+    Verb.DEACTIVATE: RequestBuilder._exclusive,
+    Verb.EXCLUSIVE: RequestBuilder._exclusive,
+    Verb.SHARED: RequestBuilder._exclusive,
+    Verb.READONLY: RequestBuilder._set_mode,
+    Verb.READWRITE: RequestBuilder._set_mode,
+    Verb.PAUSE: RequestBuilder._set_mode,
+    Verb.RESUME: RequestBuilder._set_mode,
+    Verb.ACTION: RequestBuilder._sync_action,
+    Verb.GROW: RequestBuilder._grow,
+    Verb.MANAGE: RequestBuilder._manage,
+    Verb.FAIL: RequestBuilder._members,
+    Verb.REMOVE: RequestBuilder._members,
+    Verb.ADD: RequestBuilder._members,
+    Verb.READD: RequestBuilder._members,
+    Verb.ATTACH: RequestBuilder._members,
+    Verb.REPLACE: RequestBuilder._members,
+    Verb.SPLIT: RequestBuilder._split,
+    Verb.REJOIN: RequestBuilder._rejoin,
+    Verb.RESOLVE_FORK: RequestBuilder._resolve_fork,
+    Verb.ERASE: RequestBuilder._erase,
+    Verb.TRANSFER: RequestBuilder._transfer,
+    Verb.ADMIT: RequestBuilder._admit,
+}
+"""The verbs that become proposals, each with the method that builds its changes."""
 
 
 def _expand_sets(

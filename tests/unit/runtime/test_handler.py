@@ -14,8 +14,10 @@ from mdcluster.control.errors import ProtocolError
 from mdcluster.control.protocol import Reply
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import (
+    ARGS,
     ArrayArgs,
     ArrayModeArgs,
+    ChangeArgs,
     GrowArgs,
     ManageArgs,
     MemberStep,
@@ -29,15 +31,15 @@ from mdcluster.core.model.changes import AddMember, FailMember, RemoveMember, Se
 from mdcluster.core.model.ids import CommitVersion, DeviceId, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.view import NodeView
-from mdcluster.handlers.handler import Handler, HandlerContext
+from mdcluster.handlers.dispatcher import Dispatcher
+from mdcluster.handlers.health_monitor import HealthMonitor
 from mdcluster.requests.errors import RequestError
-from mdcluster.requests.requests import RequestBuilder
 from mdcluster.runtime import observe
-from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.observe import EventFields, notifications
 from mdcluster.runtime.wait_exchange import PEER_WAITS_EXPIRY_S, WaitExchange
 from tests.unit.members import kit as disks
 from tests.unit.requests import kit
+from tests.unit.runtime.dispatcher_kit import dispatcher_of
 
 
 class FakeRuntime:
@@ -86,17 +88,16 @@ class Devices:
 
 def handler_of(
     core: FakeRuntime, view: NodeView | None = None, *, now: Callable[[], NodeView] | None = None
-) -> Handler:
+) -> Dispatcher:
     known = view or kit.view(kit.mirror())
-    now = now or (lambda: known)
-    requests = RequestBuilder(cast(Any, Devices()), now)
+    return dispatcher_of(core, now or (lambda: known), Devices())
 
-    async def shown() -> None: ...
 
-    around = cast(
-        HandlerContext, SimpleNamespace(registry=Devices, flush_mdstat=shown, snapshots=None)
-    )
-    return Handler(cast(Runtime, core), now, requests, around)
+def test_every_verb_has_a_row_and_exactly_the_changes_have_a_dry_run() -> None:
+    rows = handler_of(FakeRuntime()).rows
+    assert rows.keys() == set(Verb)
+    changes = {verb for verb in Verb if issubclass(ARGS[verb], ChangeArgs)}
+    assert {verb for verb, row in rows.items() if row.dry_run} == changes
 
 
 def grow_args(proposal: str = "p") -> GrowArgs:
@@ -215,13 +216,13 @@ async def test_a_burst_of_events_causes_one_refresh(monkeypatch: pytest.MonkeyPa
     looks: list[NodeView] = []
     looked = asyncio.Event()
 
-    def note(looking: Handler, view: NodeView) -> tuple[()]:
-        if looking is handler:  # handlers of earlier tests listen until they are garbage-collected
+    def note(looking: HealthMonitor, view: NodeView) -> tuple[()]:
+        if looking._node is handler._node:  # Earlier tests' handlers listen until they are freed.
             looks.append(view)
             looked.set()
         return ()
 
-    monkeypatch.setattr(Handler, "_waiting", note)
+    monkeypatch.setattr(HealthMonitor, "waits", note)
     handler = handler_of(FakeRuntime())
     for _ in range(100):
         observe.notify("sync_moved", {})
@@ -253,7 +254,7 @@ async def test_a_request_continues_after_the_client_disconnects() -> None:
         await task
     assert [asked.proposal for asked in core.proposals] == ["p/1"]
     core.delayed_answers.pop()()
-    await asyncio.gather(*handler._request_tasks)
+    await asyncio.gather(*handler._proposals._tasks)
     assert [asked.proposal for asked in core.proposals] == ["p/1", "p"]
 
 
@@ -294,9 +295,7 @@ async def fence_ack_events(view: NodeView) -> list[FenceAcked]:
     """Send `--fence-ack n1` to the handler, and return the events that the core receives."""
     fed: list[FenceAcked] = []
     runtime = SimpleNamespace(me=kit.INCARNATIONS[0], feed=fed.append)
-    handler = Handler(
-        cast(Runtime, runtime), lambda: view, cast(Any, None), cast(HandlerContext, None)
-    )
+    handler = dispatcher_of(runtime, lambda: view)
     request = build_request(1, Verb.FENCE_ACK, NodeArgs("p", "n1"))
     await handler.handle(request, ReplySink(1, lambda reply: None))
     return fed
@@ -332,20 +331,6 @@ async def test_an_array_was_updated_when_it_had_its_newest_commit() -> None:
     state = kit.mirror()
     views = [kit.view(state)]
     handler = handler_of(FakeRuntime(), now=lambda: views[-1])
-    handler._context = cast(
-        HandlerContext,
-        SimpleNamespace(
-            registry=SimpleNamespace(
-                paths={}, former_paths={}, device_numbers={}, owned=(), absent=()
-            ),
-            health_sampler=None,
-            driver=SimpleNamespace(arrays=tuple, strangers=()),
-            links=list,
-            spectators=frozenset,
-            snapshots=None,
-            forks=None,
-        ),
-    )
 
     async def updated_s() -> int:
         replies: list[Reply] = []
@@ -359,7 +344,8 @@ async def test_an_array_was_updated_when_it_had_its_newest_commit() -> None:
 
 
 async def test_health_is_refreshed_in_time_however_slow_the_refresh(monkeypatch) -> None:
-    handler, pauses_s, cpu_s = handler_of(FakeRuntime()), [], itertools.count(step=0.5)
+    monitor = HealthMonitor(*[None] * 5)
+    pauses_s, cpu_s = [], itertools.count(step=0.5)
 
     async def sleep(pause_s: float) -> None:
         pauses_s.append(pause_s)
@@ -370,9 +356,9 @@ async def test_health_is_refreshed_in_time_however_slow_the_refresh(monkeypatch)
         looks_s.append(sum(pauses_s))
 
     looks_s: list[float] = []
-    monkeypatch.setattr(handler, "_refresh_health", look)
+    monkeypatch.setattr(monitor, "refresh", look)
     monkeypatch.setattr(time, "thread_time", cpu_s.__next__)
     monkeypatch.setattr(asyncio, "sleep", sleep)
     with pytest.raises(asyncio.CancelledError):
-        await handler.watch_health()
+        await monitor.run()
     assert max(b - a for a, b in itertools.pairwise(looks_s)) < PEER_WAITS_EXPIRY_S / 2

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -14,20 +13,19 @@ from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import ArrayArgs, Verb, build_request
 from mdcluster.core.effects import ClientReply, Effect
 from mdcluster.core.events import ChangeRequested, DryRunRequested
-from mdcluster.handlers import handler as handler_module
-from mdcluster.handlers.handler import Handler, HandlerContext
+from mdcluster.handlers import node_access
 from mdcluster.requests.errors import RequestError
-from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.wait_exchange import WaitExchange
 from tests.scenarios.hosts import Host
 from tests.scenarios.runner import Runner
+from tests.unit.runtime.dispatcher_kit import dispatcher_of
 
 STEP_MS = 10
 ELECTED_MS = 5_000
 
 
 class HostRuntime:
-    """An adapter that lets a `Handler` use a scenario's host as its runtime."""
+    """An adapter that lets a `Dispatcher` use a scenario's host as its runtime."""
 
     persist_problem = ""
     wait_exchange = WaitExchange(lambda node, message: False)
@@ -37,23 +35,7 @@ class HostRuntime:
         self._callbacks: dict[str, Callable[[ClientReply], None]] = {}
         self._take = host.submit
         host.submit = self._deliver_answers  # type: ignore[method-assign]
-        around = SimpleNamespace(
-            registry=SimpleNamespace(
-                paths={}, former_paths={}, device_numbers={}, owned=(), absent=()
-            ),
-            health_sampler=None,
-            driver=SimpleNamespace(arrays=tuple, strangers=()),
-            links=list,
-            spectators=frozenset,
-            snapshots=None,
-            forks=None,
-        )
-        self.handler = Handler(
-            cast(Runtime, self),
-            lambda: cast(Any, host.core).view(),
-            SimpleNamespace(scope="cluster"),
-            cast(HandlerContext, around),
-        )
+        self.handler = dispatcher_of(self, lambda: cast(Any, host.core).view())
 
     def submit(
         self, event: ChangeRequested | DryRunRequested, hear: Callable[[ClientReply], None]
@@ -92,7 +74,7 @@ class PendingRequest:
 @pytest.fixture
 def scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], Runner]:
     """Return a function that runs scenario commands and returns the resulting cluster."""
-    monkeypatch.setattr(handler_module, "PROGRESS_S", 0)
+    monkeypatch.setattr(node_access, "PROGRESS_S", 0)
 
     def run(commands: str) -> Runner:
         path = tmp_path / "scenario.txt"

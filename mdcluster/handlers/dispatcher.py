@@ -1,0 +1,173 @@
+"""The table of control verbs, with one row per verb: its answer and its dry run."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, NamedTuple, Protocol
+
+from mdcluster.control import verbs
+from mdcluster.control.dry_run import DryRunData
+from mdcluster.control.history import HistoryData
+from mdcluster.control.protocol import Request
+from mdcluster.control.server import ReplySink
+from mdcluster.control.verbs import Args, Verb
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.errors import MdclusterError
+from mdcluster.handlers.continue_without import ContinueWithoutRequest
+from mdcluster.handlers.fence_ack import confirm_fencing, nodes_to_confirm
+from mdcluster.handlers.health_monitor import HealthMonitor
+from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.handlers.proposals import Proposals
+from mdcluster.handlers.queries import Queries
+from mdcluster.handlers.shutdown import Shutdown
+from mdcluster.requests.errors import RequestError
+from mdcluster.requests.requests import BUILDERS
+from mdcluster.runtime import attribution, observe
+from mdcluster.status import dry_run
+
+
+class Row(NamedTuple):
+    """How a verb is answered. `dry_run` returns a plan, or None if it has sent a refusal."""
+
+    answer: Callable[[Any, ReplySink], Awaitable[None]]
+    dry_run: Callable[[Any, ReplySink], Awaitable[DryRunData | None]] | None = None
+
+
+class NodeVerbHandler(Protocol):
+    """The handler of the verbs that address individual daemons instead of the cluster's state."""
+
+    async def answer(self, args: Args, sink: ReplySink) -> None: ...
+
+    def plan(self, args: Args) -> DryRunData: ...
+
+
+class Reloader(Protocol):
+    async def prepare_reload(self) -> None:
+        """Wait until a reload cannot get this node fenced, or raise MdclusterError."""
+
+    def reload(self) -> str:
+        """Reread the configuration, and return a note for the user."""
+
+
+class Dispatcher:
+    """Answers one daemon's control requests. `history` returns the events after a given number."""
+
+    def __init__(
+        self,
+        node: NodeAccess,
+        queries: Queries,
+        monitor: HealthMonitor,
+        proposals: Proposals,
+        node_verbs: NodeVerbHandler,
+        history: Callable[[int], HistoryData],
+        reloader: Reloader,
+        shutdown: Shutdown,
+    ) -> None:
+        self._node, self._proposals, self._node_verbs = node, proposals, node_verbs
+        self._history, self._reloader, self._shutdown = history, reloader, shutdown
+        self.rows = {
+            Verb.STATUS: Row(queries.status),
+            Verb.ARRAYS: Row(queries.arrays),
+            Verb.DETAIL: Row(queries.detail),
+            Verb.MDSTAT: Row(queries.mdstat),
+            Verb.WAIT: Row(queries.wait),
+            Verb.WHY: Row(monitor.why),
+            Verb.EVENTS: Row(self._refuse_events),
+            Verb.HISTORY: Row(self._send_history),
+            Verb.MEMBER_IO: Row(node_verbs.answer),
+            Verb.CHECKUP: Row(node_verbs.answer),
+            Verb.DIAGNOSTICS: Row(node_verbs.answer),
+            Verb.FENCE_DRILL: Row(node_verbs.answer, self._plan_node_verb),
+            Verb.SYNC_SPEED: Row(node_verbs.answer, self._plan_node_verb),
+            Verb.FENCE_ACK: Row(self._fence_ack, self._plan_fence_ack),
+            Verb.CONTINUE_WITHOUT: Row(self._continue_without, self._plan_continue_without),
+            Verb.RELOAD: Row(self._reload, self._plan_reload),
+            Verb.SHUTDOWN: Row(self._shut_down, lambda _args, _sink: shutdown.plan()),
+        }
+        for verb in BUILDERS:  # These verbs become proposals, and differ only in their builders.
+            self.rows[verb] = Row(
+                partial(proposals.propose, verb), partial(proposals.dry_run, verb)
+            )
+
+    async def handle(self, request: Request, sink: ReplySink) -> None:
+        """Answer the request through `sink`. Raise MdclusterError to refuse it."""
+        verb, args = Verb(request.verb), verbs.parse_args(request)
+        row = self.rows[verb]
+        if request.dry_run:
+            if row.dry_run is None:
+                raise RequestError(f"{verb} changes nothing, so it has no dry run")
+            if plan := await row.dry_run(args, sink):
+                sink.done("nothing was changed", plan)
+        elif isinstance(args, verbs.ChangeArgs):
+            await self._change(verb, args, sink)
+        else:
+            await row.answer(args, sink)
+
+    async def _change(self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink) -> None:
+        """Execute a change request, and emit events that name its user and any refusal."""
+        facts, proposals = attribution.request_fields(verb, args, sink.caller), self._proposals
+        if sink.caller is not None:
+            checked = attribution.verified_proposal_id(
+                args.proposal, sink.caller, proposals.is_known
+            )
+            args = args._replace(proposal=checked)
+        if not proposals.is_cached(args.proposal):  # A retry emits no second event.
+            observe.notify("asked", facts)
+        try:
+            await self.rows[verb].answer(args, sink)
+        except MdclusterError as error:
+            observe.notify("refused", {**facts, "why": str(error)})
+            raise
+
+    async def _refuse_events(self, _args: Args, _sink: ReplySink) -> None:
+        """Refuse `events`, which only `ControlServer` itself can answer."""
+        raise RequestError(f"this daemon does not support {Verb.EVENTS}")
+
+    async def _send_history(self, args: verbs.HistoryArgs, sink: ReplySink) -> None:
+        sink.done("", self._history(args.after))
+
+    async def _plan_node_verb(self, args: Args, _sink: ReplySink) -> DryRunData:
+        return self._node_verbs.plan(args)
+
+    async def _fence_ack(self, args: verbs.NodeArgs, sink: ReplySink) -> None:
+        sink.done(await confirm_fencing(args.node, self._node.view, self._node.runtime.feed))
+
+    async def _plan_fence_ack(self, args: verbs.NodeArgs, _sink: ReplySink) -> DryRunData:
+        _, name = nodes_to_confirm(args.node, self._node.view())
+        return dry_run.fence_ack_plan(name, self._node.names())
+
+    async def _continue_without(self, args: verbs.ContinueWithoutArgs, sink: ReplySink) -> None:
+        request = ContinueWithoutRequest(self._node.view(), self._node.registry, args)
+        if self._node.view().waived != request.peer:
+            self._node.runtime.feed(await request.waive_peer())
+        while (view := self._node.view()).waived and not view.ready:
+            sink.waiting(self._node.runtime.persist_problem)
+            await self._node.next_event()
+        if not view.waived:
+            cause = f"{args.node} has connected meanwhile"
+            raise RequestError(Reason(Code.CONFLICT, cause, "see mdcadm --cluster"))
+        sink.done("")
+
+    async def _plan_continue_without(
+        self, args: verbs.ContinueWithoutArgs, _: ReplySink
+    ) -> DryRunData:
+        return await ContinueWithoutRequest(self._node.view(), self._node.registry, args).plan()
+
+    async def _reload(self, args: verbs.ReloadArgs, sink: ReplySink) -> None:
+        try:
+            if not args.force:
+                await self._reloader.prepare_reload()
+            sink.done(self._reloader.reload())
+        except MdclusterError as error:
+            raise RequestError(f"not reloaded: {error}") from None
+
+    async def _plan_reload(self, _args: Args, _sink: ReplySink) -> DryRunData:
+        return dry_run.reload_plan(self._node.names())
+
+    async def _shut_down(self, _args: Args, sink: ReplySink) -> None:
+        planned = await self._shutdown.plan()
+        names = ", ".join(one.node for one in planned.changes[0].first)
+        try:
+            await self._shutdown.stop_peers()
+            sink.done("; ".join([f"stopping the daemons of {names}", *planned.risks]))
+        finally:
+            self._shutdown.stop_here()

@@ -1,0 +1,108 @@
+"""The control handlers' access to this node's core, md driver and member disks."""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from mdcluster.control.server import ReplySink
+from mdcluster.control.verbs import Scope
+from mdcluster.core.effects import ClientReply
+from mdcluster.core.events import ChangeRequested, DryRunRequested
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.view import NodeView
+from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver
+from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.requests.names import find_array, with_paths
+from mdcluster.runtime import observe
+from mdcluster.runtime.loop import Runtime
+from mdcluster.status import views
+from mdcluster.status.differences import DisplayNames
+
+PROGRESS_S: Final = 0.25
+"""The longest interval at which a waiting command rechecks the state and reports progress."""
+
+
+class NodeAccess:
+    """`brief_view` is like `view`, but omits the waits, which are costly to compute. `scope` says
+    where a start or stop applies if the request does not."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        view: Callable[[], NodeView],
+        brief_view: Callable[[], NodeView],
+        driver: MdDriver,
+        registry: DeviceRegistry,
+        scope: Scope,
+    ) -> None:
+        self.runtime, self.view, self.brief_view = runtime, view, brief_view
+        self.driver, self.registry, self.scope = driver, registry, scope
+        self._changed = asyncio.Event()
+        observe.notifications.connect(self._observe)
+
+    def _observe(self, kind: str, facts: observe.EventFields) -> None:
+        if kind not in ("health_changed", "sync_moved"):
+            self._changed.set()
+
+    async def next_event(self) -> None:
+        """Wait for the next event on this node, or at most `PROGRESS_S`."""
+        self._changed.clear()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._changed.wait(), PROGRESS_S)
+
+    def states(self) -> tuple[ArrayState, ...]:
+        return views.states_of(self.brief_view())
+
+    def array(self, name: str) -> ArrayState:
+        return find_array(self.states(), name)
+
+    def stopped_here(self, state: ArrayState) -> bool:
+        return views.is_stopped_here(self.brief_view(), state, self.scope)
+
+    def statuses(self, arrays: Iterable[ArrayId]) -> dict[ArrayId, ArrayStatus]:
+        """Return the driver's status of these arrays, omitting any that start or stop just now."""
+        found = {}
+        for array in set(arrays).intersection(self.driver.arrays()):
+            with suppress(DriverError):
+                found[array] = self.driver.status(array)
+        return found
+
+    def names(self) -> DisplayNames:
+        """Return the current display names of nodes, devices and arrays."""
+        view = self.brief_view()
+        nodes = views.names_of(view)
+        writer = self.runtime.me.node if view.role == views.WRITER else view.writer
+        return DisplayNames(
+            writer=nodes.get(writer, "the writer") if writer is not None else "the writer",
+            nodes=nodes,
+            paths=self.registry.paths,
+            voters=tuple(v.name for v in view.cluster.voters if v.node is not None),
+            witness_votes=view.cluster.witness.votes if view.cluster.witness else 0,
+            arrays={state.uuid: state.name for state in views.states_of(view)},
+        )
+
+    async def submit(
+        self, event: ChangeRequested | DryRunRequested, sink: ReplySink
+    ) -> ClientReply:
+        """Feed the core a proposal or dry run, relay its progress, and return its final reply."""
+        final: asyncio.Future[ClientReply] = asyncio.get_running_loop().create_future()
+
+        def hear(reply: ClientReply) -> None:
+            if final.done():
+                return
+            if reply.text:
+                paths = self.registry.paths, self.registry.former_paths
+                reply = replace(reply, text=with_paths(reply.text, self.states(), *paths))
+            if reply.state == "waiting":
+                sink.waiting(reply.text)
+            else:
+                final.set_result(reply)
+
+        forget = self.runtime.submit(event, hear)
+        try:
+            return await final
+        finally:
+            forget()

@@ -1,0 +1,280 @@
+"""Control requests that the writer must commit: proposal, retry and dry run.
+
+Each request carries the client's proposal ID, so a retry never executes it twice. This node caches
+the changes that an ID stood for, and the commits record which IDs were executed.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+from uuid import uuid4
+
+from mdcluster.control import verbs
+from mdcluster.control.dry_run import DryRunData
+from mdcluster.control.server import ReplySink
+from mdcluster.control.verbs import Args, ManageArgs, ManageResult, Verb
+from mdcluster.core.effects import ClientReply
+from mdcluster.core.events import ChangeRequested, DryRunRequested
+from mdcluster.core.model import refusal_texts
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import AdoptArray, SetBitmap, SetSize, StartArray
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.handlers.fork_monitor import ForkMonitor
+from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.requests.build import KEYWORDS
+from mdcluster.requests.change_request import ChangeRequest, Changes
+from mdcluster.requests.errors import RequestError
+from mdcluster.requests.exclusive import deactivation_note
+from mdcluster.requests.names import find_array, printable
+from mdcluster.requests.requests import RequestBuilder
+from mdcluster.runtime.effects.snapshots import LocalSnapshots
+from mdcluster.status import dry_run, views
+
+CACHED_REQUESTS_MAX: Final = 256
+"""The number of recent requests whose changes are cached for retries."""
+FOLLOW_UP_S = 20.0
+"""How long a command waits for a follow-up commit that the writer makes on its own."""
+
+
+class Proposals:
+    """`flush_mdstat` waits until the daemon's mdstat file shows the current state."""
+
+    def __init__(
+        self,
+        node: NodeAccess,
+        builder: RequestBuilder,
+        flush_mdstat: Callable[[], Awaitable[None]],
+        snapshots: LocalSnapshots | None,
+        forks: ForkMonitor | None,
+    ) -> None:
+        self._node, self._builder, self._flush_mdstat = node, builder, flush_mdstat
+        self._snapshots, self._forks = snapshots, forks
+        self._cache: OrderedDict[str, tuple[tuple[Verb, Args], Changes]] = OrderedDict()
+        self._tasks: set[asyncio.Task[ClientReply | None]] = set()
+
+    async def dry_run(self, verb: Verb, args: Args, sink: ReplySink) -> DryRunData | None:
+        """Return the request's plan, or None after sending the writer's refusal to `sink`."""
+        if not (requests := await self._builder.build_changes(verb, args)):
+            return dry_run.empty_plan(self._node.names())
+        changes, force = tuple(request.change for request in requests), requests[-1].force
+        reply = await self._node.submit(DryRunRequested(f"dry-run/{uuid4()}", changes, force), sink)
+        if reply.state == "refused" or reply.plan is None:
+            sink.refused(reply.text)
+            return None
+        return dry_run.describe_plan(changes, reply.plan, self._node.names())
+
+    async def propose(self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink) -> None:
+        proposal = args.proposal
+        if proposal not in self._cache:
+            await self._wait_for_earlier_attempt(proposal, sink)
+        retried = proposal in self._cache
+        if not retried and self._is_committed(proposal):  # An earlier attempt was committed.
+            data = await self._snapshot_reply(verb, args, proposal)
+            sink.done("already done", data or self._reply_data(args))
+            return
+        if not retried and self._node.runtime.persist_problem:
+            # This node cannot send a proposal until its journal is writable again.
+            cause = f"{self._node.runtime.persist_problem}; run the command on another node"
+            raise RequestError(Reason(Code.UNAVAILABLE, cause, refusal_texts.NOTHING_CHANGED))
+        requests = await self._changes_for(verb, args, proposal)
+        if len(requests) > 1 and not retried:
+            await self._validate_all(proposal, requests, sink)
+        if self._snapshots:
+            await self._snapshots.before_commit(verb, args)
+        starts = {x.change.array for x in requests if isinstance(x.change, StartArray)}
+        states = self._node.states() if starts else ()
+        stopped = {s.uuid for s in states if s.uuid in starts and self._node.stopped_here(s)}
+        deactivates = verb is Verb.DEACTIVATE
+        note = deactivation_note(requests[0], self._node.brief_view()) if deactivates else ""
+        note = note or "; ".join(request.warning for request in requests if request.warning)
+        # The task is shielded so that a client's disconnection leaves no request half done.
+        each = asyncio.create_task(self._propose_each(proposal, requests, sink))
+        self._tasks.add(each)
+        each.add_done_callback(self._tasks.discard)
+        reply = await asyncio.shield(each)
+        if reply is not None and reply.state == "refused":
+            raise RequestError(reply.text)
+        # Only the last step of `--grow` produces the state to wait for.
+        for request in requests[-1:] if verb is Verb.GROW else requests:
+            await self._wait_for_follow_up(request, stopped)
+        if verb is Verb.RESOLVE_FORK and self._forks:
+            await self._forks.refresh()
+        data = await self._snapshot_reply(verb, args, proposal)
+        await self._flush_mdstat()
+        sink.done(note or (reply.text if reply else ""), data or self._reply_data(args, requests))
+
+    async def _snapshot_reply(self, verb: Verb, args: Args, proposal: str) -> Any:
+        snapshots = self._snapshots
+        return snapshots and await snapshots.after_commit(
+            verb, args, lambda: self._is_committed(proposal)
+        )
+
+    async def _wait_for_follow_up(self, request: ChangeRequest, was_stopped: set[ArrayId]) -> None:
+        """Wait for the follow-up commit, by which this node joins the array, a new bitmap becomes
+        trusted, or a new size takes effect on every node."""
+        change, me = request.change, self._node.brief_view().me
+        if isinstance(change, SetBitmap):
+            if not await self._wait_for_state(change.array, lambda x: x.trusts_bitmap == change.on):
+                name = self._node.array(change.array).name
+                raise _unfinished(f"not every node uses the new bitmap of {name} yet")
+        elif isinstance(change, SetSize):
+            if not await self._wait_for_state(change.array, partial(self._is_resized, change)):
+                name = self._node.array(change.array).name
+                raise _unfinished(f"not every node shows the new size of {name} yet")
+        elif isinstance(change, StartArray) and (change.node or change.array in was_stopped):
+            joined = await self._wait_for_state(change.array, lambda state: me in state.running)
+            if change.node and not joined:
+                name = self._node.array(change.array).name
+                cancel = mdcadm("--stop", name, "--local")
+                hint = Hint("it will start when it can: see mdcadm --why, or cancel with ", cancel)
+                raise _unfinished(f"{name} does not run on this node yet", hint)
+
+    def _is_resized(self, change: SetSize, state: ArrayState) -> bool:
+        """Return whether the size is final and on all nodes, as `UnblockWrites` proves."""
+        view = self._node.brief_view()
+        unblocked, applied = dict(view.unblocked).get(state.uuid, ZERO_VERSION), dict(view.applied)
+        is_everywhere = not state.running or unblocked >= applied.get(state.uuid, ZERO_VERSION)
+        has_size = state.size_sectors == change.size_sectors and state.old_size_sectors is None
+        return has_size and is_everywhere
+
+    async def _wait_for_state(self, array: ArrayId, reached: Callable[[ArrayState], bool]) -> bool:
+        """Return whether the locally applied state satisfies `reached` within `FOLLOW_UP_S`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FOLLOW_UP_S):
+                while not any(
+                    s.uuid == array and reached(s) for s in self._node.brief_view().states
+                ):
+                    await self._node.next_event()
+                return True
+        return False
+
+    async def _validate_all(self, proposal: str, requests: Changes, sink: ReplySink) -> None:
+        """Dry-run all the changes first, so that a late refusal leaves no request half done."""
+        changes = tuple(request.change for request in requests)
+        event = DryRunRequested(f"before/{proposal}", changes, requests[-1].force)
+        reply = await self._node.submit(event, sink)
+        if reply.state == "refused":
+            self._cache.pop(proposal, None)
+            raise RequestError(reply.text)
+
+    async def _propose_each(
+        self, proposal: str, requests: Changes, sink: ReplySink
+    ) -> ClientReply | None:
+        """Propose the changes in order until one is refused, and return the last answer."""
+        reply: ClientReply | None = None
+        for number, request in enumerate(requests):
+            part = _step_proposal_id(proposal, len(requests) - 1 - number)
+            reply = await self._node.submit(
+                ChangeRequested(part, request.change, request.force), sink
+            )
+            if reply.state == "refused":
+                break
+            if request.step is not None and number < len(requests) - 1:
+                sink.waiting("", _completed_steps(requests[: number + 1]))
+        return reply
+
+    def is_cached(self, proposal: str) -> bool:
+        return proposal in self._cache
+
+    def is_known(self, proposal: str) -> bool:
+        return proposal in self._cache or any(self._stored_proposal_ids(proposal))
+
+    def _is_committed(self, proposal: str) -> bool:
+        """Return whether this node knows the proposal as committed."""
+        return (proposal, True) in self._stored_proposal_ids(proposal)
+
+    def _stored_proposal_ids(self, proposal: str) -> Iterator[tuple[str, bool]]:
+        """Yield each stored proposal ID of the request, and whether it is known to be committed.
+        An entry that only this node has stored may never be committed."""
+        view = self._node.brief_view()
+        for entry in [e for e in view.entries if proposal in "".join(e.recent_proposals)]:
+            committed = dict(view.applied).get(entry.key, ZERO_VERSION) >= entry.version
+            for one in entry.recent_proposals:
+                if one == proposal or one.startswith(f"{proposal}/"):
+                    yield one, committed
+
+    async def _wait_for_earlier_attempt(self, proposal: str, sink: ReplySink) -> None:
+        """Wait until the writer commits or replaces the stored entries that name the proposal."""
+        while not all(committed for _, committed in self._stored_proposal_ids(proposal)):
+            sink.waiting(
+                "the change is stored on this node; a writer must confirm whether it was committed"
+            )
+            await self._node.next_event()
+
+    async def _changes_for(self, verb: Verb, args: Args, proposal: str) -> Changes:
+        """Return the request's changes. A retry gets the same changes as the first attempt."""
+        if proposal not in self._cache:
+            requests = await self._builder.build_changes(verb, self._without_committed_steps(args))
+            self._cache[proposal] = ((verb, args), requests)
+            while len(self._cache) > CACHED_REQUESTS_MAX:
+                self._cache.popitem(last=False)
+            return requests
+        original, requests = self._cache[proposal]
+        if original != (verb, args):
+            raise RequestError(
+                f"proposal id {printable(proposal)} was used for another change; use a new one"
+            )
+        return requests
+
+    def _without_committed_steps(self, args: Args) -> Args:
+        """Drop the steps that are already committed, whose devices may no longer match their names.
+        A request with a keyword such as `faulty` stays whole: it selects only remaining members."""
+        if not isinstance(args, ManageArgs) or _has_keywords(args):
+            return args
+        every = range(1, len(args.steps))
+        left = next(
+            (n for n in every if self._is_committed(_step_proposal_id(args.proposal, n))),
+            len(args.steps),
+        )
+        return args._replace(steps=args.steps[-left:])
+
+    def _reply_data(self, args: Args, requests: Changes | None = None) -> Any:
+        """Return the reply's data: the completed member steps, or the status of a started array.
+
+        `requests` is None if the request's changes are no longer cached.
+        """
+        if isinstance(args, ManageArgs):
+            if requests is None:
+                return ManageResult(args.steps)
+            done = _completed_steps(requests).done
+            before = () if _has_keywords(args) else args.steps[: len(args.steps) - len(done)]
+            return ManageResult((*before, *done))
+        adopted = [x.change.array for x in requests or () if isinstance(x.change, AdoptArray)]
+        if adopted:
+            name: str = adopted[0]
+        elif isinstance(args, verbs.CreateArgs):
+            name = args.name
+        elif isinstance(args, verbs.AssembleArgs):
+            name = args.array
+        else:
+            return None
+        view = self._node.brief_view()
+        with suppress(RequestError):  # Another request may have removed the array meanwhile.
+            state = find_array(views.states_of(view), name)
+            return views.start_reply(
+                view, state, self._node.statuses((state.uuid,)).get(state.uuid)
+            )
+        return None
+
+
+def _unfinished(cause: str, hint: str = "see mdcadm --why") -> RequestError:
+    return RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, hint))
+
+
+def _has_keywords(args: ManageArgs) -> bool:
+    return any(step.device in KEYWORDS for step in args.steps)
+
+
+def _completed_steps(requests: Changes) -> ManageResult:
+    return ManageResult(tuple(request.step for request in requests if request.step is not None))
+
+
+def _step_proposal_id(proposal: str, number: int) -> str:
+    """Return the proposal ID for one change of a request. `number` counts back from the last
+    change, which gets the request's own ID, so a commit of that ID means that all are done."""
+    return f"{proposal}/{number}" if number else proposal

@@ -1,0 +1,264 @@
+"""The answers to control requests that only read: status, mdstat, detail and wait."""
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+from uuid import uuid4
+
+from mdcluster.control.arrays import ArrayDetail, MdstatData, SyncInfo, WaitResult
+from mdcluster.control.server import ReplySink
+from mdcluster.control.status import ClusterStatus, LinkInfo
+from mdcluster.control.verbs import ArrayArgs, NoArgs
+from mdcluster.core.events import DryRunRequested
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import BumpEventCount
+from mdcluster.core.model.ids import ArrayId, CommitVersion, NodeId
+from mdcluster.core.model.reasons import Reason, reason_of
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.view import NodeView
+from mdcluster.handlers.fork_monitor import ForkMonitor
+from mdcluster.handlers.health_monitor import HealthMonitor
+from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.md.driver import ArrayStatus
+from mdcluster.mesh.roster import LinkState, LinkStatus
+from mdcluster.requests.errors import RequestError
+from mdcluster.requests.names import find_snapshot
+from mdcluster.runtime import observe
+from mdcluster.runtime.effects.snapshots import LocalSnapshots
+from mdcluster.runtime.wait_exchange import trim_to_fit_reply
+from mdcluster.status import health, views
+from mdcluster.status.mdstat_rows import MdstatRows
+from mdcluster.status.speed import SyncSpeeds
+from mdcluster.status.write_caches import with_caches
+from mdcluster.version import VERSION
+from mdcluster.write_gate import boottime_ms
+
+REFRESH_CPU_SHARE: Final = 0.02
+"""The largest share of the event loop's time that status refreshes after events may take."""
+REFRESH_DELAY_S: Final = 0.1
+"""The minimum delay between an event and the status refresh that it triggers."""
+STATUSES_AT_ONCE: Final = 32
+"""Reading sysfs for hundreds of arrays in one go would delay heartbeats."""
+
+
+@dataclass(frozen=True, slots=True)
+class MeshInfo:
+    """The sources of status about other nodes. `add_to_status` amends the cluster's status."""
+
+    links: Callable[[], list[LinkStatus]]
+    spectators: Callable[[], frozenset[str]]
+    add_to_status: Callable[[ClusterStatus], ClusterStatus]
+
+
+class Queries:
+    def __init__(
+        self,
+        node: NodeAccess,
+        monitor: HealthMonitor,
+        mesh: MeshInfo,
+        snapshots: LocalSnapshots | None,
+        forks: ForkMonitor | None,
+        version: str = VERSION,
+    ) -> None:
+        self._node, self._health, self._mesh = node, monitor, mesh
+        self._snapshots, self._forks, self._version = snapshots, forks, version
+        self._speeds = SyncSpeeds()
+        self._row_cache = MdstatRows(self._speeds)
+        self._left_idle: set[NodeId] = set()
+        self._connected_since_s: dict[NodeId, int] = {}
+        self._versions: dict[str, CommitVersion] = {}
+        self._updated_s: dict[str, int] = {}
+        self._refresh_delay_s, self._refresh_scheduled = REFRESH_DELAY_S, False
+        observe.notifications.connect(self._observe)
+
+    async def status(self, _args: NoArgs, sink: ReplySink) -> None:
+        sink.done("", self._cluster_status())
+
+    def _cluster_status(self) -> ClusterStatus:
+        view, state = self._node.view(), self._local_state(())
+        views.record_progress(view, self._speeds, state.now_ms)
+        status = self._mesh.add_to_status(views.status(view, state, self._version))
+        waits = self._health.waits(view)
+        assessment, states = self._health.assess(view, waits), views.states_of(view)
+        found = assessment.of_cluster(status, states)
+        waits = trim_to_fit_reply(assessment.with_slow_members(waits, states))
+        return status._replace(waiting=waits, health=found.health, problems=found.problems)
+
+    async def arrays(self, _args: NoArgs, sink: ReplySink) -> None:
+        view, state = self._node.brief_view(), self._local_state(())
+        views.record_progress(view, self._speeds, state.now_ms)
+        sink.done("", views.arrays(view, self._node.scope))
+
+    async def mdstat(self, _args: NoArgs, sink: ReplySink) -> None:
+        arrays, statuses = self._node.driver.arrays(), dict[ArrayId, ArrayStatus]()
+        for at in range(0, len(arrays), STATUSES_AT_ONCE):
+            statuses |= self._node.statuses(arrays[at : at + STATUSES_AT_ONCE])
+            await asyncio.sleep(0)
+        view, state = self._node.brief_view(), replace(self._local_state(()), statuses=statuses)
+        views.record_progress(view, self._speeds, state.now_ms)
+        found, rows = self._health.refresh(), views.mdstat(view, state, self._speeds).arrays
+        rated = []
+        for row in rows:
+            one = found.get(ArrayId(row.uuid))
+            serving = len(one.serving) if one else None
+            rated.append(health.mdstat_with_health(row, one)._replace(serving=serving))
+        sink.done("", MdstatData(tuple(rated)))
+
+    def mdstat_rows(self, unreported: Iterable[ArrayState] = ()) -> MdstatData:
+        """Return the mdstat rows without querying the driver. `unreported` has the array states
+        that the md driver has applied, but has not yet reported to the core."""
+        view, registry = self._node.brief_view(), self._node.registry
+        view = replace(view, states=(*view.states, *unreported))
+        state = views.LocalState(boottime_ms(), registry.paths, registry.device_numbers)
+        return self._row_cache.refresh(view, state, self._node.scope, self._health.reports)
+
+    def metrics_snapshot(self) -> tuple[ClusterStatus, list[ArrayDetail]]:
+        """Return the cluster's and the arrays' status for metrics, without local device paths."""
+        status, view = self._cluster_status(), self._node.brief_view()
+        state = views.LocalState(boottime_ms())
+        found, details = self._health.refresh(), views.details(view, state, self._speeds)
+        return status, [health.detail_with_health(one, found[ArrayId(one.uuid)]) for one in details]
+
+    async def detail(self, args: ArrayArgs, sink: ReplySink) -> None:
+        if split := find_snapshot(self._node.states(), args.array):
+            view, local_state = self._node.brief_view(), self._local_state((split[1].uuid,))
+            sink.done("", views.snapshot_detail(view, local_state, split[0]))
+            return
+        state = self._node.array(args.array)
+        if args.newest:
+            view = self._node.brief_view()
+            await self._node.runtime.wait_exchange.ask(view.up - view.suspects)
+            state = await self._state_from_writer(state.uuid, sink)
+        view, local_state = self._node.view(), self._local_state((state.uuid,))
+        views.record_progress(view, self._speeds, local_state.now_ms)
+        waits = self._health.waits(view)
+        assessment = self._health.assess(view, waits)
+        own = (wait for wait in waits if wait.subject == state.name)
+        waiting = assessment.with_slow_members(own, (state,))
+        detail = views.detail(view, local_state, state, self._speeds)
+        detail = health.detail_with_health(detail, assessment.of_array(state))
+        detail = detail._replace(stopped_here=self._node.stopped_here(state))
+        if self._forks:
+            detail = self._forks.with_forks(detail)
+        sink.done("", await with_caches(detail._replace(waiting=waiting)))
+
+    async def wait(self, args: ArrayArgs, sink: ReplySink) -> None:
+        """Wait until no sync of the array is running or pending."""
+        state, waited = self._node.array(args.array), False
+        while sync := await self._awaited_sync(state.uuid, sink):
+            waited = True
+            reasons = (
+                wait.reason
+                for wait in views.waiting(self._node.view())
+                if wait.subject == state.name or wait.cause == WaitCause.WRITER
+            )
+            sink.waiting("; ".join(reasons), sync)
+            await self._node.next_event()
+        sink.done("", WaitResult(waited))
+
+    async def _awaited_sync(self, array: ArrayId, sink: ReplySink) -> SyncInfo | None:
+        """Return the running or pending sync. Only the writer can confirm that there is none,
+        because this node may have just started with an outdated state."""
+        while True:
+            view = self._node.view()
+            views.record_progress(view, self._speeds, boottime_ms())
+            known = next((s for s in views.states_of(view) if s.uuid == array), None)
+            if known is None:  # The array has been removed from the cluster.
+                return None
+            if sync := views.awaited_sync(view, known, self._speeds):
+                return sync
+            try:
+                newest = await self._state_from_writer(array, sink)
+            except RequestError:
+                if all(wait.cause is not WaitCause.WRITER for wait in self._node.view().waiting):
+                    raise
+                await self._node.next_event()  # Retry until there is a writer.
+            else:
+                return views.awaited_sync(view, newest, self._speeds)
+
+    async def _state_from_writer(self, array: ArrayId, sink: ReplySink) -> ArrayState:
+        """Fetch the writer's state of the array, by a dry run of a change that has no effect."""
+        event = DryRunRequested(f"look/{uuid4()}", (BumpEventCount(array),))
+        reply = await self._node.submit(event, sink)
+        if reply.plan is None:
+            reason = reason_of(reply.text)
+            # Drop the hint, which applies only to real changes.
+            raise RequestError(Reason(reason.code, reason.cause))
+        newest = reply.plan.changes[0].before
+        assert isinstance(newest, ArrayState)
+        return newest
+
+    def _observe(self, kind: str, facts: observe.EventFields) -> None:
+        """Schedule a status refresh after an event."""
+        if kind == "health_changed":  # The status refresh itself emits this event.
+            return
+        if kind == "node_down":
+            node = NodeId(str(facts["node"]))
+            listed = any(x.node == node for x in views.listed_incarnations(self._node.brief_view()))
+            (self._left_idle.discard if listed else self._left_idle.add)(node)
+        if not self._refresh_scheduled:
+            self._refresh_scheduled = True
+            asyncio.get_running_loop().call_later(self._refresh_delay_s, self._refresh_status)
+
+    def _refresh_status(self) -> None:
+        """Update health, timestamps and sync speeds. One refresh covers a burst of events, because
+        with many arrays it takes milliseconds away from the core."""
+        self._refresh_scheduled = False
+        if self._snapshots:
+            self._snapshots.stop_ended()
+        began_s = time.thread_time()
+        self._health.refresh()
+        view = self._node.brief_view()
+        self._connection_times(view)
+        self._commit_times(view)
+        views.record_progress(view, self._speeds, boottime_ms())
+        cost_s = time.thread_time() - began_s
+        self._refresh_delay_s = max(REFRESH_DELAY_S, cost_s / REFRESH_CPU_SHARE)
+
+    def _local_state(self, arrays: Iterable[ArrayId]) -> views.LocalState:
+        registry = self._node.registry
+        return views.LocalState(
+            now_ms=boottime_ms(),
+            paths=registry.paths,
+            former_paths=registry.former_paths,
+            device_numbers=registry.device_numbers,
+            statuses=self._node.statuses(arrays),
+            links=self._links(),
+            spectators=self._mesh.spectators(),
+            left_idle=frozenset(self._left_idle),
+            connected_since_s=self._connection_times(self._node.brief_view()),
+            updated_s=self._commit_times(self._node.brief_view()),
+        )
+
+    def _connection_times(self, view: NodeView) -> Mapping[NodeId, int]:
+        """Update and return the Unix time at which each connected node was first seen."""
+        here, now_s = view.up | {view.me.node}, int(time.time())
+        self._connected_since_s = {node: self._connected_since_s.get(node, now_s) for node in here}
+        return self._connected_since_s
+
+    def _commit_times(self, view: NodeView) -> Mapping[str, int]:
+        """Update and return the Unix time of each entry's latest commit, since the core has no
+        wall clock. Entries without a commit since this daemon started are missing."""
+        versions, before, now_s = views.versions_of(view), self._versions, int(time.time())
+        new = {
+            key: now_s
+            for key, version in versions.items()
+            if (old := before.get(key, version)) is not version and old != version
+        }
+        known = self._updated_s | new
+        self._versions = versions
+        self._updated_s = {key: known[key] for key in versions if key in known}
+        return self._updated_s
+
+    def _links(self) -> Mapping[str, tuple[LinkInfo, ...]]:
+        links: defaultdict[str, tuple[LinkInfo, ...]] = defaultdict(tuple)
+        for link in self._mesh.links():
+            up = link.state is LinkState.UP
+            refusal = "" if up or link.refusal is None else link.refusal.text
+            links[link.name] += (
+                LinkInfo(link.local, link.remote, up, link.rtt_us, refusal, link.key),
+            )
+        return links
