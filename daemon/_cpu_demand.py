@@ -12,7 +12,7 @@ NEGLIGIBLE_CPU_SHARE: Final = 0.1
 
 
 class CpuTicks(NamedTuple):
-    """Ticks of all CPUs since boot. `other_programs` is the user time of every program but the daemon."""
+    """Ticks of all CPUs since boot. `other_programs` is all user time except this daemon's."""
 
     total: float
     idle: float

@@ -55,15 +55,15 @@ def guard_shutdown(watchdog: Path | None) -> None:
         raise MdclusterError(
             "this host is not shutting down; mdcluster-shutdown.service runs --guard-shutdown"
         )
-    last_call = threading.Event()
-    signal.signal(signal.SIGTERM, lambda *_: last_call.set())
-    if _is_stuck(last_call):
+    sigterm = threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: sigterm.set())
+    if _is_stuck(sigterm):
         _kill_programs()
-        _fail_all_io(watchdog, last_call)
+        _fail_all_io(watchdog, sigterm)
     for array in external_arrays(METADATA_TYPE):
         with suppress(DriverError):
             for gate in gates_of(array):
-                gate.end_standby()  # systemd would hang flushing the gate's suspended park device.
+                gate.end_standby()  # systemd would hang flushing a suspended dm device.
 
 
 def _system_state() -> str:
@@ -74,20 +74,18 @@ def _system_state() -> str:
         return ""
 
 
-def _is_stuck(last_call: threading.Event) -> bool:
+def _is_stuck(sigterm: threading.Event) -> bool:
     """Wait, and return whether blocked array I/O stalls the shutdown. Blocked I/O counts only while
     some task is in uninterruptible sleep, or after SIGTERM, when the kernel would wait next."""
-    held, sleeping = PresenceTimer(), PresenceTimer()
+    blocked, sleeping = PresenceTimer(), PresenceTimer()
     while arrays := [array for array in external_arrays(METADATA_TYPE) if _is_running(array)]:
-        is_last = last_call.wait(POLL_S)
+        is_last = sigterm.wait(POLL_S)
         names = [array.name for array in arrays if _blocks_io(array)]
-        held_s = held.longest_s(names, time.monotonic())
-        sleeping_s = sleeping.longest_s(
-            [*_uninterruptible_tasks()] if names else (), time.monotonic()
-        )
-        if names and (
-            is_last or (held_s >= BLOCKED_IO_TIMEOUT_S and sleeping_s >= STUCK_TASK_TIMEOUT_S)
-        ):
+        blocked_s = blocked.longest_s(names, time.monotonic())
+        tasks = [*_uninterruptible_tasks()] if names else []
+        sleeping_s = sleeping.longest_s(tasks, time.monotonic())
+        is_overdue = blocked_s >= BLOCKED_IO_TIMEOUT_S and sleeping_s >= STUCK_TASK_TIMEOUT_S
+        if names and (is_last or is_overdue):
             log.error(
                 "the shutdown is waiting for I/O of %s; ending all programs, and failing the I/O "
                 "of all cluster arrays",
@@ -150,14 +148,14 @@ def _kill_programs() -> None:
                 link.write_text(hex(int(link.read_text(), 16) & ~_IFF_UP))
 
 
-def _fail_all_io(watchdog: Path | None, last_call: threading.Event) -> None:
+def _fail_all_io(watchdog: Path | None, sigterm: threading.Event) -> None:
     """Fail all array I/O repeatedly, since later writes (an unmount's) can block md again."""
-    failure, looks_left = ForcedIoFailure(external_arrays(METADATA_TYPE)), 3
-    while looks_left:
+    failure, rounds_left = ForcedIoFailure(external_arrays(METADATA_TYPE)), 3
+    while rounds_left:
         if failure.advance() and watchdog is not None:
             # No write can reach a member now, and a reset would turn a power-off into a reboot.
             with suppress(MdclusterError, OSError):  # The daemon may still have the watchdog open.
                 WatchdogDevice(watchdog, 0).close(stop=True)
                 watchdog = None
-        looks_left -= last_call.is_set()
+        rounds_left -= sigterm.is_set()
         time.sleep(POLL_S / 2)

@@ -131,7 +131,7 @@ async def start_fencing(
                 node.membership.fence_request(incarnation).successor_seen_ms != NEVER
             ),
         )
-        # Keys are normally registered in a prepare round, which already running arrays do not get.
+        # Reservation keys are registered when an array starts, but these arrays already run.
         if driver.in_use:
             await registry.scan(in_use())
         claims = [DeviceClaim(device, "", b"") for device in driver.in_use]
@@ -154,7 +154,7 @@ async def start_fencing(
 async def _report_lockout(
     node: Node, reservations: MemberReservations, feed: Callable[[Event], None]
 ) -> None:
-    """Poll for a preempted key, since an idle or suspended node has no I/O that could fail."""
+    """Poll for the loss of this node's reservation key, which an idle node would not notice."""
     while not (node.membership.reboot_reason or node.election.spectator):
         await asyncio.sleep(POLL_S)
         in_doubt = node.membership.all_suspended or reservations.problems
@@ -169,7 +169,7 @@ def _connected_names(node: Node) -> set[str]:
 def _paths_in_use(driver: MdDriver, patterns: Iterable[str]) -> list[str]:
     found, in_use = [], set(driver.in_use.values())
     for path in listed_devices(patterns).values():
-        with suppress(MembersError):  # just removed
+        with suppress(MembersError):  # The device has just been removed.
             if identity_of(path) in in_use:
                 found.append(path)
     return found

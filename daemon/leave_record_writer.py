@@ -1,4 +1,4 @@
-"""Writing of leave records, the last step of a daemon that stops without a quorum."""
+"""Leave records, by which a daemon that stops without a quorum says that it needs no fencing."""
 
 import asyncio
 import logging
@@ -15,13 +15,10 @@ log = logging.getLogger("mdcluster.daemon")
 async def write_leave_records(
     left: Sequence[LeaveRecord], store: Store, disks: MemberDisks
 ) -> None:
-    """Write to the journal and then to the members, so the next daemon cannot contradict them."""
+    """Write the journal first, so that this host's next daemon knows what the members say."""
     start = store.contents.start
-    kept = {
-        one.array: one
-        for one in (*start.leave_records, *left)
-        if one.incarnation == left[0].incarnation
-    }
+    records = (*start.leave_records, *left)
+    kept = {one.array: one for one in records if one.incarnation == left[0].incarnation}
     try:
         await asyncio.to_thread(store.append, [replace(start, leave_records=tuple(kept.values()))])
     except StoreError as error:

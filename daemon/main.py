@@ -126,9 +126,8 @@ def main(argv: list[str] | None = None) -> int:
     if args.rotate and not args.keygen:
         parser().error("--rotate needs --keygen")
     if (machine := os.uname().machine).startswith(_OTHER_IOCTL_ENCODING):
-        return _report_error(
-            ConfigError(f"{machine} is not supported; use an x86_64 or aarch64 host")
-        )
+        text = f"{machine} is not supported; use an x86_64 or aarch64 host"
+        return _report_error(ConfigError(text))
     if args.guard_shutdown:
         return _guard_shutdown(args)
     if args.self_test:
@@ -138,9 +137,8 @@ def main(argv: list[str] | None = None) -> int:
 
 def _run_node(args: argparse.Namespace) -> int:
     """Run `--keygen`, `--check` or the daemon, which all need this node's configuration."""
-    read_settings = partial(
-        load_settings, args.config or SETTINGS_FILE, required=args.config is not None
-    )
+    settings_file = args.config or SETTINGS_FILE
+    read_settings = partial(load_settings, settings_file, required=args.config is not None)
     try:
         settings = read_settings()
         if args.keygen:
@@ -167,7 +165,7 @@ def _run_node(args: argparse.Namespace) -> int:
         line,
         read_settings,
         args.reset_timing,
-        Path(args.config or SETTINGS_FILE),
+        Path(settings_file),
     )
     try:
         return asyncio.run(_serve(Service(config, SystemdNotifier())))
@@ -175,26 +173,26 @@ def _run_node(args: argparse.Namespace) -> int:
         trace = None if isinstance(error, MdclusterError) else error
         log = logging.getLogger("mdcluster.daemon")
         log.critical("cannot start: %s", error, exc_info=trace)
-        return _exit_code(error)
+        return exit_code(error)
 
 
 def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.Namespace) -> int:
     """Run `--check`. Return the exit code that a real start would give, so 0 despite warnings."""
-    doubts, errors = asyncio.run(_check_addresses(file, me))
+    address_warnings, errors = asyncio.run(_check_addresses(file, me))
     try:
         configured_watchdog(settings.fence.watchdog, settings.timing)
     except WatchdogError as error:
         errors.insert(0, error)  # A real start fails on the watchdog before it binds addresses.
     paths = Path(args.config or SETTINGS_FILE), Path(args.clusterips)
     found = [*configuration_findings(settings, file, *paths), *witness_findings(settings, file)]
-    found += checkup.warnings(Topic.SETTINGS, *doubts)
+    found += checkup.warnings(Topic.SETTINGS, *address_warnings)
     verdict = "mdclusterd would not start" if errors else "mdclusterd can start"
     if found:
         verdict += f"; {len(found)} warning{'s' * (len(found) > 1)} to act on"
     if args.json:
         found += checkup.errors(Topic.HOST, *map(str, errors))
         print(json.dumps(to_json({"verdict": verdict, "examined": [me.name], "findings": found})))
-        return _exit_code(errors[0]) if errors else 0
+        return exit_code(errors[0]) if errors else 0
     rows = [f"this node: {me.name}", "nodes:", *_node_rows(file), *describe_fencing(settings)]
     print("\n".join(rows), flush=True)
     for finding in found:
@@ -219,20 +217,19 @@ def _node_rows(file: ClusterFile) -> list[str]:
 async def _check_addresses(
     file: ClusterFile, me: NodeLine
 ) -> tuple[list[str], list[MdclusterError]]:
-    """Resolve all node addresses and return (warnings, errors). An unusable own address is an
-    error. A shared address only warns, as does a peer's unresolved name, which a daemon retries."""
+    """Resolve all node addresses and return (warnings, errors). Only this node's unusable address
+    is an error. Two nodes with one address, or a peer's unresolved name, give a warning."""
     named = [(node, address) for node in file.nodes for address in node.addresses]
     others = [address.host for node, address in named if node != me]
 
-    async def look(node: NodeLine, host: str) -> tuple[str, ...]:
+    async def lookup(node: NodeLine, host: str) -> tuple[str, ...]:
         return (await listen_address(host, others),) if node == me else await resolve(host)
 
-    looks = (look(node, address.host) for node, address in named)
+    lookups = (lookup(node, address.host) for node, address in named)
     warnings, errors, own = list[str](), list[MdclusterError](), list[str]()
     owners = dict[tuple[str, int], str]()
-    for (node, address), found in zip(
-        named, await asyncio.gather(*looks, return_exceptions=True), strict=True
-    ):
+    results = await asyncio.gather(*lookups, return_exceptions=True)
+    for (node, address), found in zip(named, results, strict=True):
         if isinstance(found, OSError) and node == me:
             errors.append(MeshError(f"node {me.name!r}: {found}"))
         elif isinstance(found, OSError):
@@ -256,10 +253,8 @@ async def _serve(service: "Service") -> int:
     loop.add_signal_handler(signal.SIGTERM, service.request_stop)
     loop.add_signal_handler(signal.SIGINT, service.request_restart)
     loop.add_signal_handler(signal.SIGHUP, service.request_reload)
-    fault: BaseException | None = await service.run()
-    if fault is None:
-        return 0
-    return _exit_code(fault)
+    fault = await service.run()
+    return 0 if fault is None else exit_code(fault)
 
 
 def _sandbox(directory: str, *, sites: bool) -> int:
@@ -308,12 +303,7 @@ def _self_test(*, in_json: bool) -> int:
 def _report_error(error: MdclusterError) -> int:
     for text in str(error).splitlines():
         print(f"mdclusterd: {text}", file=sys.stderr)
-    return _exit_code(error)
-
-
-def _exit_code(error: BaseException) -> int:
-    code: int = exit_code(error)
-    return code
+    return exit_code(error)
 
 
 if __name__ == "__main__":

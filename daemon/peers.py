@@ -26,7 +26,7 @@ from mdcluster.mesh.roster import LinkState, PeerSpec
 from mdcluster.runtime.loop import Runtime
 
 DEPARTURE_POLL_S = 2.0
-"""The interval between checks of whether a departing node still votes or runs an array."""
+"""How often to check whether a node deleted from clusterips still votes or runs an array."""
 
 
 class Peers:
@@ -89,7 +89,7 @@ class Peers:
         return [name for name in renamed_or_moved(self._listed, peer_specs(file, me)) if name in up]
 
     def set_key(self, file: ClusterFile, me: NodeLine, path: Path, key: KeyPair | None) -> None:
-        """Install the key. This is a reload's last step that can fail, so call `reload` next."""
+        """Install this node's key. No later step of a reload can fail, so call `reload` next."""
         keys.check_reload(self.mesh.roster, file, me, path)
         if key is not None:
             try:
@@ -115,7 +115,7 @@ class Peers:
         return [*keys.departure_warnings(self._departing.values())]
 
     def reload(self, file: ClusterFile, me: NodeLine) -> None:
-        """Apply a reloaded clusterips. Peers whose lines were removed become departing nodes."""
+        """Apply a reloaded clusterips. A deleted node stays connected until it has left."""
         new = peer_specs(file, me)
         names = {spec.name for spec in new}
         self._departing.update({x.name: x for x in self._listed if x.name not in names})
@@ -185,7 +185,6 @@ def peer_specs(file: ClusterFile, me: NodeLine) -> list[PeerSpec]:
 
 
 def peer_spec(node: NodeLine) -> PeerSpec:
-    """Convert a clusterips line to the mesh's `PeerSpec` type."""
     return PeerSpec(
         node.name, tuple((a.host, a.port) for a in node.addresses), node.keys, node.revoked
     )

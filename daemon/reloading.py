@@ -25,9 +25,6 @@ def _fencing(running: Settings, new: Settings) -> FenceSettings:
     """Keep the old `[fence]` if the watchdog, the driver or the use of reservations has changed,
     because running arrays depend on all three."""
     old, fence = running.fence, new.fence
-    same_kinds = (bool(old.reservations), old.watchdog, running.driver.kind) == (
-        bool(fence.reservations),
-        fence.watchdog,
-        new.driver.kind,
-    )
+    same_kinds = old.watchdog == fence.watchdog and running.driver.kind == new.driver.kind
+    same_kinds &= bool(old.reservations) == bool(fence.reservations)
     return fence if same_kinds else old

@@ -34,7 +34,7 @@ TRANSFER_TIMEOUT_S = 10.0
 VOTE_REMOVAL_TIMEOUT_S = 5.0
 POLL_S = 0.1
 NAMES_FILE = "revoked.json"
-"""Names of revoked nodes, which fencing needs after the journal has dropped them with the vote."""
+"""The names of revoked nodes. Fence agents need them, but the journal only has voters' names."""
 NAMES_MAX_BYTES = 1 << 16
 
 
@@ -51,11 +51,7 @@ class Revocations:
 
     def unfenced_names(self, running_nodes: Iterable[Incarnation]) -> dict[NodeId, str]:
         """Return the names of the revoked nodes that still run an array and must be fenced."""
-        return {
-            incarnation.node: self._names[incarnation.node]
-            for incarnation in running_nodes
-            if incarnation.node in self._names
-        }
+        return {x.node: self._names[x.node] for x in running_nodes if x.node in self._names}
 
     def revoke(self, names: set[str]) -> None:
         """Record that these peers were cut off. Each counts as revoked until it connects again."""
@@ -101,7 +97,7 @@ class Revocations:
             if loop.time() > deadline_s:
                 raise ConfigError(problem)
             if _writer_name(view) in revoked and view.cluster.voter(view.me.node):
-                # The ID is constant within a term, so repeated proposals count as retries.
+                # The proposal ID is constant within a term, so repeats count as retries.
                 proposal = f"revoke/{view.me.boot_id}/{view.term}"
                 self._feed(ChangeRequested(proposal, TransferWriter(view.me.node)))
             await asyncio.sleep(POLL_S)
@@ -129,7 +125,7 @@ class Revocations:
             witness = view.cluster.witness
             if view.role != "writer" or witness is None or not self._revoked:
                 return
-            # The witness's vote count is adjusted only after it has stored the voter's removal.
+            # The witness's number of votes changes only after it has stored the removal of a voter.
             adjusted = next_step(view.cluster, witness) == witness
             if adjusted and not electable_revoked(view.cluster, self._revoked):
                 return

@@ -21,14 +21,14 @@ async def report_member_sites(
     sites: Callable[[], SiteSettings], disks: MemberDisks, feed: Callable[[Event], None]
 ) -> None:
     """Report the members' sites to the core until cancelled. A vanished device keeps its site."""
-    told = SitesFound(())
+    reported = SitesFound(())
     while True:
         known = [member for state in disks.arrays() for member in state.members]
         if sites().devices or any(member.site for member in known):
             paths = disks.paths
             mine = {m.device: paths[m.device] for m in known if m.device in paths}
-            if (found := await asyncio.to_thread(_sites_of, sites(), mine)) != told:
-                feed(told := found)
+            if (found := await asyncio.to_thread(_sites_of, sites(), mine)) != reported:
+                feed(reported := found)
         await asyncio.sleep(POLL_S)
 
 

@@ -18,7 +18,7 @@ READ_AT_START = ("watchdog_ms", "write_deadline_ms", "hold_deadline_ms")
 
 
 def starting_timing(settings: Settings, store: Store) -> Timing:
-    """Return the initial timings. A cluster at feature level 2 keeps its older nodes' defaults."""
+    """A cluster with none committed keeps feature level 2's defaults."""
     record = store.contents.entries.get(CLUSTER_KEY)
     if record and isinstance(record.entry.state, ClusterState) and not record.entry.state.timing:
         return settings.level_2_timing
@@ -48,5 +48,5 @@ class _LiveTiming:
 
 
 def with_live_timing(settings: Settings, node: Node) -> Settings:
-    """Return settings whose `timing` tracks the values in force, as time-based fencing requires."""
+    """Return settings whose `timing` tracks the values in force, which watchdog fencing needs."""
     return replace(settings, timing=cast(Timing, _LiveTiming(node.env)))

@@ -60,9 +60,7 @@ class SupportBundle:
     def _daemon_file(self, name: str, config: Configuration) -> list[str]:
         match name:
             case "settings.txt":
-                return [
-                    f"{key} = {value}" for key, value in flatten_settings(config.running).items()
-                ]
+                return _settings_lines(config.running)
             case "clusterips":
                 return [render_line(node) for node in config.cluster_file.nodes]
             case "cluster.json":
@@ -86,9 +84,7 @@ def offline_files(settings_file: Path, clusterips: Path) -> Iterator[tuple[str, 
     settings = Settings()
     try:
         settings = load_settings(settings_file)
-        files["settings.txt"] = [
-            f"{key} = {value}" for key, value in flatten_settings(settings).items()
-        ]
+        files["settings.txt"] = _settings_lines(settings)
     except ConfigError:  # The error text may quote a password, so it is left out.
         files["settings.txt"] = [f"{settings_file} is not valid; see mdclusterd --check"]
     try:
@@ -99,6 +95,10 @@ def offline_files(settings_file: Path, clusterips: Path) -> Iterator[tuple[str, 
     secrets = secret_values(settings)
     for name, lines in files.items():
         yield name, [without_secrets(line, secrets) for line in lines]
+
+
+def _settings_lines(settings: Settings) -> list[str]:
+    return [f"{key} = {value}" for key, value in flatten_settings(settings).items()]
 
 
 def _json_lines(records: Iterable[Any]) -> list[str]:

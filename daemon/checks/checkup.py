@@ -57,7 +57,7 @@ class Configuration:
 
 
 class NodeChecker:
-    """Runs this node's checks. `warnings_now` returns the findings that depend on live state."""
+    """Runs this node's checks. `live_findings` returns the findings that depend on live state."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class NodeChecker:
         self._view = view
         self._registry = registry
         self._live_findings = live_findings
-        self._workers = Workers()  # A separate pool: the daemon's exit waits for the members' pool.
+        self._workers = Workers()  # Separate threads, so a hung check cannot delay the exit.
         self._lock = asyncio.Lock()
 
     async def check(self) -> Checkup:
@@ -109,8 +109,8 @@ class NodeChecker:
     async def _check_members(self) -> tuple[tuple[MemberPaths, ...], list[Finding]]:
         """Check the paths to each member. A dead path can look healthy, so each member is read."""
         states = states_of(self._view())
-        looks = await self._registry.scan() if states else ()
-        readable = {scan.device: scan.path for scan in looks if scan.device}
+        scans = await self._registry.scan() if states else ()
+        readable = {scan.device: scan.path for scan in scans if scan.device}
         members, found = [], []
         for state in states:
             for member in (m for m in state.members if m.state is not MemberState.FAULTY):

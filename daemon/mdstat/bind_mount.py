@@ -4,7 +4,7 @@ A child process makes the mount in the mount namespace of process 1, since a ser
 private namespace. The child unmounts when the pipe from its parent closes or has been silent for
 `KEEPALIVE_TIMEOUT_S`. It first removes any stale mount that a killed child left behind.
 
-`python3 bind_mount.py FILE TARGET` runs the child, which prints "clear" and mounts on the first input.
+The child runs as `python3 bind_mount.py FILE TARGET`. It prints "clear", and mounts on any input.
 """
 
 import ctypes
@@ -59,7 +59,7 @@ class BindMount:
         ready.poll(CHILD_TIMEOUT_S * 1000)
 
     def keep_mounted(self) -> None:
-        """Mount the file, or keep it mounted for another `KEEPALIVE_TIMEOUT_S`. Call after each refresh."""
+        """Mount the file, or renew the mount for `KEEPALIVE_TIMEOUT_S`. Call after each refresh."""
         if self._child is None and time.monotonic() >= self._retry_at_s:
             self.start_child()
         if self._child is None:
@@ -73,9 +73,7 @@ class BindMount:
 
     def _on_child_exit(self, child: "subprocess.Popen[bytes]") -> None:
         assert child.stderr is not None
-        if (
-            time.monotonic() - self._began_s > KEEPALIVE_TIMEOUT_S
-        ):  # The mount worked, so reset the backoff.
+        if time.monotonic() - self._began_s > KEEPALIVE_TIMEOUT_S:  # The mount had worked.
             self._backoff_s = RETRY_MIN_S
         why = child.stderr.read(4096).decode(errors="replace").strip() or "it was killed"
         log.error(
@@ -143,9 +141,9 @@ def _check(result: int, what: str) -> None:
 def is_mounted_over(file: str, target: str) -> bool:
     """Return whether the top mount on `target` has the name of `file` (proc_pid_mountinfo(5))."""
     with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as mounts:
-        places = [line.split(" ")[3:5] for line in mounts]
+        pairs = [line.split(" ")[3:5] for line in mounts]
     wanted = os.path.realpath(target)
-    roots = [_unescape(root) for root, place in places if _unescape(place) == wanted]
+    roots = [_unescape(root) for root, point in pairs if _unescape(point) == wanted]
     return bool(roots) and os.path.basename(roots[-1].removesuffix("//deleted")) == (
         os.path.basename(file)
     )

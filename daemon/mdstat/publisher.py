@@ -41,7 +41,7 @@ class MdstatCopy:
     """Keeps the mdstat copies up to date. Call `run`, and `close` after cancelling it.
 
     `source` returns the cluster's arrays. `bind` is the kernel's file to read and mount over, or
-    None for no mount. `gated` reads in a child process, since an error gate can block the read.
+    None for no mount. With `has_error_gates`, a child process reads, since the read can hang.
     """
 
     def __init__(
@@ -54,8 +54,8 @@ class MdstatCopy:
     ) -> None:
         self._file = run_dir / "mdstat"
         self._source = source
-        self._overlay = None if bind is None else BindMount(run_dir / "mdstat.bound", bind)
-        own = None if self._overlay is None else self._overlay.file
+        self._mount = None if bind is None else BindMount(run_dir / "mdstat.bound", bind)
+        own = None if self._mount is None else self._mount.file
         self._kernel = _KernelFile(bind or KERNEL_FILE, own, in_child=has_error_gates)
         self._workers = Workers()  # A read of the kernel's file can hang.
         self._text = ""
@@ -65,11 +65,9 @@ class MdstatCopy:
         self._changed = asyncio.Event()
         self._lock = asyncio.Lock()
         self._closed = False
-        self._applied_count = self._published_count = (
-            0  # counts of the commits applied and published
-        )
+        self._applied_count = self._published_count = 0  # numbers of commits
         self._stalled = False
-        self.unreported_states: list[ArrayState] = []  # applied, but not yet reported to the core
+        self.unreported_states: list[ArrayState] = []  # applied by md; the core does not know yet
         observe.notifications.connect(self._observe, sender="changed")
 
     def _observe(self, kind: str, facts: observe.EventFields) -> None:
@@ -87,10 +85,9 @@ class MdstatCopy:
         """Refresh a bind-mounted copy before this node acknowledges a commit, so that the copy is
         current when the command returns on any node.
 
-        Writes may be waiting for the acknowledgement, so wait at most `REFRESH_S`, and do not wait at
-        all while refreshes are stalled.
+        Writes may await the acknowledgement, so wait at most `REFRESH_S`, or not at all if stalled.
         """
-        if self._overlay is None or self._stalled:
+        if self._mount is None or self._stalled:
             self._changed.set()
             return
         self.unreported_states.append(state)
@@ -125,17 +122,17 @@ class MdstatCopy:
                 self._last_error = str(error)
 
     def _publish(self, data: MdstatData) -> None:
-        if self._overlay is not None and not self._text:
-            self._overlay.start_child()
+        if self._mount is not None and not self._text:
+            self._mount.start_child()
         text = self._renderer.render(data.arrays, self._kernel.read())
         if text != self._text:
             _replace(self._file, text.encode())
-            if self._overlay is not None:
-                rewrite_in_place(self._overlay.file, text.encode())
+            if self._mount is not None:
+                rewrite_in_place(self._mount.file, text.encode())
             self._text = text
         # The mount hides the kernel's file, so that file must be open first.
-        if self._overlay is not None and self._kernel.opened:
-            self._overlay.keep_mounted()
+        if self._mount is not None and self._kernel.opened:
+            self._mount.keep_mounted()
 
     async def close(self) -> None:
         """Unmount and delete the copies, so that nobody reads a stale copy."""
@@ -145,16 +142,16 @@ class MdstatCopy:
         await asyncio.to_thread(self._remove_files)
 
     def _remove_files(self) -> None:
-        if self._overlay is not None:
-            self._overlay.close()
-            self._overlay.file.unlink(missing_ok=True)
+        if self._mount is not None:
+            self._mount.close()
+            self._mount.file.unlink(missing_ok=True)
         self._kernel.close()
         with contextlib.suppress(OSError):
             self._file.unlink()
 
 
 class _KernelFile:
-    """The kernel's mdstat, which exists while md is loaded. `own` is this daemon's bound copy."""
+    """The kernel's mdstat, which exists while md is loaded. `bound_copy` gets mounted over it."""
 
     def __init__(self, path: Path, bound_copy: Path | None, *, in_child: bool) -> None:
         self._in_child = in_child

@@ -18,12 +18,12 @@ from mdcluster.errors import MdclusterError
 from mdcluster.version import VERSION
 
 LOCK_WAIT_S = 300
-"""How long to wait for the helper of an interrupted set-up to finish its last request."""
+"""How long to wait for the `--provision` process of an interrupted set-up to finish its request."""
 
 
 def serve(host: LocalHost) -> int:
     logging.disable()  # The self-test would log the errors that it injects.
-    for number in (signal.SIGINT, signal.SIGHUP):  # The helper stops only when its input ends.
+    for number in (signal.SIGINT, signal.SIGHUP):  # Stop only when the input ends.
         signal.signal(number, signal.SIG_IGN)
     with suppress(BrokenPipeError), open(os.dup(1), "w", encoding="utf-8") as replies:
         os.dup2(2, 1)  # Send stray prints to stderr, where they cannot be mistaken for replies.

@@ -61,15 +61,15 @@ class ContinueWithoutRequest:
 
     async def _find(self) -> dict[str, DeviceId]:
         """Return this cluster's visible members by path, including members of unknown arrays."""
-        looks = await self._registry.scan()
-        for seen in looks:
+        scans = await self._registry.scan()
+        for seen in scans:
             if seen.other_cluster and seen.device in self._in_sync and not self._force:
                 why = adopted_reason(seen.path, seen.other_cluster)
                 hint = "use that cluster; --force continues with the other arrays only"
                 raise RequestError(Reason(Code.NEEDS_FORCE, why.cause, hint))
         paths = {
             seen.path: seen.device
-            for seen in looks
+            for seen in scans
             if seen.device and seen.header
             if str(seen.header.cluster_uuid) == self._view.cluster.uuid
         }

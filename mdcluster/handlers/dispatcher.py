@@ -9,7 +9,7 @@ from mdcluster.control.dry_run import DryRunData
 from mdcluster.control.history import HistoryData
 from mdcluster.control.protocol import Request
 from mdcluster.control.server import ReplySink
-from mdcluster.control.verbs import Args, Verb
+from mdcluster.control.verbs import Args, ContinueWithoutArgs, Verb
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.errors import MdclusterError
 from mdcluster.handlers.continue_without import ContinueWithoutRequest
@@ -83,10 +83,9 @@ class Dispatcher:
             Verb.RELOAD: Row(self._reload, self._plan_reload),
             Verb.SHUTDOWN: Row(self._shut_down, lambda _args, _sink: shutdown.plan()),
         }
-        for verb in BUILDERS:  # These verbs become proposals, and differ only in their builders.
-            self.rows[verb] = Row(
-                partial(proposals.propose, verb), partial(proposals.dry_run, verb)
-            )
+        for verb in BUILDERS:  # These verbs become proposals to the writer.
+            propose, plan = partial(proposals.propose, verb), partial(proposals.dry_run, verb)
+            self.rows[verb] = Row(propose, plan)
 
     async def handle(self, request: Request, sink: ReplySink) -> None:
         """Answer the request through `sink`. Raise MdclusterError to refuse it."""
@@ -104,13 +103,12 @@ class Dispatcher:
 
     async def _change(self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink) -> None:
         """Execute a change request, and emit events that name its user and any refusal."""
-        facts, proposals = attribution.request_fields(verb, args, sink.caller), self._proposals
+        facts = attribution.request_fields(verb, args, sink.caller)
         if sink.caller is not None:
-            checked = attribution.verified_proposal_id(
-                args.proposal, sink.caller, proposals.is_known
-            )
-            args = args._replace(proposal=checked)
-        if not proposals.is_cached(args.proposal):  # A retry emits no second event.
+            is_known = self._proposals.is_known
+            proposal = attribution.verified_proposal_id(args.proposal, sink.caller, is_known)
+            args = args._replace(proposal=proposal)
+        if not self._proposals.is_cached(args.proposal):  # A retry emits no second event.
             observe.notify("asked", facts)
         try:
             await self.rows[verb].answer(args, sink)
@@ -135,7 +133,7 @@ class Dispatcher:
         _, name = nodes_to_confirm(args.node, self._node.view())
         return dry_run.fence_ack_plan(name, self._node.names())
 
-    async def _continue_without(self, args: verbs.ContinueWithoutArgs, sink: ReplySink) -> None:
+    async def _continue_without(self, args: ContinueWithoutArgs, sink: ReplySink) -> None:
         request = ContinueWithoutRequest(self._node.view(), self._node.registry, args)
         if self._node.view().waived != request.peer:
             self._node.runtime.feed(await request.waive_peer())
@@ -147,9 +145,7 @@ class Dispatcher:
             raise RequestError(Reason(Code.CONFLICT, cause, "see mdcadm --cluster"))
         sink.done("")
 
-    async def _plan_continue_without(
-        self, args: verbs.ContinueWithoutArgs, _: ReplySink
-    ) -> DryRunData:
+    async def _plan_continue_without(self, args: ContinueWithoutArgs, _: ReplySink) -> DryRunData:
         return await ContinueWithoutRequest(self._node.view(), self._node.registry, args).plan()
 
     async def _reload(self, args: verbs.ReloadArgs, sink: ReplySink) -> None:

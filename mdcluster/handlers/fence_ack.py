@@ -1,4 +1,4 @@
-"""`mdcadm --fence-ack`, which succeeds only once the writer has dropped the node."""
+"""`mdcadm --fence-ack`, which declares a node fenced and waits for the writer to commit that."""
 
 import asyncio
 import time
@@ -21,7 +21,7 @@ REPEAT_S = 0.1
 async def confirm_fencing(
     node_name: str, get_view: Callable[[], NodeView], feed: Callable[[FenceAcked], None]
 ) -> str:
-    """Confirm repeatedly, since the writer ignores this until it marks the node for fencing."""
+    """Send `FenceAcked` repeatedly: the writer ignores it until it wants the node fenced."""
     view = get_view()
     nodes, name = nodes_to_confirm(node_name, view)
     known, end_s = _listed_incarnations(view, nodes), time.monotonic() + DEADLINE_S
@@ -51,7 +51,7 @@ def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]
     # Only the writer knows whether it waits for an earlier incarnation of a node that answers.
     awaited = any(w.cause is WaitCause.FENCING and name in w.blocked_by for w in view.waiting)
     answers = any(node in view.up and node not in view.suspects for node in nodes)
-    # A follower can judge too, because the writer reports every awaited node as a suspect.
+    # A follower can refuse too: the writer lists each node that awaits fencing in `suspects`.
     if (view.role == views.WRITER or view.writer is not None) and answers and not awaited:
         drill = mdcadm("--fence-drill", name, risky=True)
         hint = Hint("stop it first; to have the cluster fence it as a test, run ", drill)
@@ -65,6 +65,4 @@ def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]
 
 def _listed_incarnations(view: NodeView, nodes: list[NodeId]) -> set[Incarnation]:
     """Return the incarnations of these nodes that may still write to a member."""
-    return {
-        incarnation for incarnation in views.listed_incarnations(view) if incarnation.node in nodes
-    }
+    return {x for x in views.listed_incarnations(view) if x.node in nodes}

@@ -68,12 +68,8 @@ class FenceDrill:
             raise RequestError(f"{name} did not begin the drill: {error}") from None
         progress(f"{name} has fallen silent; fencing has {limit_s} s to stop it")
         while incarnations & _incarnations(view := self._view(), node):
-            waits = (
-                w.text
-                for w in view.waiting
-                if w.cause is WaitCause.FENCING and name in w.blocked_by
-            )
-            reason = next(waits, reason)
+            waits = (w for w in view.waiting if w.cause is WaitCause.FENCING)
+            reason = next((w.text for w in waits if name in w.blocked_by), reason)
             if time.monotonic() - began_s > limit_s:
                 cause = f"{name} was not fenced within {limit_s} s{': ' * bool(reason)}{reason}"
                 raise RequestError(Reason(Code.PREPARE_FAILED, cause, "run mdcadm --doctor"))
@@ -101,9 +97,5 @@ class FenceDrill:
 
 def _incarnations(view: NodeView, node: NodeId) -> set[Incarnation]:
     states = views.states_of(view)
-    listed = (
-        incarnation
-        for s in states
-        for incarnation in (*s.running, *(x for x, _ in s.deferred_fences))
-    )
+    listed = (x for s in states for x in (*s.running, *(y for y, _ in s.deferred_fences)))
     return {incarnation for incarnation in listed if incarnation.node == node}

@@ -1,4 +1,4 @@
-"""Monitoring of the forked members that this node can see, for `status`, `detail` and `why`."""
+"""Periodic scans for forked members: disks that ran apart from their array in a split brain."""
 
 import asyncio
 import logging
@@ -20,10 +20,10 @@ RESCAN_MAX_S: Final = 60
 
 
 class ForkMonitor:
-    """Reports forks. Safety does not depend on it: the checks for forks read the device again."""
+    """Only reports. The checks that keep a forked disk out of an array read the disk again."""
 
     def __init__(self, detector: ForkDetector) -> None:
-        self._forks = detector
+        self._detector = detector
         self._found: tuple[ForkedMember, ...] = ()
 
     async def run(self) -> None:
@@ -31,14 +31,14 @@ class ForkMonitor:
         before, pause_s, left_s = None, TICK_S, 0
         while True:
             await asyncio.sleep(TICK_S)
-            doubts, left_s = self._members_to_check(), left_s - TICK_S
-            if doubts != before or (left_s <= 0 and (doubts or self._found)):
-                pause_s = TICK_S if doubts != before else min(2 * pause_s, RESCAN_MAX_S)
-                before, left_s = doubts, pause_s
+            watched, left_s = self._members_to_check(), left_s - TICK_S
+            if watched != before or (left_s <= 0 and (watched or self._found)):
+                pause_s = TICK_S if watched != before else min(2 * pause_s, RESCAN_MAX_S)
+                before, left_s = watched, pause_s
                 await self.refresh()
 
     def _states(self) -> list[ArrayState]:
-        states = (entry.state for entry in self._forks.entries().values())
+        states = (entry.state for entry in self._detector.entries().values())
         return [state for state in states if isinstance(state, ArrayState)]
 
     def _members_to_check(self) -> set[object]:
@@ -56,10 +56,10 @@ class ForkMonitor:
         """Scan for forked members. A device that cannot be read keeps its previous result."""
         states = self._states()
         known, found = {one.scan.path: one for one in self._found}, []
-        for seen in await self._forks.scan(states) if states else ():
+        for seen in await self._detector.scan(states) if states else ():
             last = known.get(seen.path)
             try:
-                one = last if seen.problem else await self._forks.check(seen)
+                one = last if seen.problem else await self._detector.check(seen)
             except MdclusterError:
                 one = last
             if one is not None and last is None:
@@ -69,7 +69,7 @@ class ForkMonitor:
 
     def _forked_by_array(self) -> dict[str, list[ForkedMember]]:
         """Return the forked members by array UUID, except forks resolved since the last scan."""
-        entries, halves = self._forks.entries(), dict[str, list[ForkedMember]]()
+        entries, halves = self._detector.entries(), dict[str, list[ForkedMember]]()
         for one in self._found:
             if (current := entries.get(one.commit.key)) and is_forked(one.commit, current):
                 halves.setdefault(current.key, []).append(one)
@@ -77,7 +77,7 @@ class ForkMonitor:
 
     def waiting(self) -> Iterator[WaitInfo]:
         for array, members in self._forked_by_array().items():
-            name = self._forks.entries()[array].state.name
+            name = self._detector.entries()[array].state.name
             paths = ", ".join(sorted(one.scan.path for one in members))
             text = f"is forked: the other half, on {paths}, may hold writes that the array lacks"
             by = tuple(sorted(one.device for one in members))

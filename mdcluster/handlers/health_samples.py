@@ -31,7 +31,7 @@ class HealthSampler:
         self._registry = registry
         self._state_of = state_of
         self._arrays: dict[ArrayId, ArrayMeasurements] = {}
-        # Only the arrays with problems, so that a health check need not visit every array.
+        # This subset of `_arrays` saves a health check from visiting every array.
         self._with_problems: dict[ArrayId, ArrayMeasurements] = {}
         self._member_missing = asyncio.Event()
 

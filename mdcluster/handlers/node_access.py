@@ -26,8 +26,8 @@ PROGRESS_S: Final = 0.25
 
 
 class NodeAccess:
-    """`brief_view` is like `view`, but omits the waits, which are costly to compute. `scope` says
-    where a start or stop applies if the request does not."""
+    """`view` returns the core's state, and `brief_view` the same without the costly waits.
+    `scope` is the default for starts and stops: this node or the whole cluster."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class NodeAccess:
         """Feed the core a proposal or dry run, relay its progress, and return its final reply."""
         final: asyncio.Future[ClientReply] = asyncio.get_running_loop().create_future()
 
-        def hear(reply: ClientReply) -> None:
+        def on_reply(reply: ClientReply) -> None:
             if final.done():
                 return
             if reply.text:
@@ -101,8 +101,8 @@ class NodeAccess:
             else:
                 final.set_result(reply)
 
-        forget = self.runtime.submit(event, hear)
+        unsubscribe = self.runtime.submit(event, on_reply)
         try:
             return await final
         finally:
-            forget()
+            unsubscribe()

@@ -38,7 +38,7 @@ from mdcluster.status import dry_run, views
 CACHED_REQUESTS_MAX: Final = 256
 """The number of recent requests whose changes are cached for retries."""
 FOLLOW_UP_S = 20.0
-"""How long a command waits for a follow-up commit that the writer makes on its own."""
+"""How long a command waits for a second commit that completes it, such as this node's join."""
 
 
 class Proposals:
@@ -115,8 +115,8 @@ class Proposals:
         )
 
     async def _wait_for_follow_up(self, request: ChangeRequest, was_stopped: set[ArrayId]) -> None:
-        """Wait for the follow-up commit, by which this node joins the array, a new bitmap becomes
-        trusted, or a new size takes effect on every node."""
+        """Wait until the writer's next commits have completed the change: this node runs the
+        array, or every node uses its new bitmap or size."""
         change, me = request.change, self._node.brief_view().me
         if isinstance(change, SetBitmap):
             if not await self._wait_for_state(change.array, lambda x: x.trusts_bitmap == change.on):
@@ -185,7 +185,6 @@ class Proposals:
         return proposal in self._cache or any(self._stored_proposal_ids(proposal))
 
     def _is_committed(self, proposal: str) -> bool:
-        """Return whether this node knows the proposal as committed."""
         return (proposal, True) in self._stored_proposal_ids(proposal)
 
     def _stored_proposal_ids(self, proposal: str) -> Iterator[tuple[str, bool]]:
@@ -199,7 +198,7 @@ class Proposals:
                     yield one, committed
 
     async def _wait_for_earlier_attempt(self, proposal: str, sink: ReplySink) -> None:
-        """Wait until the writer commits or replaces the stored entries that name the proposal."""
+        """Wait until the writer commits or discards each locally stored entry with this ID."""
         while not all(committed for _, committed in self._stored_proposal_ids(proposal)):
             sink.waiting(
                 "the change is stored on this node; a writer must confirm whether it was committed"

@@ -46,7 +46,7 @@ STATUSES_AT_ONCE: Final = 32
 
 @dataclass(frozen=True, slots=True)
 class MeshInfo:
-    """The sources of status about other nodes. `add_to_status` amends the cluster's status."""
+    """Sources of facts about other nodes. `add_to_status` adds keys, sites and warnings."""
 
     links: Callable[[], list[LinkStatus]]
     spectators: Callable[[], frozenset[str]]
@@ -185,7 +185,7 @@ class Queries:
         reply = await self._node.submit(event, sink)
         if reply.plan is None:
             reason = reason_of(reply.text)
-            # Drop the hint, which applies only to real changes.
+            # Drop the refusal's advice, which is meant for a user who requested a change.
             raise RequestError(Reason(reason.code, reason.cause))
         newest = reply.plan.changes[0].before
         assert isinstance(newest, ArrayState)
@@ -193,7 +193,7 @@ class Queries:
 
     def _observe(self, kind: str, facts: observe.EventFields) -> None:
         """Schedule a status refresh after an event."""
-        if kind == "health_changed":  # The status refresh itself emits this event.
+        if kind == "health_changed":  # `_refresh_status` itself emits this event.
             return
         if kind == "node_down":
             node = NodeId(str(facts["node"]))

@@ -24,7 +24,7 @@ class Shutdown:
         driver: MdDriver,
         stop: Callable[[], None],
     ) -> None:
-        self._inquiry = exchange
+        self._exchange = exchange
         self._view = view
         self._driver = driver
         self.stop_here = stop
@@ -65,7 +65,7 @@ class Shutdown:
         return DryRunData(view.name, (ChangePlan("Shutdown", nodes),), risks=risks)
 
     async def stop_peers(self) -> None:
-        """Stop the peers. Stop this node right afterwards: its watchdog needs a quorum."""
+        """Call `stop_here` next, or the watchdog resets this host for lack of a quorum."""
         if found := await self._ask_peers(confirmed=True):
             names = ", ".join(wait.subject for wait in found)
             cause = f"the shutdown was not confirmed by {names}"
@@ -74,17 +74,15 @@ class Shutdown:
     async def _ask_peers(self, *, confirmed: bool) -> list[WaitInfo]:
         view = self._view()
         names, deadline_s = views.names_of(view), DEADLINE_S / (10 if confirmed else 1)
-        answers = await self._inquiry.ask_shutdown(view.up, confirmed, deadline_s)
+        answers = await self._exchange.ask_shutdown(view.up, confirmed, deadline_s)
         silent = {node: [WaitInfo(names[node], "it does not answer")] for node in view.up}
         return [wait for waits in (silent | answers).values() for wait in waits]
 
 
 def _refuse_unreachable_nodes(view: NodeView) -> None:
     names = views.names_of(view)
-    incarnations = (incarnation for state in views.states_of(view) for incarnation in state.running)
-    if silent := sorted(
-        {names.get(x.node, x.node) for x in incarnations if x.node not in views.alive(view)}
-    ):
+    running = {x.node for state in views.states_of(view) for x in state.running}
+    if silent := sorted({names.get(node, node) for node in running - views.alive(view)}):
         cause = f"cannot shut down: {', '.join(silent)} may have arrays open, and does not answer"
         hint = Hint(
             "wait until it answers or is fenced, or stop each daemon by itself; only if its host "

@@ -1,54 +1,18 @@
 """Construction of the changes to propose, from a verb's arguments. This module does no I/O.
 
-The caller scans the devices that `devices_named` returns, and passes the results as `looks`. The
-writer validates every change again. The checks here only give an early error that uses the names
-that the user typed.
+The caller passes the scans of the devices from `devices_named` as `looks`. The writer validates
+every change again, so the checks here only give an early error with the names that the user typed.
 """
 
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from uuid import UUID, uuid4
 
-from mdcluster.control.verbs import (
-    MISSING,
-    ActionArgs,
-    AdoptArgs,
-    ArrayModeArgs,
-    AssembleArgs,
-    CreateArgs,
-    EraseArgs,
-    GrowArgs,
-    MemberArgs,
-    NodeArgs,
-    ReleaseArgs,
-    ReplaceArgs,
-    StopArgs,
-    SyncActionName,
-    Verb,
-)
+from mdcluster.control import verbs
+from mdcluster.control.verbs import MISSING, AssembleArgs, GrowArgs, MemberArgs, Verb
+from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
-from mdcluster.core.model.changes import (
-    AddMember,
-    AdoptArray,
-    BeginSync,
-    BindVoter,
-    CancelScrub,
-    EraseDevice,
-    FailMember,
-    ForgetArray,
-    NewMember,
-    ReAddMember,
-    ReleaseArray,
-    RemoveMember,
-    ReplaceMember,
-    SetBitmap,
-    SetPaused,
-    SetRaidDisks,
-    SetReadonly,
-    StartArray,
-    StopArray,
-    TransferWriter,
-)
+from mdcluster.core.model.changes import AddMember, FailMember, ReAddMember, RemoveMember, SetBitmap
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments
 from mdcluster.core.model.ids import DeviceId, NodeId
@@ -76,7 +40,7 @@ from mdcluster.requests.names import (
 )
 from mdcluster.requests.resize import resize
 
-MemberChange = FailMember | RemoveMember | AddMember | ReAddMember | ReplaceMember
+MemberChange = FailMember | RemoveMember | AddMember | ReAddMember | changes.ReplaceMember
 NewUuid = Callable[[], UUID]
 
 FAULTY_KEYWORDS = ("failed", "faulty")
@@ -95,12 +59,17 @@ class MemberPaths:
 
 
 def devices_named(
-    args: CreateArgs | AssembleArgs | MemberArgs | ReplaceArgs | GrowArgs | EraseArgs,
+    args: verbs.CreateArgs
+    | AssembleArgs
+    | MemberArgs
+    | verbs.ReplaceArgs
+    | GrowArgs
+    | verbs.EraseArgs,
 ) -> tuple[str, ...]:
     """Return the distinct device paths in the request, which the caller has to scan."""
-    if isinstance(args, ReplaceArgs):
+    if isinstance(args, verbs.ReplaceArgs):
         names: tuple[str, ...] = (args.device, args.by or "")
-    elif isinstance(args, MemberArgs | EraseArgs):
+    elif isinstance(args, MemberArgs | verbs.EraseArgs):
         names = (args.device,)
     else:
         names = args.devices
@@ -126,7 +95,7 @@ def restore_before_start(
     looks: DeviceScans,
     visible: DeviceScans | None = None,
 ) -> tuple[ChangeRequest, ...]:
-    """Return the changes that must precede a forced start from overwritten members."""
+    """Return the changes that must precede `--assemble --force` of overwritten members."""
     return before_start(args, _array_to_start(args, arrays, looks), looks, visible or {})
 
 
@@ -149,7 +118,7 @@ def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], looks: DeviceScan
         raise RequestError(_only_outdated_refusal(state, args.devices))
     unlisted = (m.device for m in state.writable if m.role >= 0 and m.device not in listed)
     omit = tuple(unlisted) if listed and not state.running else ()
-    start = StartArray(state.uuid, args.force, args.run, args.readonly, omit=omit)
+    start = changes.StartArray(state.uuid, args.force, args.run, args.readonly, omit=omit)
     return ChangeRequest(replace(start, run_after_wait=args.run_after_wait), args.force)
 
 
@@ -187,48 +156,47 @@ def _describe_owner(seen: DeviceScan, arrays: Sequence[ArrayState]) -> str:
 
 
 def _start_by_name_hint(state: ArrayState) -> str:
-    return Hint(
-        "; start it by its name: ", mdcadm(*start_arguments(state.name, exclusive=state.exclusive))
-    )
+    command = mdcadm(*start_arguments(state.name, exclusive=state.exclusive))
+    return Hint("; start it by its name: ", command)
 
 
-def adopt(args: AdoptArgs, change: AdoptArray, arrays: Sequence[ArrayState]) -> ChangeRequest:
-    """Return the request to adopt a plain array. Raise RequestError if it cannot be adopted."""
+def adopt(
+    args: verbs.AdoptArgs, change: changes.AdoptArray, arrays: Sequence[ArrayState]
+) -> ChangeRequest:
     if problem := adoption_problem(change, arrays):
         raise RequestError(problem)
     return ChangeRequest(change, args.force)
 
 
-def release(args: ReleaseArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
-    """Build the change that converts a cluster array to a plain md array."""
-    return ChangeRequest(ReleaseArray(find_array(arrays, args.array).uuid), args.force)
+def release(args: verbs.ReleaseArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
+    return ChangeRequest(changes.ReleaseArray(find_array(arrays, args.array).uuid), args.force)
 
 
-def stop(args: StopArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
-    return ChangeRequest(StopArray(find_array(arrays, args.array).uuid))
+def stop(args: verbs.StopArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
+    return ChangeRequest(changes.StopArray(find_array(arrays, args.array).uuid))
 
 
-def forget(args: StopArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
+def forget(args: verbs.StopArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
     """Build the change that removes a stopped array whose members are lost."""
-    return ChangeRequest(ForgetArray(find_array(arrays, args.array).uuid, lost=True))
+    return ChangeRequest(changes.ForgetArray(find_array(arrays, args.array).uuid, lost=True))
 
 
 def set_readonly_or_paused(
-    verb: Verb, args: ArrayModeArgs, arrays: Sequence[ArrayState], now_s: int
+    verb: Verb, args: verbs.ArrayModeArgs, arrays: Sequence[ArrayState], now_s: int
 ) -> ChangeRequest:
-    """Build the change for `--readonly`, `--readwrite`, `--pause` or `--resume`."""
     array = find_array(arrays, args.array).uuid
     if verb in (Verb.READONLY, Verb.READWRITE):
-        return ChangeRequest(SetReadonly(array, on=verb is Verb.READONLY))
-    return ChangeRequest(SetPaused(array, verb is Verb.PAUSE, now_s))
+        return ChangeRequest(changes.SetReadonly(array, on=verb is Verb.READONLY))
+    return ChangeRequest(changes.SetPaused(array, verb is Verb.PAUSE, now_s))
 
 
-def sync_action(args: ActionArgs, arrays: Sequence[ArrayState], now_s: int = 0) -> ChangeRequest:
-    """Build the change that starts or cancels a check or repair."""
+def sync_action(
+    args: verbs.ActionArgs, arrays: Sequence[ArrayState], now_s: int = 0
+) -> ChangeRequest:
     array = find_array(arrays, args.array).uuid
-    if args.action is SyncActionName.IDLE:
-        return ChangeRequest(CancelScrub(array))
-    return ChangeRequest(BeginSync(array, SyncKind(args.action.value), now_s))
+    if args.action is verbs.SyncActionName.IDLE:
+        return ChangeRequest(changes.CancelScrub(array))
+    return ChangeRequest(changes.BeginSync(array, SyncKind(args.action.value), now_s))
 
 
 # --- members -----------------------------------------------------------------------------------
@@ -237,7 +205,7 @@ def sync_action(args: ActionArgs, arrays: Sequence[ArrayState], now_s: int = 0) 
 def add(
     args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, new_uuid: NewUuid = uuid4
 ) -> ChangeRequest:
-    """Build the change that adds a spare. The spare takes a vacant role at once, if any."""
+    """Build the change that adds a spare, which is recovered at once if the array is degraded."""
     return _add_all((args.device,), args, arrays, looks, new_uuid)[0]
 
 
@@ -261,7 +229,7 @@ def _add_all(
     ]
 
 
-def _new_member(state: ArrayState, seen: DeviceScan, new_uuid: NewUuid) -> NewMember:
+def _new_member(state: ArrayState, seen: DeviceScan, new_uuid: NewUuid) -> changes.NewMember:
     offset = min(member.data_offset_sectors for member in state.members)
     room = seen.size_bytes // SECTOR - offset
     if room < state.size_sectors:
@@ -270,7 +238,7 @@ def _new_member(state: ArrayState, seen: DeviceScan, new_uuid: NewUuid) -> NewMe
             f"{seen.path} is too small for array {state.name}: {missing}K are missing, at least "
             f"{(offset + state.size_sectors) // 2}K are needed"
         )
-    return NewMember(DeviceId(str(new_uuid())), seen.stable_path or seen.path, offset, room)
+    return changes.NewMember(DeviceId(str(new_uuid())), seen.stable_path or seen.path, offset, room)
 
 
 def add_or_re_add(
@@ -314,12 +282,12 @@ def grow(
     is reversed, because a new member would begin a recovery, which prevents the reshape.
     """
     state = find_array(arrays, args.array)
-    asked = (args.raid_disks is not None, args.size_sectors is not None, args.size_max)
+    given = (args.raid_disks is not None, args.size_sectors is not None, args.size_max)
     if args.bitmap is not None or args.bitmap_chunk_sectors is not None:
-        if any(asked) or args.devices:
+        if any(given) or args.devices:
             raise RequestError("a bitmap change cannot be combined with other changes")
         return tuple(map(ChangeRequest, _bitmap_changes(args, state)))
-    if sum(asked) != 1:
+    if sum(given) != 1:
         raise RequestError(
             "cannot change component size at the same time as other changes: give either a number "
             "of raid devices or a size"
@@ -337,7 +305,7 @@ def grow(
     requests = _add_all(names, args, arrays, looks, new_uuid)
     if requests and state.raid_disks == args.raid_disks:
         return tuple(requests)
-    shape = ChangeRequest(SetRaidDisks(state.uuid, args.raid_disks), args.force)
+    shape = ChangeRequest(changes.SetRaidDisks(state.uuid, args.raid_disks), args.force)
     in_use = sum(member.role >= 0 for member in state.members)
     return (shape, *requests) if in_use < state.raid_disks else (*requests, shape)
 
@@ -358,10 +326,7 @@ def _was_added(args: GrowArgs, state: ArrayState, seen: DeviceScan | None) -> bo
 
 
 def re_add(
-    args: MemberArgs,
-    arrays: Sequence[ArrayState],
-    looks: DeviceScans,
-    paths: MemberPaths,
+    args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
 ) -> tuple[ChangeRequest, ...]:
     """Build the changes that re-add former members. The keywords `failed` and `faulty` select all
     faulty members found on this node, and `missing` also selects the removed members."""
@@ -385,10 +350,7 @@ def re_add(
 
 
 def replacement(
-    args: ReplaceArgs,
-    arrays: Sequence[ArrayState],
-    looks: DeviceScans,
-    paths: MemberPaths,
+    args: verbs.ReplaceArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
 ) -> ChangeRequest:
     """Build the change that replaces a member with a spare. The member stays in use meanwhile."""
     state = find_array(arrays, args.array)
@@ -398,14 +360,11 @@ def replacement(
     )
     if old is None:
         raise RequestError("no device given to replace")
-    return ChangeRequest(ReplaceMember(state.uuid, old, by), args.force)
+    return ChangeRequest(changes.ReplaceMember(state.uuid, old, by), args.force)
 
 
 def fail(
-    args: MemberArgs,
-    arrays: Sequence[ArrayState],
-    looks: DeviceScans,
-    paths: MemberPaths,
+    args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
 ) -> tuple[ChangeRequest, ...]:
     """Build the changes that fail a member, all `detached` members, or a raid10 set (`set-A`)."""
     state = find_array(arrays, args.array)
@@ -420,10 +379,7 @@ def fail(
 
 
 def remove(
-    args: MemberArgs,
-    arrays: Sequence[ArrayState],
-    looks: DeviceScans,
-    paths: MemberPaths,
+    args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
 ) -> tuple[ChangeRequest, ...]:
     """Build the changes that remove a member, all `faulty` ones, or the `detached` faulty ones."""
     state = find_array(arrays, args.array)
@@ -435,14 +391,13 @@ def remove(
         gone = [find_member(state, args.device, paths.known, looks.get(args.device))]
     for member in (m for m in gone if m.role >= 0 and state.exclusive and not state.running):
         cause = f"{state.name}: hot remove failed for {args.device}: it is {member.state.label}"
-        raise RequestError(
-            Reason(Code.CONFLICT, cause, Hint("run ", remove_command(state, member)))
-        )
+        hint = Hint("run ", remove_command(state, member))
+        raise RequestError(Reason(Code.CONFLICT, cause, hint))
     return tuple(ChangeRequest(RemoveMember(state.uuid, m.device), args.force) for m in gone)
 
 
 def erase(
-    args: EraseArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
+    args: verbs.EraseArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
 ) -> tuple[ChangeRequest, ...]:
     """Build the changes for `--zero-superblock`. Raise RequestError if the device is in use.
 
@@ -453,7 +408,7 @@ def erase(
     if seen.member_ids is None:
         raise RequestError(f"{seen.path} has no mdcluster metadata; use mdadm --zero-superblock")
     array, device = seen.member_ids
-    erased = ChangeRequest(EraseDevice(array, device, seen.path), args.force)
+    erased = ChangeRequest(changes.EraseDevice(array, device, seen.path), args.force)
     state = next((state for state in arrays if state.member(device) is not None), None)
     if state is None:
         return (erased,)
@@ -470,7 +425,7 @@ def erase(
     _refuse_copy(seen, device, looks, paths)
     if survives_without(state, device):
         return ChangeRequest(RemoveMember(state.uuid, device)), erased
-    return ChangeRequest(ForgetArray(state.uuid)), erased
+    return ChangeRequest(changes.ForgetArray(state.uuid)), erased
 
 
 def _refuse_copy(
@@ -525,16 +480,18 @@ def _faulty(state: ArrayState) -> list[Member]:
 
 
 def transfer(
-    args: NodeArgs, names: Mapping[NodeId, str], connected: Container[NodeId]
+    args: verbs.NodeArgs, names: Mapping[NodeId, str], connected: Container[NodeId]
 ) -> ChangeRequest:
-    """Build the change that transfers the writer role to a node."""
-    return ChangeRequest(TransferWriter(find_node(names, connected, args.node)))
+    return ChangeRequest(changes.TransferWriter(find_node(names, connected, args.node)))
 
 
 def admit(
-    args: NodeArgs, cluster: ClusterState, names: Mapping[NodeId, str], connected: Container[NodeId]
+    args: verbs.NodeArgs,
+    cluster: ClusterState,
+    names: Mapping[NodeId, str],
+    connected: Container[NodeId],
 ) -> ChangeRequest:
-    """Build the change that gives a voter's vote to the node now connected under its name."""
+    """Build the change that moves a vote to the host that has replaced a voter of this name."""
     node = find_node(names, connected, args.node)
     name = names[node]
     if cluster.voter_named(name) is None:
@@ -542,10 +499,6 @@ def admit(
             f"node {printable(name)} is not a voter of this cluster; check clusterips"
         )
     if node not in connected:  # The vote could otherwise go to a replaced host's old identity.
-        raise RequestError(
-            Reason(
-                Code.CONFLICT,
-                f"node {printable(name)} does not answer: start its daemon, then admit it",
-            )
-        )
-    return ChangeRequest(BindVoter(name, node, replace=True))
+        cause = f"node {printable(name)} does not answer: start its daemon, then admit it"
+        raise RequestError(Reason(Code.CONFLICT, cause))
+    return ChangeRequest(changes.BindVoter(name, node, replace=True))

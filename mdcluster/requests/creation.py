@@ -1,6 +1,6 @@
 """Construction of the change for `--create`: members and on-disk layout. This module does no I/O.
 
-As in `mdcluster.requests.from_json`, the checks here only give an early error in the user's terms.
+As in `mdcluster.requests.build`, the checks here only give an early error in the user's terms.
 """
 
 from collections.abc import Sequence
@@ -52,13 +52,13 @@ def create_or_replace(
 ) -> tuple[ChangeRequest, ...]:
     """Build a `--create` that replaces a stopped array of the same name, if it reuses a member.
 
-    With per-node stops, a stopped array counts as absent, as in mdadm, so no reuse is required.
+    With `Scope.NODE`, a stopped array counts as absent, as in mdadm, so no reuse is required.
     """
     old = next((state for state in arrays if state.name == array_name_of(args.name)), None)
     reused = old and any(seen.device and old.member(seen.device) for seen in looks.values())
-    # `--force` without `--run` asks for no confirmation, so it must not replace the old array.
-    unasked = args.force and not args.run
-    keeps_name = unasked or not (reused or scope is Scope.NODE)
+    # `--force` without `--run` skips the confirmation, so it must not replace a stopped array.
+    unconfirmed = args.force and not args.run
+    keeps_name = unconfirmed or not (reused or scope is Scope.NODE)
     if old is None or keeps_name or old.active or old.running or old.released:
         return (create(args, looks, arrays, now_s),)
     if parse_uuid(args.uuid or "") == parse_uuid(old.uuid):
@@ -90,7 +90,6 @@ def create(
     new_uuid: NewUuid = uuid4,
     replaces: ArrayState | None = None,
 ) -> ChangeRequest:
-    """Build the change that creates the array. Raise RequestError if it cannot be created."""
     name, force = array_name_of(args.name), args.force or args.run
     _check_create(name, args, arrays)
     devices = _devices_of(args, looks)
@@ -140,7 +139,7 @@ def create(
 
 
 def _inherited_unreadable(sources: Sequence[DeviceScan], replaces: ArrayState | None) -> Ranges:
-    """Return the earlier array's unreadable ranges, which stay lost since the data is not moved."""
+    """Return the ranges that were unreadable in these disks' previous array, and so still are."""
     found = union(replaces.unreadable if replaces else (), *(seen.unreadable for seen in sources))
     return () if overflow_problem(found) else found
 
@@ -174,7 +173,6 @@ def _array_uuid(text: str | None, new_uuid: NewUuid) -> UUID:
 
 
 def _devices_of(args: CreateArgs, looks: DeviceScans) -> list[DeviceScan | None]:
-    """Return the devices in command-line order, with None for each `missing`."""
     found: list[DeviceScan | None] = []
     names: set[str] = set()
     for role, name in enumerate(args.devices):
@@ -226,7 +224,7 @@ def _disk_layout(
         plan = _with_offset(plan, args, min(former), "cannot keep the members' data offset")
 
     def room_on(seen: DeviceScan) -> int:
-        # The data ends before a trailing signature, as a stalled writer's wipe could land late.
+        # Keep data off an old signature at the disk's end: a stalled writer may wipe it late.
         exact = args.assume_clean or args.size_sectors is not None
         end_bytes = seen.size_bytes if exact else seen.tail_signature_bytes or seen.size_bytes
         return component_sectors(end_bytes // SECTOR - _data_offset_on(seen, args, plan), chunk)

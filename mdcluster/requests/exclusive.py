@@ -1,4 +1,4 @@
-"""Construction of the changes for exclusive arrays. This module does no I/O."""
+"""The changes for exclusive arrays, which run on one node at a time. This module does no I/O."""
 
 from dataclasses import replace
 
@@ -27,7 +27,7 @@ def exclusive_change(
         )
     if verb is not Verb.DEACTIVATE:
         return ChangeRequest(SetExclusive(state.uuid, verb is Verb.EXCLUSIVE, view.me.node))
-    # The stored entry may be newer than the applied state.
+    # This node's journal may hold a newer state of the array than md has applied.
     stored = (entry.state for entry in view.entries if entry.key == state.uuid)
     if not any(isinstance(s, ArrayState) and s.exclusive for s in (state, *stored)):
         raise RequestError(not_exclusive_refusal(state.name))
@@ -40,12 +40,9 @@ def deactivation_note(request: ChangeRequest, view: NodeView) -> str:
     state, names = find_array(states_of(view), request.change.array), names_of(view)
     if any(incarnation.node == view.me.node for incarnation in state.running):
         return ""
-    owners = " and ".join(
-        sorted(names.get(incarnation.node, incarnation.node) for incarnation in state.running)
-    )
-    return f"{state.name} was not active on this node" + f"; it is active on {owners}" * bool(
-        owners
-    )
+    owners = " and ".join(sorted(names.get(x.node, x.node) for x in state.running))
+    elsewhere = f"; it is active on {owners}" if owners else ""
+    return f"{state.name} was not active on this node{elsewhere}"
 
 
 def with_local_owner(

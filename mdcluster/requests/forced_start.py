@@ -29,7 +29,7 @@ from mdcluster.requests.errors import RequestError
 def before_start(
     args: AssembleArgs, state: ArrayState, named: DeviceScans, visible: DeviceScans
 ) -> tuple[ChangeRequest, ...]:
-    """Return the changes that precede the start. `visible` has all members found on this node."""
+    """`named` has the scans of the listed devices, and `visible` those of all members found."""
     given = _by_device(state, named)
     looks = _by_device(state, visible) | given
     damaged = [
@@ -71,7 +71,7 @@ def _as_new(member: Member, device: DeviceId, seen: DeviceScan) -> NewMember:
 
 
 def _rank(seen: DeviceScan) -> tuple[bool, CommitVersion, bool, bool]:
-    """Rank a copy by preference: current, then least outdated, intact, and free of signatures."""
+    """Rank a member's data: current, least outdated, not overwritten, no foreign signature."""
     age = seen.last_commit.version if seen.outdated and seen.last_commit else ZERO_VERSION
     return not seen.outdated, age, not seen.overwritten_member, seen.tail_signature_bytes is None
 
@@ -87,7 +87,7 @@ def _has_better_copy(
 def _mark_unreadable(
     state: ArrayState, looks: Mapping[DeviceId, DeviceScan]
 ) -> tuple[ChangeRequest, ...]:
-    """Mark as unreadable the ranges that were unreadable in an old copy which stays in use."""
+    """Carry over the unreadable ranges of each outdated member that the array starts from."""
     used = (m for m in state.in_sync if m.device in looks and not _has_better_copy(state, m, looks))
     old = (looks[m.device] for m in used if looks[m.device].outdated)
     new = fitting_prefix(

@@ -1,6 +1,7 @@
-"""`--resolve-fork`, which keeps one half of a fork and adds the other's disks as new members.
+"""`--resolve-fork`, which ends a fork (a split brain: two halves of an array ran separately).
 
-Each step leaves the remaining disks recognisably forked, so an interrupted request can be rerun.
+One half is kept, and the other half's disks are added as new members. Each step leaves the
+remaining disks recognisably forked, so an interrupted request can be rerun.
 """
 
 import time
@@ -21,7 +22,7 @@ from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, printable
 
 _Steps = tuple[list[ArrayChange], list[DeviceScan]]
-"""The changes that reduce the array to the kept half, and the devices to add afterwards."""
+"""The changes that reduce a forked array to one half, and the devices to add afterwards."""
 
 
 async def resolve_fork(
@@ -47,9 +48,8 @@ async def resolve_fork(
         changes, lost = _keep_other(state, chosen, forked, mine)
     requests = _requests(args, state, arrays, changes, lost)
     if not args.force:
-        raise RequestError(
-            Reason(Code.NEEDS_FORCE, _describe_loss(state, lost), "confirm with --force")
-        )
+        cause = _describe_loss(state, lost)
+        raise RequestError(Reason(Code.NEEDS_FORCE, cause, "confirm with --force"))
     return requests
 
 

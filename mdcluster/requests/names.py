@@ -86,23 +86,19 @@ def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
         cause = f"{name} is a read-only snapshot of {found[0].name}"
         hint = "it takes only --assemble, --stop, --detail, --rejoin and --forget"
         raise RequestError(Reason(Code.INVALID, cause, hint))
-    so_called = [state for state in known if name in superblock_aliases(state.set_name)]
-    if len(so_called) == 1:
-        return so_called[0]
-    if so_called:
-        names = " or ".join(sorted(state.name for state in so_called))
+    matches = [state for state in known if name in superblock_aliases(state.set_name)]
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
+        names = " or ".join(sorted(state.name for state in matches))
         raise RequestError(
             f"several arrays have the name {printable(text)} in their superblocks; use {names}"
         )
     names = ", ".join(sorted(state.name for state in known)[:_LISTED_MAX]) or "none"
     if len(known) > _LISTED_MAX:
         names += f" and {len(known) - _LISTED_MAX} more"
-    raise RequestError(
-        Reason(
-            Code.NOT_FOUND,
-            f"there is no array {printable(text)} in this cluster; its arrays are: {names}",
-        )
-    )
+    cause = f"there is no array {printable(text)} in this cluster; its arrays are: {names}"
+    raise RequestError(Reason(Code.NOT_FOUND, cause))
 
 
 def superblock_aliases(set_name: str) -> tuple[str, ...]:
@@ -130,9 +126,8 @@ def find_nodes(names: Mapping[NodeId, str], text: str) -> tuple[NodeId, ...]:
     if found:
         return found
     known = ", ".join(sorted(names.values())) or "none"
-    raise RequestError(
-        Reason(Code.NOT_FOUND, f"there is no node {printable(text)}; the known nodes are: {known}")
-    )
+    cause = f"there is no node {printable(text)}; the known nodes are: {known}"
+    raise RequestError(Reason(Code.NOT_FOUND, cause))
 
 
 def find_member(
@@ -155,17 +150,10 @@ def find_member(
     elif (gone := _by_path(state.members, text, paths)) is not None:
         return gone  # The device is unreadable, so its last known path identifies it.
     why = f": {describe_membership(seen)}" if seen is not None else ""
-    if (
-        seen is not None
-        and seen.array is not None
-        and parse_uuid(seen.array) == parse_uuid(state.uuid)
-    ):
+    if seen and seen.array is not None and parse_uuid(seen.array) == parse_uuid(state.uuid):
         why = Hint(": it was removed; to add it, run ", mdcadm(state.name, "--add", text))
-    raise RequestError(
-        Reason(
-            Code.NOT_FOUND, Hint(f"{printable(text)} is not a member of array {state.name}", why)
-        )
-    )
+    cause = Hint(f"{printable(text)} is not a member of array {state.name}", why)
+    raise RequestError(Reason(Code.NOT_FOUND, cause))
 
 
 def describe_membership(seen: DeviceScan) -> str:
@@ -178,9 +166,7 @@ def describe_membership(seen: DeviceScan) -> str:
     array = f"array {printable(superblock.set_name)} ({superblock.set_uuid})"
     if not superblock.has_guard_bit:
         return f"it is a member of the plain {array}"
-    cluster = (
-        f" of cluster {printable(header.cluster_name)}" if header is not None else " of a cluster"
-    )
+    cluster = " of a cluster" if header is None else f" of cluster {printable(header.cluster_name)}"
     return f"it is a member of {array}{cluster}"
 
 

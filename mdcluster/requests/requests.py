@@ -90,7 +90,7 @@ class RequestBuilder:
         if starts_or_stops and (requests := self._snapshot_changes(verb, args)):
             return requests
         requests = await BUILDERS[verb](self, verb, args)
-        if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # These two ask for confirmation instead.
+        if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # These two have asked the user already.
             requests = tuple(map(self._with_warning, requests))
         if isinstance(args, _PlacingArgs):
             return await self._with_placement(requests, args)
@@ -160,7 +160,7 @@ class RequestBuilder:
         return (build.set_readonly_or_paused(verb, args, self._states(), self._now_s()),)
 
     async def _sync_action(self, _verb: Verb, args: verbs.ActionArgs) -> Changes:
-        # Feature level 2 cannot store the start time.
+        # Below feature level 3, a commit cannot hold the check's start time.
         now_s = self._now_s() if self._view().cluster.level >= 3 else 0
         return (build.sync_action(args, self._states(), now_s),)
 
@@ -178,7 +178,7 @@ class RequestBuilder:
         return (snapshots.split(args, self._view(), looks, self._known_paths, self._now_s()),)
 
     async def _rejoin(self, verb: Verb, args: verbs.RejoinArgs) -> Changes:
-        await self._devices.present()  # Rescan, since nothing else tracks a split-off member.
+        await self._devices.present()  # Rescan, since nothing else tracks a snapshot's disk.
         return self._snapshot_changes(verb, args)
 
     def _snapshot_changes(self, verb: Verb, args: Args) -> Changes:
@@ -239,7 +239,6 @@ class RequestBuilder:
                 )
 
     async def _adopt(self, _verb: Verb, args: verbs.AdoptArgs) -> Changes:
-        """Build an adoption. Raise MdclusterError if any of the devices cannot be adopted."""
         paths = tuple(dict.fromkeys(args.devices))
         if bad := [path for path in paths if not path.startswith("/")]:
             raise RequestError(f"{printable(bad[0])} is not an absolute device path")
@@ -301,13 +300,13 @@ class RequestBuilder:
                     new[step.device] = request.change.member.device
                 requests.append(replace(request, step=self._reported_step(step, request)))
         if warnings:
-            # Check the site rules now, because a confirmed retry would override them.
+            # Check the members' sites now: once the user confirms, `force` skips that check.
             await self._with_placement(tuple(requests), args)
             raise RequestError(Reason(Code.NEEDS_CONFIRMATION, "; ".join(warnings), OVERWRITE_HINT))
         return tuple(requests)
 
     def _reported_step(self, step: MemberStep, request: ChangeRequest) -> MemberStep:
-        """Return the step to report, with its actual verb and with keywords resolved to devices."""
+        """Return `step` for the reply: `attach` becomes add or re-add, and a keyword a device."""
         if step.verb is Verb.ATTACH:
             verb = Verb.READD if isinstance(request.change, ReAddMember) else Verb.ADD
             step = step._replace(verb=verb)

@@ -16,14 +16,14 @@ from mdcluster.metadata.superblock import SECTOR
 def resize(
     args: GrowArgs, state: ArrayState, looks: Iterable[DeviceScan]
 ) -> tuple[SetBitmap | SetSize, ...]:
-    """Build the changes. Bitmap slots cannot grow, so larger bitmap chunks may be set first."""
+    """Bitmap slots cannot grow, so a change to larger bitmap chunks may precede the new size."""
     disks = {seen.device: seen.size_bytes // SECTOR for seen in looks}
     rooms = {
         m.device: max(m.data_size_sectors, disks.get(m.device, 0) - m.data_offset_sectors)
         for m in state.members
     }
     size = _new_size(args, state, min(rooms.values()))
-    # If only a spare or faulty member prevents growth, ask anyway, so that the refusal names it.
+    # If only a spare or faulty member is too small, request growth, so the refusal names that disk.
     if size == state.size_sectors:
         size = _new_size(args, state, min(rooms[m.device] for m in state.members if m.role >= 0))
     small = (m for m in state.members if m.data_size_sectors < size <= rooms[m.device])
@@ -33,7 +33,7 @@ def resize(
     while size > state.size_sectors and pages_needed(wanted) > state.slot_pages:
         wanted = replace(wanted, bitmap_chunk_sectors=2 * wanted.bitmap_chunk_sectors)
     chunk = wanted.bitmap_chunk_sectors
-    # An interrupted run may have removed the bitmap. The writer's refusal says how to restore it.
+    # An interrupted `--grow` may have left no bitmap. The writer then refuses, and names a cure.
     if not (state.writes_bitmap and state.bitmap_chunk_sectors < chunk <= CHUNK_MAX_SECTORS):
         return (change,)
     return SetBitmap(state.uuid, False), SetBitmap(state.uuid, True, chunk), change

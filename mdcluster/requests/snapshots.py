@@ -22,7 +22,7 @@ Paths = Mapping[DeviceId, str]
 def split(
     args: SplitArgs, view: NodeView, looks: DeviceScans, paths: Paths, now_s: int
 ) -> ChangeRequest:
-    """Build a split. It takes the last role by default, because pinned reads use the first."""
+    """Split off the member in the last role by default, since reads get pinned to the first."""
     state = find_array(states_of(view), args.array)
     member = max(state.in_sync, key=lambda m: m.role)
     if args.device:
@@ -69,7 +69,8 @@ def snapshot_change(verb: Verb, args: Args, view: NodeView, paths: Paths) -> Cha
 
 
 def _overrides_readers(snapshot: Snapshot, view: NodeView, *, force: bool) -> bool:
-    """Return whether `force` overrides the readers. Connected readers are never overridden."""
+    """Return whether `force` must override nodes that have the snapshot assembled. Raise
+    RequestError if such a node is connected, or if `force` is false."""
     if not snapshot.readers:
         return False
     connected = [node for node in snapshot.readers if node in alive(view)]

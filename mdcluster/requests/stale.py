@@ -82,7 +82,7 @@ def _is_current(seen: DeviceScan, members: Sequence[DeviceScan], old: ArrayState
         return False
     superblock = seen.superblock
     if superblock is None:
-        return True  # The superblock is torn, but the stored state lists the member as in sync.
+        return True  # The superblock is torn, but this node's journal lists the member as in sync.
     peers = (one.superblock for one in members if one.array == seen.array)
     # A member whose superblock was zeroed still has commit records in its cluster area.
     zeroed = (one.last_commit for one in members if one.superblock is None and old is None)
