@@ -154,8 +154,9 @@ def _run_node(args: argparse.Namespace) -> int:
     if args.check:
         return _check(settings, file, line, args)
     tune_process()
-    # This import is slow, so it comes after configuration errors have been reported.
-    from mdcluster.daemon.service import DaemonConfig, Service  # noqa: PLC0415
+    # These imports are slow, so they come after configuration errors have been reported.
+    from mdcluster.daemon.live_config import DaemonConfig  # noqa: PLC0415
+    from mdcluster.daemon.service import Service  # noqa: PLC0415
 
     log_to_stderr(line.name, args.log_format or settings.log.format, settings.log.level)
     config = DaemonConfig(

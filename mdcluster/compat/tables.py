@@ -795,6 +795,7 @@ NAMES = {
     "daemon.leave_record_writer": """
         record_departures=write_leave_records write_leave_records(members=disks)
     """,
+    "daemon.live_config": "DaemonConfig.line=own_node",
     "daemon.mdstat": """
         DEADLINE_MS=daemon.mdstat.publisher: KERNEL_BYTES_MAX=daemon.mdstat.file_reader:
         KERNEL_FILE=daemon.mdstat.publisher: LOOP_SHARE=daemon.mdstat.publisher:MAX_LOOP_SHARE
@@ -841,7 +842,9 @@ NAMES = {
     "daemon.sandbox.sites": "Box=SiteStorage SiteStorage.follow_switch=apply_power_state",
     "daemon.sdnotify": "SystemdNotifier.tell=notify",
     "daemon.service": """
-        Place=DaemonConfig Service.__init__(place=config) DaemonConfig.line=own_node
+        CLOSE_DEADLINE_S=daemon.startup: CONTROL_SOCKET=daemon.frontend:
+        PROTOCOL_VERSIONS=daemon.startup: Place=daemon.live_config:DaemonConfig
+        SECTORS_PER_KIB=daemon.live_config: Service.__init__(place=config)
         Service.ask_stop=request_stop Service.hang_up=request_reload
     """,
     "daemon.sites": "report_member_sites(members=disks)",

@@ -17,10 +17,11 @@ from mdcluster.config.errors import ConfigError, StateInUseError
 from mdcluster.config.fencing import AgentSettings, FenceSettings
 from mdcluster.config.identity import StateLock
 from mdcluster.config.settings import DriverSettings, Paths, Settings
-from mdcluster.daemon import service
+from mdcluster.daemon import service, startup
+from mdcluster.daemon.live_config import DaemonConfig
 from mdcluster.daemon.peers import Peers, renamed_or_moved
 from mdcluster.daemon.sdnotify import SystemdNotifier
-from mdcluster.daemon.service import DaemonConfig, Service
+from mdcluster.daemon.service import Service
 from mdcluster.md.driver import DriverError
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.open import OpenedDriver
@@ -155,7 +156,8 @@ def test_a_reload_never_disconnects_a_live_node(
     monkeypatch.setattr(Mesh, "links", lambda _: links)
     runtime = cast(Runtime, SimpleNamespace(message=None))
     daemon = Service(place, SystemdNotifier())
-    daemon._peers = Peers(hello(1), file, place.own_node, runtime, cast(Any, None), cast(Any, None))
+    peers = Peers(hello(1), file, place.own_node, runtime, cast(Any, None), cast(Any, None))
+    daemon._network = cast(startup.Network, SimpleNamespace(peers=peers))
     place.clusterips.write_text(text.replace(old, new))
     with pytest.raises(ConfigError, match=why):
         daemon.reload()
@@ -190,7 +192,7 @@ async def test_a_new_identity_with_a_watchdog_refuses_leftover_arrays(
 
     place = single_node_config(tmp_path)
     md = Driver(tmp_path / "nbd", lambda: None)
-    monkeypatch.setattr(service, "open_driver", lambda *_: OpenedDriver(md, "boot"))
+    monkeypatch.setattr(startup, "open_driver", lambda *_: OpenedDriver(md, "boot"))
     fence = FenceSettings(watchdog=Path("/dev/null"))
     timing = replace(place.settings.timing, watchdog_ms=10_000)
     place = replace(place, settings=replace(place.settings, fence=fence, timing=timing))

@@ -1,0 +1,154 @@
+"""The last stage of start-up: the control socket, the mdstat copy, metrics and periodic checks."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import Protocol
+
+from mdcluster.control.access import group_id
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.control.checkup import Finding, Topic, errors, warnings
+from mdcluster.control.server import ControlServer
+from mdcluster.control.status import ClusterStatus
+from mdcluster.control.verbs import Scope
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.daemon.checks.bundle import SupportBundle
+from mdcluster.daemon.checks.checkup import NodeChecker
+from mdcluster.daemon.keys import key_change_warnings
+from mdcluster.daemon.live_config import LiveConfig
+from mdcluster.daemon.mdstat.publisher import MdstatCopy
+from mdcluster.daemon.node_verbs import NodeVerbs
+from mdcluster.daemon.sites import report_member_sites
+from mdcluster.daemon.startup import Core, EffectParts, Network
+from mdcluster.handlers.dispatcher import Dispatcher, Reloader
+from mdcluster.handlers.fence_drill import FenceDrill
+from mdcluster.handlers.fork_monitor import ForkMonitor
+from mdcluster.handlers.health_monitor import HealthMonitor
+from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.handlers.proposals import Proposals
+from mdcluster.handlers.queries import MeshInfo, Queries
+from mdcluster.handlers.shutdown import Shutdown
+from mdcluster.requests.requests import RequestBuilder
+from mdcluster.runtime import naming, observe
+from mdcluster.runtime.change_events import ChangeReporter
+from mdcluster.runtime.effects.snapshots import LocalSnapshots
+from mdcluster.runtime.space import SpaceWatch
+from mdcluster.runtime.view_cache import ViewCache
+
+CONTROL_SOCKET = "control.sock"
+
+
+class ServiceControl(Reloader, Protocol):
+    def request_stop(self) -> None: ...
+
+    def set_speed(self, speed_kib: int | None) -> None: ...
+
+
+class Frontend:
+    def __init__(
+        self, live: LiveConfig, core: Core, effects: EffectParts, network: Network
+    ) -> None:
+        self._live, self._core, self._effects, self._network = live, core, effects, network
+        self._streams: tuple[observe.EventStream, ...] = ()  # Signals hold only weak references.
+
+    async def start(self, owned: AsyncExitStack, service: ServiceControl) -> MdstatCopy:
+        """Start the mesh and the control socket, and with them all input from outside the node."""
+        live, core, peers = self._live, self._core, self._network.peers
+        node, runtime, driver, disks = core.node, core.runtime, core.driver, core.disks
+        journal, history, sampler = core.journal, core.history, self._effects.sampler
+        paths, view = live.settings.paths, ViewCache(node, runtime)
+        forks, space = ForkMonitor(disks.forks), SpaceWatch(paths.state_dir)
+        snapshots, scope = LocalSnapshots(driver, disks, view), Scope(live.settings.policy.stop)
+        access = NodeAccess(runtime, node.view, view, driver, disks.registry, scope)
+        monitor = HealthMonitor(
+            access,
+            peers.mesh.links,
+            lambda name: (*journal.waiting(name), *space.waiting(name)),
+            sampler,
+            forks,
+        )
+        runtime.wait_exchange.local_waits = monitor.local_waits
+        mesh = MeshInfo(peers.mesh.links, live.spectators, self._add_mesh_status)
+        queries = Queries(access, monitor, mesh, snapshots, forks)
+        mdstat: MdstatCopy = MdstatCopy(
+            paths.run_dir,
+            lambda: queries.mdstat_rows(mdstat.unreported_states),
+            live.settings.mdstat.bind,
+            has_error_gates=live.settings.driver.kind == "kernel",
+        )
+        builder = RequestBuilder(
+            disks, view, scope=scope, detector=disks.forks, sites=lambda: live.settings.sites
+        )
+        proposals = Proposals(access, builder, mdstat.show, snapshots, forks)
+        shutdown = Shutdown(runtime.wait_exchange, view, driver, service.request_stop)
+        node_verbs = NodeVerbs(
+            runtime.remote,
+            view,
+            NodeChecker(live.snapshot, view, disks.registry, self._live_findings),
+            SupportBundle(live.snapshot, queries.metrics_snapshot, history.entries_after),
+            FenceDrill(
+                runtime.remote, node.view, self._effects.fencing.stall_ms, runtime.fall_silent
+            ),
+            driver,
+            service.set_speed,
+        )
+        handler = Dispatcher(
+            access,
+            queries,
+            monitor,
+            proposals,
+            node_verbs,
+            history.entries_after,
+            service,
+            shutdown,
+        )
+        entries = node.stable_state.entries.values()
+        names = partial(naming.commit_names, node, disks.registry)
+        runtime.on_commit = ChangeReporter(
+            entries, names, partial(naming.names_by_boot_id, node, runtime)
+        ).on_commit
+        read_gid = group_id(live.settings.control.read_group)
+        server = ControlServer(paths.run_dir / CONTROL_SOCKET, handler.handle, read_gid=read_gid)
+        name = live.config.own_node.name
+        self._streams = tuple(
+            observe.EventStream(sink, name, partial(naming.name_of, node))
+            for sink in (server, history)
+        )
+        if listen := live.settings.metrics.listen:
+            from mdcluster.daemon.metrics import start_metrics  # noqa: PLC0415 - costs memory
+
+            start_metrics(owned, listen, node, runtime, queries, journal, driver)
+        await peers.mesh.start()
+        owned.push_async_callback(peers.stop)
+        await server.start()
+        owned.push_async_callback(server.close)
+        refreshing = asyncio.create_task(mdstat.run())
+        owned.push_async_callback(mdstat.close)
+        owned.callback(refreshing.cancel)
+        sites = report_member_sites(lambda: live.settings.sites, disks, runtime.feed)
+        for job in (forks.run(), space.run(), sampler.rescan(), monitor.run(), sites):
+            owned.callback(asyncio.create_task(job).cancel)
+        return mdstat
+
+    def _live_findings(self) -> list[Finding]:
+        peers = self._network.peers
+        of_keys = (*key_change_warnings(peers.mesh.roster), *peers.departure_warnings())
+        return [
+            *warnings(Topic.KEYS, *of_keys, *self._network.revocations.warnings()),
+            *errors(Topic.FENCING, *self._reservation_problems()),
+        ]
+
+    def _reservation_problems(self) -> list[str]:
+        reservations = self._effects.reservations
+        problems = reservations.problems.values() if reservations else ()
+        return [f"reservations cannot fence: {why}" for why in sorted(problems)]
+
+    def _add_mesh_status(self, status: ClusterStatus) -> ClusterStatus:
+        status = self._network.peers.add_mesh_status(status)
+        sites = {line.name: line.site for line in self._live.config.cluster_file.nodes}
+        risks = (*self._network.revocations.warnings(), *self._reservation_problems())
+        return status._replace(
+            nodes=tuple(node._replace(site=sites.get(node.name, "")) for node in status.nodes),
+            warnings=(*status.warnings, *risks),
+            problems=tuple(WaitInfo(status.node, text, 0, WaitCause.FENCING) for text in risks),
+        )

@@ -1,0 +1,370 @@
+"""The stages of a daemon's start-up. Each returns what it built, and registers its release.
+
+Start-up acquires the state directory, journal, watchdog, md driver, process lock, core, members,
+mesh, control socket and mdstat copy. Shutdown releases them in reverse order. A free process lock
+tells other nodes that no write of this incarnation can still land, so the lock is kept while I/O
+is in flight. Likewise, the watchdog stays armed unless this host can no longer write to an array.
+"""
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Callable, Iterable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from functools import partial
+
+from mdcluster.config.errors import IdentityError
+from mdcluster.config.identity import StateLock, finalize_identity, load_or_create
+from mdcluster.config.keystore import load_key_pair
+from mdcluster.config.settings import Settings
+from mdcluster.core.config import NodeConfig, StoredState
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.features import FIRST_LEVEL, LEVEL
+from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
+from mdcluster.core.node import Node
+from mdcluster.core.timing import digest
+from mdcluster.daemon.fencing import ReloadableChain, start_fencing
+from mdcluster.daemon.leave_record_writer import write_leave_records
+from mdcluster.daemon.live_config import DaemonConfig, LiveConfig
+from mdcluster.daemon.peers import Peers
+from mdcluster.daemon.revocation import Revocations
+from mdcluster.daemon.timings import current_hello, starting_timing, with_live_timing
+from mdcluster.fence.process import ProcessLock, is_only_daemon
+from mdcluster.fence.watchdog import NoWatchdog, Watchdog, configured_watchdog
+from mdcluster.handlers.health_samples import HealthSampler
+from mdcluster.md.driver import DriverError, MdDriver
+from mdcluster.md.error_gate_driver import ERROR_GATES_LEVEL, ErrorGateDriver
+from mdcluster.md.kernel import _helper
+from mdcluster.md.open import OpenedDriver, may_lose_bits, open_driver
+from mdcluster.members import MemberDisks
+from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE
+from mdcluster.members.ownership import Ownership
+from mdcluster.members.sector_backups import SectorBackups
+from mdcluster.mesh.hello import Hello
+from mdcluster.runtime import observe
+from mdcluster.runtime.effects.executor import Executor
+from mdcluster.runtime.effects.header_poll import OwnershipWatch
+from mdcluster.runtime.effects.local_arrays import LocalArrays
+from mdcluster.runtime.effects.reservations import MemberReservations
+from mdcluster.runtime.effects.snapshots import inherit_arrays
+from mdcluster.runtime.history import History
+from mdcluster.runtime.loop import Runtime
+from mdcluster.runtime.store import StartRecord, Store
+from mdcluster.runtime.timed_journal import TimedJournal
+from mdcluster.runtime.view_cache import ViewCache
+from mdcluster.version import VERSION
+from mdcluster.witness.service import WitnessService
+from mdcluster.workers import reporting_thread_crashes
+from mdcluster.write_gate import WriteGate, boottime_ms
+
+log = logging.getLogger("mdcluster.daemon")
+
+PROTOCOL_VERSIONS = (FIRST_LEVEL, LEVEL)
+"""The lowest and highest wire protocol version. See `tests/unit/wire/test_formats.py`."""
+CLOSE_DEADLINE_S = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class Core:
+    """The core with its event loop, journal and devices, before it has any input."""
+
+    store: Store
+    previous_lease_ms: int
+    node: Node
+    runtime: Runtime
+    journal: TimedJournal
+    history: History
+    driver: MdDriver
+    disks: MemberDisks
+    ownership: Ownership
+    known: list[ArrayState]  # the arrays in the journal
+    inherited: tuple[ArrayId, ...]  # the arrays that md already ran when this daemon started
+
+
+@dataclass(frozen=True, slots=True)
+class EffectParts:
+    """The parts that carry out the core's effects on md and on the disks, and that fence."""
+
+    executor: Executor
+    fencing: ReloadableChain
+    reservations: MemberReservations | None
+    sampler: HealthSampler
+
+
+@dataclass(frozen=True, slots=True)
+class Network:
+    """The parts through which the core reaches other nodes and the witness."""
+
+    peers: Peers
+    revocations: Revocations
+    witnesses: WitnessService
+
+
+async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
+    settings, cleanup = live.settings, _Cleanup()
+    uuid, store, lease_before_ms = _open_state_dir(owned, settings, cleanup)
+    watchdog = configured_watchdog(settings.fence.watchdog, settings.timing)
+    owned.callback(cleanup.close_watchdog, watchdog, settings.driver.kind)
+    gate, ownership = WriteGate(), Ownership()
+    here_alone = partial(is_only_daemon, settings.paths.lock_dir, uuid)
+    opened_driver = open_driver(settings, gate.check, here_alone, ownership.before_write)
+    driver, me = opened_driver.driver, Incarnation(uuid, opened_driver.boot_id)
+    if driver.outlives_daemon:
+        owned.enter_context(_helper.helper_process())
+    else:  # Embedded arrays end with this process, so a free lock proves that they are gone.
+        lock = ProcessLock.acquire(settings.paths.lock_dir, me)
+        owned.callback(cleanup.release_process_lock, lock)
+    owned.callback(gate.close)
+    entries = [record.entry for record in store.contents.entries.values()]
+    _refuse_cloned_state(live.config, me.node, entries)
+    known = [e.state for e in entries if isinstance(e.state, ArrayState)]
+    inherited = await inherit_arrays(driver, known)
+    _refuse_unknown_arrays(settings, driver)
+    config = _node_config(live, me, store, opened_driver, inherited, lambda: disks.is_writing())  # noqa: PLW0108
+    node = Node(config, _stored_state(store, lease_before_ms), boottime_ms())
+    if isinstance(driver, ErrorGateDriver):
+        driver.postpone_gates(until=lambda: node.stable_state.cluster.level >= ERROR_GATES_LEVEL)
+    disks: MemberDisks = MemberDisks(
+        me.node,
+        gate,
+        settings.driver.members,
+        with_live_timing(settings, node).timing,
+        lambda: node.stable_state.entries,
+        in_use=lambda: driver.in_use,
+        path_cache=settings.paths.state_dir / PATH_CACHE_FILE,
+        is_only_daemon=here_alone,
+        in_use_by=driver.in_use_by,
+        ownership=ownership,
+        on_members=node.stable_state.version_on_members,
+    )
+    owned.push_async_callback(cleanup.write_leave_records, store, disks)
+    owned.push_async_callback(cleanup.close_devices, driver, disks)
+    journal = TimedJournal(store, str(store.path))
+    timing = settings.timing
+    cleanup.runtime = runtime = Runtime(
+        me,
+        node,
+        gate,
+        journal,
+        retry_min_ms=timing.retry_min_ms,
+        retry_max_ms=timing.retry_max_ms,
+        write_deadline_ms=timing.write_deadline_ms,
+        stalled_ms=timing.suspect_ms,
+        watchdog=watchdog,
+    )
+    runtime.cluster_uuid = node.stable_state.cluster.uuid
+    owned.enter_context(reporting_thread_crashes(runtime.broken))
+    history = History(settings.paths.state_dir, lambda: node.stable_state.term)
+    owned.callback(history.close)
+    parts = node, runtime, journal, history, driver, disks, ownership
+    return Core(store, lease_before_ms, *parts, known, inherited)
+
+
+async def start_effects(owned: AsyncExitStack, live: LiveConfig, core: Core) -> EffectParts:
+    node, runtime, driver, disks = core.node, core.runtime, core.driver, core.disks
+    spectator, saved = live.config.own_node.spectator, SectorBackups(live.settings.paths.state_dir)
+    settings = with_live_timing(live.settings, node)
+    fencing, reservations = await start_fencing(
+        owned, settings, node, driver, disks.registry, runtime.feed, live.addresses
+    )
+    arrays = LocalArrays(
+        runtime.me, driver, disks, spectator=spectator, known=core.known, overwritten=saved
+    )
+    sampler = HealthSampler(driver, disks.registry, node.stable_state.array)
+    watch = OwnershipWatch(
+        core.ownership,
+        driver,
+        disks.registry,
+        node.env.timing.probe_deadline_ms,
+        sampler,
+        lambda: (state.uuid for state in disks.arrays()) if node.election.is_writer else (),
+    )
+    executor = Executor(
+        driver,
+        disks,
+        arrays,
+        fencing,
+        runtime.feed,
+        runtime.broken,
+        inherited=core.inherited,
+        reservations=reservations,
+        ownership=watch,
+    )
+    owned.push_async_callback(runtime.close)
+    return EffectParts(executor, fencing, reservations, sampler)
+
+
+def build_network(
+    owned: AsyncExitStack,
+    live: LiveConfig,
+    core: Core,
+    executor: Executor,
+    logger: observe.EventLogger,
+) -> Network:
+    settings, config = live.settings, live.config
+    node, runtime, me = core.node, core.runtime, core.runtime.me
+    revocations = Revocations(settings.paths.state_dir, ViewCache(node, runtime), runtime.feed)
+    node.env.names.update(revocations.unfenced_names(node.stable_state.running_incarnations))
+    hello = Hello(
+        cluster=settings.cluster_name,
+        node=me.node,
+        name=config.own_node.name,
+        boot_id=me.boot_id,
+        boot_count=core.store.contents.start.start_count,
+        versions=PROTOCOL_VERSIONS,
+        voters_digest=config.cluster_file.digest(),
+        timing_digest=digest(settings.timing),
+        cluster_uuid=runtime.cluster_uuid,
+    )
+    logger.set_node_name(me.node, config.own_node.name)
+
+    def on_peer_up(peer: NodeId, name: str) -> None:
+        logger.set_node_name(peer, name)
+        revocations.on_connected(name)
+
+    current = partial(current_hello, node)
+    key = load_key_pair(settings.paths.state_dir, config.own_node, config.clusterips)
+    peers = Peers(
+        current(hello), config.cluster_file, config.own_node, runtime, node.view, on_peer_up, key
+    )
+    runtime.on_cluster_stored = partial(peers.update_hello, current)
+    runtime.attach(peers.mesh, executor)
+    witnesses = WitnessService(lambda: node.stable_state.cluster, runtime.feed, runtime.broken)
+    owned.callback(witnesses.close)
+    runtime.access_witness = witnesses.start
+    witnesses.configure(settings.quorum)
+    return Network(peers, revocations, witnesses)
+
+
+def _open_state_dir(
+    owned: AsyncExitStack, settings: Settings, cleanup: "_Cleanup"
+) -> tuple[NodeId, Store, int]:
+    """Lock the state directory. Return the node ID, the journal and the last run's lease."""
+    lock = StateLock.acquire(settings.paths.state_dir)
+    owned.callback(cleanup.release_unless_persisting, lock.release)
+    identity = load_or_create(lock)
+    store = Store.open(settings.paths.state_dir, fresh=identity.new)
+    owned.callback(cleanup.release_unless_persisting, store.close)
+    if store.torn_warning:
+        log.warning("%s", store.torn_warning)
+    lease_before_ms = store.previous_lease_ms
+    # Acknowledged leases of the last run may still be valid, so keep the longer lease time.
+    lease_ms = max(lease_before_ms, starting_timing(settings, store).lease_ms)
+    start = store.contents.start
+    store.append([StartRecord(start.start_count + 1, lease_ms, start.leave_records)])
+    if identity.new:
+        finalize_identity(lock)
+    return NodeId(str(identity.node)), store, lease_before_ms
+
+
+def _refuse_cloned_state(config: DaemonConfig, me: NodeId, entries: Iterable[Entry]) -> None:
+    """Refuse a state directory cloned from another host, since it would vote as that host."""
+    names = {line.name for line in config.cluster_file.nodes}
+    for entry in entries:
+        voter = entry.state.voter(me) if isinstance(entry.state, ClusterState) else None
+        if voter is not None and voter.name != config.own_node.name and voter.name in names:
+            raise IdentityError(
+                f"{config.settings.paths.state_dir} is a copy of the state directory of node "
+                f"{voter.name}, but this node is {config.own_node.name}; move it away so "
+                "that this node gets its own identity"
+            )
+
+
+def _refuse_unknown_arrays(settings: Settings, driver: MdDriver) -> None:
+    """Refuse to start beside unknown cluster arrays. Other nodes rely on the watchdog to stop
+    those arrays, but this daemon does not know them and would keep feeding the watchdog."""
+    if driver.strangers and settings.fence.watchdog is not None:
+        found = ", ".join(driver.strangers)
+        raise DriverError(
+            f"the kernel runs cluster array {found}, which this node has no record of; "
+            "restore the state directory or stop the array (mdadm --stop), or the watchdog "
+            "will reset this host"
+        )
+
+
+def _node_config(
+    live: LiveConfig,
+    me: Incarnation,
+    store: Store,
+    opened: OpenedDriver,
+    inherited: tuple[ArrayId, ...],
+    has_metadata_write: Callable[[], bool],
+) -> NodeConfig:
+    settings, config, policy = live.settings, live.config, live.settings.policy
+    re_adds = policy.auto_re_add or policy.re_add_after_site_loss
+    return NodeConfig(
+        me,
+        config.own_node.name,
+        starting_timing(settings, store),
+        secrets.randbits(64),
+        cluster_name=settings.cluster_name,
+        version=VERSION,
+        configured_timing=settings.timing,
+        reset_timing=config.reset_timing,
+        local_fault=policy.local_fault,
+        serial_suspend=opened.driver.serial_holds,
+        arrays_outlive_daemon=opened.driver.outlives_daemon,
+        inherited=inherited,
+        may_lose_bits=may_lose_bits,
+        has_metadata_write=has_metadata_write,
+        node_specs=live.node_specs(),
+        clusterips_digest=config.cluster_file.digest(),
+        spectator=config.own_node.spectator,
+        limits=live.sync_limits(),
+        degraded_wait_ms=policy.degraded_wait_ms,
+        path_retry_ms=policy.path_retry_ms if opened.has_error_gates else None,
+        re_add_delay_ms=policy.re_add_delay_ms if re_adds else None,
+        re_add_only_after_site_loss=not policy.auto_re_add,
+    )
+
+
+def _stored_state(store: Store, lease_before_ms: int) -> StoredState:
+    state = store.contents
+    entries = [record.entry for record in state.entries.values()]
+    starts, leave_records = state.start.start_count, state.start.leave_records
+    return StoredState(
+        state.hard_state, entries, state.on_members, starts, lease_before_ms, leave_records
+    )
+
+
+class _Cleanup:
+    """The steps of shutdown that are safe only once the I/O in flight has ended."""
+
+    def __init__(self) -> None:
+        self.runtime: Runtime | None = None  # None if start-up fails before the runtime exists
+        self._io_drained = True
+
+    async def close_devices(self, driver: MdDriver, disks: MemberDisks) -> None:
+        """Disconnect the driver's clients, and wait until no device I/O is in flight."""
+        self._io_drained = False
+        try:
+            async with asyncio.timeout(CLOSE_DEADLINE_S):
+                await driver.close()
+                await disks.workers.idle()
+            self._io_drained = True
+        except TimeoutError:
+            what = f"I/O to a device has not completed within {CLOSE_DEADLINE_S:g} s"
+            log.error("%s; keeping the process lock until exit", what)
+
+    async def write_leave_records(self, store: Store, disks: MemberDisks) -> None:
+        runtime = self.runtime
+        if runtime and runtime.leave_records and self._io_drained and not runtime.persisting:
+            await write_leave_records(runtime.leave_records, store, disks)
+
+    def close_watchdog(self, watchdog: Watchdog | NoWatchdog, driver_kind: str) -> None:
+        """Disarm the watchdog only if this host can no longer write. Embedded arrays end with their
+        last I/O, but kernel arrays keep running unless the core reports that none is left."""
+        ended = driver_kind == "embedded" or watchdog.may_disarm
+        watchdog.close(stop=self._io_drained and ended)
+
+    def release_unless_persisting(self, release: Callable[[], None]) -> None:
+        """Call `release` unless a journal write is still in flight. That write could corrupt the
+        journal of a new daemon, so the state directory must stay locked."""
+        if self.runtime is None or not self.runtime.persisting:
+            release()
+
+    def release_process_lock(self, process_lock: ProcessLock) -> None:
+        if self._io_drained:
+            process_lock.release()
