@@ -45,6 +45,8 @@ class ServiceControl(Reloader, Protocol):
 
 
 class Frontend:
+    """Builds the handlers of control requests, and supplies the facts that only `daemon` has."""
+
     def __init__(
         self, live: LiveConfig, core: Core, effects: EffectParts, network: Network
     ) -> None:
@@ -60,13 +62,11 @@ class Frontend:
         forks, space = ForkMonitor(disks.forks), SpaceWatch(paths.state_dir)
         snapshots, scope = LocalSnapshots(driver, disks, view), Scope(live.settings.policy.stop)
         access = NodeAccess(runtime, node.view, view, driver, disks.registry, scope)
-        monitor = HealthMonitor(
-            access,
-            peers.mesh.links,
-            lambda name: (*journal.waiting(name), *space.waiting(name)),
-            sampler,
-            forks,
-        )
+
+        def disk_waits(name: str) -> tuple[WaitInfo, ...]:
+            return (*journal.waiting(name), *space.waiting(name))
+
+        monitor = HealthMonitor(access, peers.mesh.links, disk_waits, sampler, forks)
         runtime.wait_exchange.local_waits = monitor.local_waits
         mesh = MeshInfo(peers.mesh.links, live.spectators, self._add_mesh_status)
         queries = Queries(access, monitor, mesh, snapshots, forks)
@@ -81,39 +81,22 @@ class Frontend:
         )
         proposals = Proposals(access, builder, mdstat.show, snapshots, forks)
         shutdown = Shutdown(runtime.wait_exchange, view, driver, service.request_stop)
-        node_verbs = NodeVerbs(
-            runtime.remote,
-            view,
-            NodeChecker(live.snapshot, view, disks.registry, self._live_findings),
-            SupportBundle(live.snapshot, queries.metrics_snapshot, history.entries_after),
-            FenceDrill(
-                runtime.remote, node.view, self._effects.fencing.stall_ms, runtime.fall_silent
-            ),
-            driver,
-            service.set_speed,
-        )
+        events_after, stall_ms = history.entries_after, self._effects.fencing.stall_ms
+        checker = NodeChecker(live.snapshot, view, disks.registry, self._live_findings)
+        bundle = SupportBundle(live.snapshot, queries.metrics_snapshot, events_after)
+        drill = FenceDrill(runtime.remote, node.view, stall_ms, runtime.fall_silent)
+        verbs = NodeVerbs(runtime.remote, view, checker, bundle, drill, driver, service.set_speed)
         handler = Dispatcher(
-            access,
-            queries,
-            monitor,
-            proposals,
-            node_verbs,
-            history.entries_after,
-            service,
-            shutdown,
+            access, queries, monitor, proposals, verbs, events_after, service, shutdown
         )
         entries = node.stable_state.entries.values()
         names = partial(naming.commit_names, node, disks.registry)
-        runtime.on_commit = ChangeReporter(
-            entries, names, partial(naming.names_by_boot_id, node, runtime)
-        ).on_commit
+        proposers = partial(naming.names_by_boot_id, node, runtime)
+        runtime.on_commit = ChangeReporter(entries, names, proposers).on_commit
         read_gid = group_id(live.settings.control.read_group)
         server = ControlServer(paths.run_dir / CONTROL_SOCKET, handler.handle, read_gid=read_gid)
-        name = live.config.own_node.name
-        self._streams = tuple(
-            observe.EventStream(sink, name, partial(naming.name_of, node))
-            for sink in (server, history)
-        )
+        name, name_of = live.config.own_node.name, partial(naming.name_of, node)
+        self._streams = tuple(observe.EventStream(x, name, name_of) for x in (server, history))
         if listen := live.settings.metrics.listen:
             from mdcluster.daemon.metrics import start_metrics  # noqa: PLC0415 - costs memory
 

@@ -28,8 +28,6 @@ async def write_leave_records(
     for record in (one for one in left if one.array in states):
         state = states[record.array]
         if not await disks.leave_records.write(state, record):
-            log.warning(
-                "other nodes will wait for this one, or fence it: no member of %s is writable",
-                state.name,
-            )
+            why = f"no member of {state.name} is writable"
+            log.warning("other nodes will wait for this one, or fence it: %s", why)
             return

@@ -185,6 +185,5 @@ def peer_specs(file: ClusterFile, me: NodeLine) -> list[PeerSpec]:
 
 
 def peer_spec(node: NodeLine) -> PeerSpec:
-    return PeerSpec(
-        node.name, tuple((a.host, a.port) for a in node.addresses), node.keys, node.revoked
-    )
+    addresses = tuple((a.host, a.port) for a in node.addresses)
+    return PeerSpec(node.name, addresses, node.keys, node.revoked)

@@ -34,9 +34,8 @@ async def report_member_sites(
 
 def _sites_of(settings: SiteSettings, paths: dict[DeviceId, str]) -> SitesFound:
     there = {device: path for device, path in paths.items() if os.path.exists(path)}
-    return SitesFound(
-        tuple(sorted(zip(there, settings.sites_of(list(there.values())), strict=True)))
-    )
+    sites = settings.sites_of(list(there.values()))
+    return SitesFound(tuple(sorted(zip(there, sites, strict=True))))
 
 
 def site_warnings(settings: Settings, file: ClusterFile) -> Iterator[str]:

@@ -85,7 +85,7 @@ class Core:
 
 @dataclass(frozen=True, slots=True)
 class EffectParts:
-    """The parts that carry out the core's effects on md and on the disks, and that fence."""
+    """The parts that carry out the core's effects on md, the member disks and fence devices."""
 
     executor: Executor
     fencing: ReloadableChain
@@ -173,13 +173,13 @@ async def start_effects(owned: AsyncExitStack, live: LiveConfig, core: Core) -> 
         runtime.me, driver, disks, spectator=spectator, known=core.known, overwritten=saved
     )
     sampler = HealthSampler(driver, disks.registry, node.stable_state.array)
+
+    def writers_arrays() -> Iterable[ArrayId]:
+        return (state.uuid for state in disks.arrays()) if node.election.is_writer else ()
+
+    deadline_ms = node.env.timing.probe_deadline_ms
     watch = OwnershipWatch(
-        core.ownership,
-        driver,
-        disks.registry,
-        node.env.timing.probe_deadline_ms,
-        sampler,
-        lambda: (state.uuid for state in disks.arrays()) if node.election.is_writer else (),
+        core.ownership, driver, disks.registry, deadline_ms, sampler, writers_arrays
     )
     executor = Executor(
         driver,

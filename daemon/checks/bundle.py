@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -47,9 +48,8 @@ class SupportBundle:
     async def file(self, name: str) -> Diagnostics:
         config = self._configuration()
         if name in _COMMANDS:
-            lines = await self._workers.run(
-                name, 2000 * COMMAND_TIMEOUT_S, lambda: _run(_COMMANDS[name])
-            )
+            command = partial(_run, _COMMANDS[name])
+            lines = await self._workers.run(name, 2000 * COMMAND_TIMEOUT_S, command)
         elif name == "host.txt":
             lines = await self._workers.run(name, 1000 * COMMAND_TIMEOUT_S, _host_summary)
         else:
@@ -77,10 +77,7 @@ class SupportBundle:
 
 def offline_files(settings_file: Path, clusterips: Path) -> Iterator[tuple[str, list[str]]]:
     """Yield the name and lines of each file that needs no running daemon. This call blocks."""
-    files = {
-        "host.txt": _host_summary(),
-        **{name: _run(command) for name, command in _COMMANDS.items()},
-    }
+    files = {"host.txt": _host_summary()} | {name: _run(x) for name, x in _COMMANDS.items()}
     settings = Settings()
     try:
         settings = load_settings(settings_file)

@@ -5,6 +5,7 @@ import hashlib
 import os
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -16,16 +17,8 @@ from mdcluster.config.clusterips import ClusterFile, load_cluster_file, render_l
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.flat_settings import changed_keys, shared_settings
 from mdcluster.config.settings import Settings
-from mdcluster.control.checkup import (
-    Checkup,
-    Finding,
-    MemberPaths,
-    PowerStatus,
-    Setting,
-    Topic,
-    errors,
-    warnings,
-)
+from mdcluster.control import checkup
+from mdcluster.control.checkup import Finding, MemberPaths, PowerStatus, Topic, errors, warnings
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, mdcadm
 from mdcluster.core.view import NodeView
@@ -73,14 +66,13 @@ class NodeChecker:
         self._workers = Workers()  # Separate threads, so a hung check cannot delay the exit.
         self._lock = asyncio.Lock()
 
-    async def check(self) -> Checkup:
+    async def check(self) -> checkup.Checkup:
         async with self._lock:
             config = self._configuration()
+            witness = partial(witness_findings, config.running, config.cluster_file)
             of_host, of_witness, (members, of_members), power = await asyncio.gather(
                 self._in_thread(Topic.HOST, partial(_host_findings, config)),
-                self._in_thread(
-                    Topic.WITNESS, partial(witness_findings, config.running, config.cluster_file)
-                ),
+                self._in_thread(Topic.WITNESS, witness),
                 self._check_members(),
                 self._check_power(config.running),
             )
@@ -90,11 +82,11 @@ class NodeChecker:
         found += (one for state in states_of(self._view()) for one in _array_findings(state))
         found += errors(Topic.FENCING, *of_agent)
         settings = shared_settings(config.running) | {"clusterips": _checksum(config.cluster_file)}
-        return Checkup(
+        return checkup.Checkup(
             self._view().name,
             time.time_ns() // 1_000_000,
             VERSION,
-            tuple(Setting(*one) for one in settings.items()),
+            tuple(checkup.Setting(*one) for one in settings.items()),
             tuple(dict.fromkeys(found)),
             members,
             power,
@@ -131,19 +123,14 @@ class NodeChecker:
         peers = sorted(agent.nodes.keys() - {view.name}, key=lambda name: (name < view.name, name))
         if not agent.verify:  # The agent may have no status action.
             return tuple(PowerStatus(name, "unknown") for name in peers)
-        found = {
-            name: PowerStatus(name, "unknown", "no answer in time; check its device")
-            for name in peers
-        }
-        try:
+        late = "no answer in time; check its device"
+        found = {name: PowerStatus(name, "unknown", late) for name in peers}
+        with suppress(TimeoutError):
             async with asyncio.timeout(DEADLINE_MS / 1000):
                 await fence.metadata()
                 for name in peers:
-                    found[name] = await _retrying()(
-                        query_power_state, fence, name, alive=name in alive
-                    )
-        except TimeoutError:
-            pass
+                    is_up = name in alive
+                    found[name] = await _retrying()(query_power_state, fence, name, alive=is_up)
         return tuple(found.values())
 
 
@@ -192,13 +179,8 @@ def _path_findings(state: ArrayState, member: str, paths: dict[str, bool]) -> li
 
 def _host_findings(config: Configuration) -> list[Finding]:
     found = [*_unapplied_changes(config)]
-    found += configuration_findings(
-        config.running,
-        config.cluster_file,
-        config.settings_file,
-        config.clusterips,
-        assume_stacks=False,
-    )
+    files = config.cluster_file, config.settings_file, config.clusterips
+    found += configuration_findings(config.running, *files, assume_stacks=False)
     is_unit = "INVOCATION_ID" in os.environ
     if is_unit and systemd_property("UnitFileState", "mdclusterd.service") == "disabled":
         text = "mdclusterd does not start at boot; run systemctl enable mdclusterd"

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -80,9 +81,8 @@ def _error_gate_problems(settings: Settings) -> Iterator[str]:
 
 
 def _known_members(settings: Settings) -> list[str]:
-    return list(
-        candidate_paths((), load_path_cache(settings.paths.state_dir / PATH_CACHE_FILE).values())
-    )
+    cached = load_path_cache(settings.paths.state_dir / PATH_CACHE_FILE)
+    return list(candidate_paths((), cached.values()))
 
 
 def _likely_members(settings: Settings) -> list[str]:
@@ -133,9 +133,7 @@ def _clock_slew_problems(drift_ppm: int) -> Iterator[str]:
 
 def _is_program_running(program: str) -> bool:
     for comm in ROOT.glob("proc/[0-9]*/comm"):
-        try:
+        with suppress(OSError):  # The process has just exited.
             if comm.read_text().strip() == program:
                 return True
-        except OSError:  # The process has just exited.
-            continue
     return False

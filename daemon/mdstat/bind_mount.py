@@ -144,9 +144,8 @@ def is_mounted_over(file: str, target: str) -> bool:
         pairs = [line.split(" ")[3:5] for line in mounts]
     wanted = os.path.realpath(target)
     roots = [_unescape(root) for root, point in pairs if _unescape(point) == wanted]
-    return bool(roots) and os.path.basename(roots[-1].removesuffix("//deleted")) == (
-        os.path.basename(file)
-    )
+    top = roots[-1].removesuffix("//deleted") if roots else None
+    return top is not None and os.path.basename(top) == os.path.basename(file)
 
 
 def _unescape(path: str) -> str:

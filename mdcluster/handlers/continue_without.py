@@ -44,9 +44,8 @@ class ContinueWithoutRequest:
         steps = ("marks the members", f"becomes the writer and declares {self._name} fenced")
         risk = f"data may be corrupted if {self._name} can still write"
         nodes = (NodePlan(self._view.name, steps),)
-        return DryRunData(
-            self._view.name, (ChangePlan("ContinueWithout", nodes, afterwards=(risk,)),)
-        )
+        change = ChangePlan("ContinueWithout", nodes, afterwards=(risk,))
+        return DryRunData(self._view.name, (change,))
 
     async def waive_peer(self) -> PeerWaived:
         view, paths = self._view, await self._find()

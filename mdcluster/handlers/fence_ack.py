@@ -57,9 +57,8 @@ def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]
         hint = Hint("stop it first; to have the cluster fence it as a test, run ", drill)
         raise RequestError(Reason(Code.CONFLICT, f"{name} is alive and responding", hint))
     if view.writer is None and view.role != views.WRITER:
-        raise RequestError(
-            Reason(Code.NO_WRITER, "there is no writer to accept --fence-ack; see --why")
-        )
+        cause = "there is no writer to accept --fence-ack; see --why"
+        raise RequestError(Reason(Code.NO_WRITER, cause))
     return nodes, name
 
 

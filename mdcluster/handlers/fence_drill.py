@@ -55,9 +55,8 @@ class FenceDrill:
         name, limit_s = views.names_of(view := self._view())[node], self._check(view, node)
         steps = (NodePlan(name, ("stops answering, and its I/O waits",)),)
         end = f"{name} is fenced, and may lose its power; if not, it resumes after {limit_s} s"
-        return DryRunData(
-            view.name, (ChangePlan("FenceDrill", steps, afterwards=(end,)),), risks=(end,)
-        )
+        change = ChangePlan("FenceDrill", steps, afterwards=(end,))
+        return DryRunData(view.name, (change,), risks=(end,))
 
     async def run(self, node: NodeId, progress: Callable[[str], None]) -> str:
         name, limit_s = views.names_of(view := self._view())[node], self._check(view, node)

@@ -81,9 +81,8 @@ class ForkMonitor:
             paths = ", ".join(sorted(one.scan.path for one in members))
             text = f"is forked: the other half, on {paths}, may hold writes that the array lacks"
             by = tuple(sorted(one.device for one in members))
-            yield WaitInfo(
-                name, text, 0, WaitCause.FORK.value, by, Hint("you ", how_to_resolve(name))
-            )
+            ends = Hint("you ", how_to_resolve(name))
+            yield WaitInfo(name, text, 0, WaitCause.FORK.value, by, ends)
 
     def with_forks(self, detail: ArrayDetail) -> ArrayDetail:
         members = self._forked_by_array().get(detail.uuid, ())

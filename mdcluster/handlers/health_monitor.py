@@ -52,9 +52,8 @@ class HealthMonitor:
         """Reassess health periodically, because a wait can become a problem by its age alone."""
         cost_s = 0.0
         while True:
-            await asyncio.sleep(
-                min(HEALTH_INTERVAL_S + cost_s / HEALTH_CPU_SHARE, HEALTH_INTERVAL_MAX_S)
-            )
+            pause_s = HEALTH_INTERVAL_S + cost_s / HEALTH_CPU_SHARE
+            await asyncio.sleep(min(pause_s, HEALTH_INTERVAL_MAX_S))
             began_s = time.thread_time()
             self.refresh()
             cost_s = time.thread_time() - began_s
@@ -67,9 +66,8 @@ class HealthMonitor:
         self.reports = self.assess(view, waits).of_arrays(views.states_of(view))
         if (ratings := _ratings(self.reports)) != before:
             blocked = sum(rating is Health.BLOCKED for rating in ratings.values())
-            observe.notify(
-                "health_changed", {"blocked": blocked, "degraded": len(ratings) - blocked}
-            )
+            degraded = len(ratings) - blocked
+            observe.notify("health_changed", {"blocked": blocked, "degraded": degraded})
         return self.reports
 
     def assess(self, view: NodeView, waits: tuple[WaitInfo, ...]) -> health.Assessment:
@@ -97,10 +95,8 @@ class HealthMonitor:
         found = found._replace(waiting=assessment.with_slow_members(found.waiting, states))
         listed = {wait.key for wait in found.waiting}
         reports = assessment.of_arrays(states).values()
-        problems = (w for one in reports for w in one.problems if w.key not in listed)
-        sink.done(
-            "", found._replace(problems=tuple(dict.fromkeys(problems))[: health.PROBLEMS_MAX])
-        )
+        problems = dict.fromkeys(w for one in reports for w in one.problems if w.key not in listed)
+        sink.done("", found._replace(problems=tuple(problems)[: health.PROBLEMS_MAX]))
 
     def _local_why(self, view: NodeView) -> WhyData:
         """Return all of this node's waits, each with its age."""

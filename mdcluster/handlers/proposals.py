@@ -109,10 +109,8 @@ class Proposals:
         sink.done(note or (reply.text if reply else ""), data or self._reply_data(args, requests))
 
     async def _snapshot_reply(self, verb: Verb, args: Args, proposal: str) -> Any:
-        snapshots = self._snapshots
-        return snapshots and await snapshots.after_commit(
-            verb, args, lambda: self._is_committed(proposal)
-        )
+        is_committed = partial(self._is_committed, proposal)
+        return self._snapshots and await self._snapshots.after_commit(verb, args, is_committed)
 
     async def _wait_for_follow_up(self, request: ChangeRequest, was_stopped: set[ArrayId]) -> None:
         """Wait until the writer's next commits have completed the change: this node runs the
@@ -144,11 +142,10 @@ class Proposals:
 
     async def _wait_for_state(self, array: ArrayId, reached: Callable[[ArrayState], bool]) -> bool:
         """Return whether the locally applied state satisfies `reached` within `FOLLOW_UP_S`."""
+        view = self._node.brief_view
         with suppress(TimeoutError):
             async with asyncio.timeout(FOLLOW_UP_S):
-                while not any(
-                    s.uuid == array and reached(s) for s in self._node.brief_view().states
-                ):
+                while not any(s.uuid == array and reached(s) for s in view().states):
                     await self._node.next_event()
                 return True
         return False
@@ -169,9 +166,8 @@ class Proposals:
         reply: ClientReply | None = None
         for number, request in enumerate(requests):
             part = _step_proposal_id(proposal, len(requests) - 1 - number)
-            reply = await self._node.submit(
-                ChangeRequested(part, request.change, request.force), sink
-            )
+            event = ChangeRequested(part, request.change, request.force)
+            reply = await self._node.submit(event, sink)
             if reply.state == "refused":
                 break
             if request.step is not None and number < len(requests) - 1:
@@ -225,18 +221,14 @@ class Proposals:
         A request with a keyword such as `faulty` stays whole: it selects only remaining members."""
         if not isinstance(args, ManageArgs) or _has_keywords(args):
             return args
-        every = range(1, len(args.steps))
-        left = next(
-            (n for n in every if self._is_committed(_step_proposal_id(args.proposal, n))),
-            len(args.steps),
-        )
+        total = len(args.steps)
+        ids = {n: _step_proposal_id(args.proposal, n) for n in range(1, total)}
+        left = next((n for n, one in ids.items() if self._is_committed(one)), total)
         return args._replace(steps=args.steps[-left:])
 
     def _reply_data(self, args: Args, requests: Changes | None = None) -> Any:
         """Return the reply's data: the completed member steps, or the status of a started array.
-
-        `requests` is None if the request's changes are no longer cached.
-        """
+        `requests` is None if the request's changes are no longer cached."""
         if isinstance(args, ManageArgs):
             if requests is None:
                 return ManageResult(args.steps)
@@ -255,9 +247,8 @@ class Proposals:
         view = self._node.brief_view()
         with suppress(RequestError):  # Another request may have removed the array meanwhile.
             state = find_array(views.states_of(view), name)
-            return views.start_reply(
-                view, state, self._node.statuses((state.uuid,)).get(state.uuid)
-            )
+            status = self._node.statuses((state.uuid,)).get(state.uuid)
+            return views.start_reply(view, state, status)
         return None
 
 

@@ -27,7 +27,7 @@ from mdcluster.members.claims import claim_problem, loss_by_adding
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.ownership import adopted_reason
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.requests.change_request import ChangeRequest, DeviceScans
+from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScans
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.forced_start import before_start
 from mdcluster.requests.names import (
@@ -94,7 +94,7 @@ def restore_before_start(
     arrays: Sequence[ArrayState],
     looks: DeviceScans,
     visible: DeviceScans | None = None,
-) -> tuple[ChangeRequest, ...]:
+) -> Changes:
     """Return the changes that must precede `--assemble --force` of overwritten members."""
     return before_start(args, _array_to_start(args, arrays, looks), looks, visible or {})
 
@@ -222,10 +222,8 @@ def _add_all(
     if problem := claim_problem(state.uuid, members, devices, arrays, args.force):
         raise RequestError(prefixed(f"{state.name}: cannot add the device", problem))
     return [
-        ChangeRequest(
-            AddMember(state.uuid, member), args.force, warning=loss_by_adding(seen, arrays)
-        )
-        for member, seen in zip(members, devices, strict=True)
+        ChangeRequest(AddMember(state.uuid, new), args.force, warning=loss_by_adding(seen, arrays))
+        for new, seen in zip(members, devices, strict=True)
     ]
 
 
@@ -275,7 +273,7 @@ def _bitmap_changes(args: GrowArgs, state: ArrayState) -> tuple[SetBitmap, ...]:
 
 def grow(
     args: GrowArgs, arrays: Sequence[ArrayState], looks: DeviceScans, new_uuid: NewUuid = uuid4
-) -> tuple[ChangeRequest, ...]:
+) -> Changes:
     """Build the changes for `--grow`, omitting the steps that an interrupted request completed.
 
     New members are added as spares before the device count changes. With a vacant role the order
@@ -296,9 +294,7 @@ def grow(
         if args.devices:
             hint = Hint("add them with ", mdcadm(state.name, "--add", *args.devices))
             raise RequestError(Hint("a change of size cannot add devices; ", hint))
-        return tuple(
-            ChangeRequest(change, args.force) for change in resize(args, state, looks.values())
-        )
+        return tuple(ChangeRequest(x, args.force) for x in resize(args, state, looks.values()))
     if len(set(args.devices)) != len(args.devices):
         raise RequestError("a device is named twice")
     names = [name for name in args.devices if not _was_added(args, state, looks.get(name))]
@@ -327,7 +323,7 @@ def _was_added(args: GrowArgs, state: ArrayState, seen: DeviceScan | None) -> bo
 
 def re_add(
     args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
-) -> tuple[ChangeRequest, ...]:
+) -> Changes:
     """Build the changes that re-add former members. The keywords `failed` and `faulty` select all
     faulty members found on this node, and `missing` also selects the removed members."""
     state = find_array(arrays, args.array)
@@ -365,7 +361,7 @@ def replacement(
 
 def fail(
     args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
-) -> tuple[ChangeRequest, ...]:
+) -> Changes:
     """Build the changes that fail a member, all `detached` members, or a raid10 set (`set-A`)."""
     state = find_array(arrays, args.array)
     if args.device == DETACHED:
@@ -380,7 +376,7 @@ def fail(
 
 def remove(
     args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
-) -> tuple[ChangeRequest, ...]:
+) -> Changes:
     """Build the changes that remove a member, all `faulty` ones, or the `detached` faulty ones."""
     state = find_array(arrays, args.array)
     if args.device in FAULTY_KEYWORDS:
@@ -398,7 +394,7 @@ def remove(
 
 def erase(
     args: verbs.EraseArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
-) -> tuple[ChangeRequest, ...]:
+) -> Changes:
     """Build the changes for `--zero-superblock`. Raise RequestError if the device is in use.
 
     A member of a stopped array is first removed from the array. If the member has the last copy

@@ -37,7 +37,7 @@ from mdcluster.metadata.layout import (
 )
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.requests.build import NewUuid, scan_of, wants_bitmap
-from mdcluster.requests.change_request import ChangeRequest, DeviceScans
+from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScans
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import parse_uuid, printable
 from mdcluster.requests.stale import roles_to_recover
@@ -49,7 +49,7 @@ def create_or_replace(
     arrays: Sequence[ArrayState],
     now_s: int,
     scope: Scope = Scope.CLUSTER,
-) -> tuple[ChangeRequest, ...]:
+) -> Changes:
     """Build a `--create` that replaces a stopped array of the same name, if it reuses a member.
 
     With `Scope.NODE`, a stopped array counts as absent, as in mdadm, so no reuse is required.
@@ -133,9 +133,8 @@ def create(
         slot_count=plan.area.slot_count,
     )
     sources = [seen for role, seen in enumerate(devices) if seen and role not in recover]
-    return ChangeRequest(
-        replace(change, unreadable=_inherited_unreadable(sources, replaces)), force
-    )
+    change = replace(change, unreadable=_inherited_unreadable(sources, replaces))
+    return ChangeRequest(change, force)
 
 
 def _inherited_unreadable(sources: Sequence[DeviceScan], replaces: ArrayState | None) -> Ranges:

@@ -9,7 +9,7 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
 from mdcluster.core.view import NodeView
-from mdcluster.requests.change_request import ChangeRequest
+from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array
 from mdcluster.status.views import names_of, states_of
@@ -45,9 +45,7 @@ def deactivation_note(request: ChangeRequest, view: NodeView) -> str:
     return f"{state.name} was not active on this node{elsewhere}"
 
 
-def with_local_owner(
-    requests: tuple[ChangeRequest, ...], view: NodeView
-) -> tuple[ChangeRequest, ...]:
+def with_local_owner(requests: Changes, view: NodeView) -> Changes:
     """Amend the changes of a `--create` so that the array is exclusive and active on this node."""
     *first, last = requests
     assert isinstance(last.change, CreateArray)

@@ -22,19 +22,18 @@ from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.data_loss import is_dispensable
 from mdcluster.core.rules.sync.bad_sectors import fitting_prefix
 from mdcluster.members.discovery.device_scan import DeviceScan
-from mdcluster.requests.change_request import ChangeRequest, DeviceScans
+from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScans
 from mdcluster.requests.errors import RequestError
 
 
 def before_start(
     args: AssembleArgs, state: ArrayState, named: DeviceScans, visible: DeviceScans
-) -> tuple[ChangeRequest, ...]:
+) -> Changes:
     """`named` has the scans of the listed devices, and `visible` those of all members found."""
     given = _by_device(state, named)
     looks = _by_device(state, visible) | given
-    damaged = [
-        m for m in state.writable if m.device in given and given[m.device].overwritten_member
-    ]
+    listed = (m for m in state.writable if m.device in given)
+    damaged = [m for m in listed if given[m.device].overwritten_member]
     if damaged and not args.force:
         cause = f"the superblock on {given[damaged[0].device].path} was overwritten"
         hint = "use --force to recover it from an intact member; a last copy is taken as it is"
@@ -58,9 +57,7 @@ def before_start(
 
 
 def _by_device(state: ArrayState, looks: DeviceScans) -> dict[DeviceId, DeviceScan]:
-    owners = (
-        (seen.overwritten_member or (seen.array, seen.device), seen) for seen in looks.values()
-    )
+    owners = ((x.overwritten_member or (x.array, x.device), x) for x in looks.values())
     return {device: seen for (array, device), seen in owners if device and array == state.uuid}
 
 
@@ -84,16 +81,11 @@ def _has_better_copy(
     return is_dispensable(state, member.device, {m.device for m in state.in_sync} - better)
 
 
-def _mark_unreadable(
-    state: ArrayState, looks: Mapping[DeviceId, DeviceScan]
-) -> tuple[ChangeRequest, ...]:
+def _mark_unreadable(state: ArrayState, looks: Mapping[DeviceId, DeviceScan]) -> Changes:
     """Carry over the unreadable ranges of each outdated member that the array starts from."""
     used = (m for m in state.in_sync if m.device in looks and not _has_better_copy(state, m, looks))
     old = (looks[m.device] for m in used if looks[m.device].outdated)
-    new = fitting_prefix(
-        state, difference(union(*(seen.unreadable for seen in old)), state.unreadable)
-    )
+    lost = union(*(seen.unreadable for seen in old))
+    new = fitting_prefix(state, difference(lost, state.unreadable))
     changes = NoteBadSectors(state.uuid, new, unreadable=True), NoteBadSectors(state.uuid, new)
-    return tuple(
-        ChangeRequest(change, force=True) for change in changes if new and not state.running
-    )
+    return tuple(ChangeRequest(x, force=True) for x in changes if new and not state.running)

@@ -17,7 +17,7 @@ from mdcluster.core.rules.geometry import survives_without
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector, ForkedMember
 from mdcluster.requests import build
-from mdcluster.requests.change_request import ChangeRequest
+from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, printable
 
@@ -30,7 +30,7 @@ async def resolve_fork(
     arrays: Sequence[ArrayState],
     looks: Sequence[DeviceScan],
     detector: ForkDetector,
-) -> tuple[ChangeRequest, ...]:
+) -> Changes:
     """Build the changes. `looks` has the scan of `args.keep`, then those of all visible members."""
     state, keep = find_array(arrays, args.array), looks[0]
     mine = [seen for seen in looks[1:] if seen.array == state.uuid]
@@ -72,11 +72,8 @@ def _keep_other(
     forked: Sequence[ForkedMember],
     mine: Sequence[DeviceScan],
 ) -> _Steps:
-    half = [
-        one
-        for one in forked
-        if not (is_forked(one.commit, chosen.commit) or is_forked(chosen.commit, one.commit))
-    ]
+    related = (one for one in forked if not is_forked(one.commit, chosen.commit))
+    half = [one for one in related if not is_forked(chosen.commit, one.commit)]
     newest = max((one.commit for one in half), key=lambda commit: commit.version)
     theirs = newest.state
     assert isinstance(theirs, ArrayState)
@@ -108,21 +105,15 @@ def _requests(
     arrays: Sequence[ArrayState],
     changes: Sequence[ArrayChange],
     lost: Sequence[DeviceScan],
-) -> tuple[ChangeRequest, ...]:
+) -> Changes:
     others = [other for other in arrays if other is not state]
     for change in changes:
         after = apply_change(state, change, others=others)
         if isinstance(after, Refused):
             raise RequestError(after.why)
         state = after
-    adds = (
-        build.add(
-            MemberArgs(args.proposal, state.uuid, seen.path, force=True),
-            (state, *others),
-            {seen.path: seen},
-        )
-        for seen in lost
-    )
+    steps = ((MemberArgs(args.proposal, state.uuid, x.path, force=True), x) for x in lost)
+    adds = (build.add(step, (state, *others), {seen.path: seen}) for step, seen in steps)
     return (*(ChangeRequest(change, force=True) for change in changes), *adds)
 
 

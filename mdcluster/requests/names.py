@@ -160,9 +160,7 @@ def describe_membership(seen: DeviceScan) -> str:
     """Describe the array that the device belongs to, according to its metadata."""
     superblock, header = seen.superblock, seen.header
     if superblock is None:
-        return seen.problem or (
-            f"it has {seen.md_problem}" if seen.md_problem else "it has no superblock"
-        )
+        return seen.problem or f"it has {seen.md_problem or 'no superblock'}"
     array = f"array {printable(superblock.set_name)} ({superblock.set_uuid})"
     if not superblock.has_guard_bit:
         return f"it is a member of the plain {array}"

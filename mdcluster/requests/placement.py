@@ -48,10 +48,10 @@ def with_placement(
         if isinstance(change, AddMember):
             change = replace(change, member=placement.apply_to(change.member))
             flagged = change.member.write_mostly
-        elif (
-            flagged := change.path in placement.write_mostly
-        ) or change.path in placement.readwrite:
-            change = replace(change, write_mostly=flagged)
+        else:
+            flagged = change.path in placement.write_mostly
+            if flagged or change.path in placement.readwrite:
+                change = replace(change, write_mostly=flagged)
     else:
         return request
     if flagged and level != 1:

@@ -33,11 +33,8 @@ def roles_to_recover(
     own = {role: seen for role, seen in present.items() if _was_member(seen, name, old)}
     current = {role for role, seen in own.items() if _is_current(seen, [*present.values()], old)}
     sets = [[role for role in order if role in present] for order in orders]
-    damaged = {
-        role
-        for role in current
-        if present[role].overwritten_member and not present[role].torn_device
-    }
+    overwritten = {role for role in current if present[role].overwritten_member}
+    damaged = {role for role in overwritten if not present[role].torn_device}
     current -= {
         role
         for role in damaged
