@@ -41,7 +41,7 @@ from typing import Any
 from mdcluster.core.local.responder import Responder
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.daemon import main, service
+from mdcluster.daemon import main, startup
 from mdcluster.md import aio
 from mdcluster.md import open as opening
 from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
@@ -256,7 +256,7 @@ _APPEND = Store.append
 
 if __name__ == "__main__":
     setattr(device, "_open", open_or_fail)  # noqa: B010
-    setattr(service, "WriteGate", TracedGate)  # noqa: B010 - `service` does not export this name
+    setattr(startup, "WriteGate", TracedGate)  # noqa: B010 - `startup` does not export this name
     setattr(opening, "EmbeddedDriver", TracedDriver)  # noqa: B010
     setattr(Store, "append", slow_append)  # noqa: B010
     Runtime.message = message_unless_cut

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.cluster
 
 SLOW = "[resync]\nspeed_max_kib = 512\nwindow_min_kib = 64\nwindow_max_kib = 64\n"
 AS_KERNEL = (
-    "from mdcluster.daemon import main, service; service.may_lose_bits = lambda _: True; "
+    "from mdcluster.daemon import main, startup; startup.may_lose_bits = lambda _: True; "
     "raise SystemExit(main.main())"
 )
 
