@@ -7,7 +7,7 @@ from functools import partial
 
 from mdcluster.config.address import Address
 from mdcluster.config.settings import Settings
-from mdcluster.core.effects import NEVER, Fence
+from mdcluster.core.effects import Fence
 from mdcluster.core.events import Event, FenceStarted, Preempted
 from mdcluster.core.liveness.reservations import to_preempt, to_refresh, to_reserve, users_of
 from mdcluster.core.model.changes import DeviceClaim
@@ -127,9 +127,7 @@ async def start_fencing(
             observer,
             host_up=lambda name: host_answers(addresses(name)),
             abort=settings.fence.preempt_abort,
-            rebooted=lambda incarnation: (
-                node.membership.fence_request(incarnation).successor_seen_ms != NEVER
-            ),
+            rebooted=lambda incarnation: node.liveness.has_successor(incarnation),  # noqa: PLW0108
         )
         # Reservation keys are registered when an array starts, but these arrays already run.
         if driver.in_use:
@@ -155,15 +153,15 @@ async def _report_lockout(
     node: Node, reservations: MemberReservations, feed: Callable[[Event], None]
 ) -> None:
     """Poll for the loss of this node's reservation key, which an idle node would not notice."""
-    while not (node.membership.reboot_reason or node.election.spectator):
+    while not (node.io_lease.reboot_reason or node.election.spectator):
         await asyncio.sleep(POLL_S)
-        in_doubt = node.membership.all_suspended or reservations.problems
+        in_doubt = node.io_lease.all_suspended or reservations.problems
         if in_doubt and (path := await reservations.preempted_path()):
             feed(Preempted(path))
 
 
 def _connected_names(node: Node) -> set[str]:
-    return {node.env.name_of(peer) for peer in node.membership.up - node.membership.suspects}
+    return {node.env.name_of(peer) for peer in node.connections.up - node.connections.suspects}
 
 
 def _paths_in_use(driver: MdDriver, patterns: Iterable[str]) -> list[str]:

@@ -11,8 +11,6 @@ from mdcluster.core.env import Env
 from mdcluster.core.leader.auto_re_add import ReAdder
 from mdcluster.core.leader.commit.outages import SuperblockOutages
 from mdcluster.core.leader.commit.round_planner import RoundPlanner
-from mdcluster.core.leader.reconciler import Reconciler
-from mdcluster.core.leader.site_reconciler import SiteReconciler
 from mdcluster.core.leader.sync.unowned_schedule import UnownedSyncs
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.model.array import SyncLimits
@@ -79,7 +77,6 @@ add_settings(Node, lines_digest="clusterips_digest")
 add_settings(Departures, local_fault="local_fault")
 add_settings(ReAdder, delay_ms="re_add_delay_ms")
 add_settings(ReAdder, only_after_site_loss="re_add_only_after_site_loss")
-add_settings(Reconciler, degraded_wait_ms="degraded_wait_ms")
 add_settings(SuperblockOutages, retry_ms="path_retry_ms")
 add_settings(UnownedSyncs, delay_ms="unowned_sync_delay_ms")
 START_DELAY_MS = NodeConfig.__dataclass_fields__["unowned_sync_delay_ms"].default
@@ -151,49 +148,3 @@ def _node(
     )
     stored = StoredState(promise, tuple(entries), projected, start, lease_before_ms, tuple(left))
     construct(self, Node, config, stored, now_ms)
-
-
-@released(SiteReconciler, "on_found")
-def _on_found(self: Any, ev: Any) -> None:
-    configure(self._node, member_sites=dict(ev.sites))
-
-
-@released(Reconciler, "revoke")
-def _revoke(self: Any, names: frozenset[str]) -> None:
-    configure(self, revoked=names)
-
-
-@released(Reconciler, "limit")
-def _limit(self: Any, limits: SyncLimits) -> None:
-    configure(self, limits=limits)
-    for sync in self.sync_jobs.values():
-        sync.set_limits(limits)
-
-
-@released(Reconciler)
-def _keeper(
-    self: Any,
-    env: Env,
-    ledger: Any,
-    membership: Any,
-    commits: Any,
-    replica: Any,
-    holds: Any,
-    limits: SyncLimits,
-    *,
-    candidates: Any,
-    moves_alone: Any,
-) -> None:
-    configure(env, limits=limits)
-    construct(
-        self,
-        Reconciler,
-        env,
-        ledger,
-        membership,
-        commits,
-        replica,
-        holds,
-        candidates=candidates,
-        serial_suspend=moves_alone,
-    )

@@ -60,7 +60,7 @@ MODULES = {
     "core.local.feeding": "core.local.watchdog_deadline",
     "core.local.holds": "core.local.suspensions",
     "core.local.pins": "core.local.read_pinning",
-    "core.membership": "core.liveness.membership",
+    "core.membership": "core.liveness.failure_detector",
     "core.passes": "core.rules.sync.operations",
     "core.pins": "core.local.read_pinning",
     "core.preparing": "core.leader.commit.round_planner",
@@ -73,6 +73,7 @@ MODULES = {
     "core.responder": "core.local.responder",
     "core.resync": "core.leader.sync.job",
     "core.rounds": "core.leader.commit.rounds",
+    "core.routes": "compat.core_term",
     "core.rules.bad_sectors": "core.rules.sync.bad_sectors",
     "core.rules.capacity": "core.rules.cluster.capacity",
     "core.rules.crash_repair": "core.rules.sync.crash_repair",
@@ -88,7 +89,7 @@ MODULES = {
     "core.voters": "core.rules.cluster.voters",
     "core.waits": "core.model.waits",
     "core.windows": "core.leader.sync.windows",
-    "core.writer": "core.leader.writer",
+    "core.writer": "core.leader.term",
     "daemon.bundle": "daemon.checks.bundle",
     "daemon.checkup": "daemon.checks.checkup",
     "daemon.departures": "daemon.leave_record_writer",
@@ -273,6 +274,50 @@ NAMES = {
         HandlerContext.with_mesh=add_mesh_status
     """,
     "blockdev": "GATE_PREFIX=ERROR_GATE_PREFIX is_gate=is_error_gate",
+    "compat.core_term": """
+        Writer.begin(projected=on_members) Writer.is_harmless(life=incarnation)
+        Writer.stop_unowned_sync(ask=proposal) Writer.note_missing(life=incarnation)
+        Writer.on_first_report(life=incarnation) Writer.on_incarnation_fenced(life=incarnation)
+        Writer.on_restarted(life=incarnation) Writer.on_fence_confirmed(life=incarnation)
+        Writer.start_round(track=pipeline,ask=proposal) Writer.superblock_failed(doubt=kind)
+        Writer.at_rest=may_unblock Writer.in_reach=keeps_quorum Writer.make_way=stop_unowned_sync
+        Writer.on_beat_ack=on_heartbeat_ack Writer.on_beat_timer=on_heartbeat_timer
+        Writer.on_consult=on_dry_run Writer.on_everywhere=on_applied_everywhere
+        Writer.on_hand_over_timer=on_transfer_timer Writer.on_life_fenced=on_incarnation_fenced
+        Writer.on_patrol_timer=on_refresh_timer Writer.on_vouched=on_fence_confirmed
+        Writer.tend=reconcile Writer.try_give_word=try_complete_transfer
+        Keeper.note_missing(life=incarnation) Keeper.on_fenced(life=incarnation)
+        Keeper.on_report(life=incarnation) Keeper.absent=missing_members Keeper.at_rest=may_unblock
+        Keeper.everywhere=on_applied_everywhere Keeper.is_still=is_quiesced
+        Keeper.join_at_once=reset_join_backoff Keeper.leftovers=orphaned_ranges
+        Keeper.on_hold_ack=on_suspend_ack Keeper.passes=sync_jobs Keeper.progress=pending_checkpoint
+        Keeper.rest=quiesce Keeper.stop_passes=stop_syncs Keeper.tend=reconcile
+        Keeper.tend_rest=check_quiesced Keeper.unable=join_errors
+        Keeper.unsettled_tracks=unsettled_pipelines Membership.has_reported(life=incarnation)
+        Membership.retry_fence_in(life=incarnation) Membership.cancel_fencing(life=incarnation)
+        Membership.mark_for_fencing(life=incarnation)
+        Membership.died_after_leaving(life=incarnation) Membership.evict(life=incarnation)
+        Membership.has_daemon_exited(life=incarnation)
+        Membership.has_deferred_fence(life=incarnation) Membership.last_request_ms(life=incarnation)
+        Membership.is_marked_for_fencing(life=incarnation)
+        Membership.is_fenced_or_preempted(life=incarnation) Membership.is_silent(life=incarnation)
+        Membership.on_heartbeat(file_digest=clusterips_digest)
+        Membership.on_fence_timer(life=incarnation) Membership.unmark_for_fencing(life=incarnation)
+        Membership.peer_up(life=incarnation) Membership.fence_request(life=incarnation)
+        Membership.confirm_fence(life=incarnation) Membership.answered=has_reported
+        Membership.ask_again_in=retry_fence_in Membership.beat=send_heartbeats
+        Membership.condemn=mark_for_fencing Membership.died_unlisted=died_after_leaving
+        Membership.has_closed=has_daemon_exited Membership.heard_ms=last_request_ms
+        Membership.holding_all=all_suspended Membership.hung=reboot_reason
+        Membership.is_condemned=is_marked_for_fencing Membership.is_kept_out=has_fence_action
+        Membership.is_shut_out=is_fenced_or_preempted Membership.listed=running_incarnations
+        Membership.lives=incarnations Membership.lives_of=incarnations_of
+        Membership.on_beat=on_heartbeat Membership.on_beat_ack=on_heartbeat_ack
+        Membership.on_fence_waits=on_fence_pending Membership.pardon=unmark_for_fencing
+        Membership.request_for=fence_request Membership.trouble=storage_error
+        Membership.trouble_of=storage_error_of Membership.unsettled=possibly_dead
+        Membership.vouch=confirm_fence
+    """,
     "config.clusterips": "ClusterFile.keyed=uses_keys",
     "config.errors": """
         MISTAKES_MAX=ERRORS_MAX Mistake=ConfigProblem MistakesError=ConfigFileError
@@ -326,6 +371,7 @@ NAMES = {
         ActionWord=SyncActionName ContinueArgs=ContinueWithoutArgs Managed=ManageResult
         StillArgs=ArrayModeArgs request_of=build_request
     """,
+    "core": "+core_config +core_term",
     "core.effects": """
         Activate=ResumeWrites Answer=ClientReply Hasten=FailEarly HoldAll=SuspendAllWrites
         HoldRange=SetSuspendedRange OpenGate=OpenWriteGate PersistPromise=PersistHardState
@@ -337,7 +383,6 @@ NAMES = {
         ReadLeaveRecords.life=incarnation ShutdownComplete.left=leave_records
         WriteSuperblocks.projected=on_members ZeroSlot.life=incarnation
     """,
-    "core": "+core_config",
     "core.env": "Env.after=set_timer_in",
     "core.events": """
         ArrayAdopted=AdoptedElsewhere ArrayKept=ArrayInUse Asked=ChangeRequested
@@ -349,6 +394,7 @@ NAMES = {
         PeerUp.start=start_number SlotZeroed.life=incarnation SuperblocksWritten.stamp=version
     """,
     "core.joint_timing": "in_force=effective_timing",
+    "core.leader.commit.activation": "activation_wait(membership=detector)",
     "core.leader.commit.apply_progress": """
         AT_IT_MAX_MS=APPLY_EXTENSION_MAX_MS AppliedBy=ApplyProgress
         ApplyProgress.is_late(track=pipeline,life=incarnation)
@@ -361,16 +407,16 @@ NAMES = {
         ApplyProgress.why_late(track=pipeline) ApplyProgress.missing=lagging
         ApplyProgress.must_go=must_be_evicted ApplyProgress.others=progress_of_others
         ApplyProgress.restarted=on_restarted ApplyProgress.told=on_apply_ack
+        ApplyProgress.__init__(membership=detector)
     """,
     "core.leader.commit.commits": """
         ANSWER_MS=REPLY_ALLOWANCE_MS HERITAGE_MAX=INHERITED_IDS_MAX
         PROJECT_AGAIN_MAX_MS=SUPERBLOCK_RETRY_MAX_MS PROJECT_TIMER=SUPERBLOCK_TIMER
-        Commits.__init__(ledger=stable_state) Commits.answer(ask=proposal)
-        Commits.has_pending(track=pipeline) Commits.previous_voters(track=pipeline)
-        Commits.note_leave_record(track=pipeline) Commits.has_own_start_or_stop(track=pipeline)
-        Commits.advance(track=pipeline) Commits.capacity_refusal(track=pipeline)
-        Commits.on_restarted(life=incarnation) Commits.propose(ask=proposal)
-        Commits.round_done(track=pipeline,runners=running_nodes)
+        Commits.answer(ask=proposal) Commits.has_pending(track=pipeline)
+        Commits.previous_voters(track=pipeline) Commits.note_leave_record(track=pipeline)
+        Commits.has_own_start_or_stop(track=pipeline) Commits.advance(track=pipeline)
+        Commits.capacity_refusal(track=pipeline) Commits.on_restarted(life=incarnation)
+        Commits.propose(ask=proposal) Commits.round_done(track=pipeline,runners=running_nodes)
         Commits.round_failed(track=pipeline) Commits.unblock_early(track=pipeline)
         Commits.is_pending(track=pipeline) Commits.any_under_way=has_pending
         Commits.deciders=previous_voters Commits.excuse=note_leave_record
@@ -381,8 +427,7 @@ NAMES = {
         Commits.under_way=is_pending
     """,
     "core.leader.commit.dry_run": """
-        Advise=DryRunCallback Foresight=DryRunner DryRunner.__init__(preparing=planner)
-        DryRunner.on_consult=on_dry_run
+        Advise=DryRunCallback Foresight=DryRunner DryRunner.on_consult=on_dry_run
     """,
     "core.leader.commit.evaluation": """
         Evaluation=ProposalEvaluator state_of=committed_state
@@ -393,6 +438,7 @@ NAMES = {
         ProposalEvaluator.apply_wait(track=pipeline) ProposalEvaluator.retry_reason(track=pipeline)
         committed_state(track=pipeline) ProposalEvaluator.others=other_arrays
         ProposalEvaluator.too_early=apply_wait ProposalEvaluator.unsettled=retry_reason
+        ProposalEvaluator.__init__(membership=detector)
     """,
     "core.leader.commit.outages": """
         SuperblockOutages.due=members_to_fail SuperblockOutages.is_timing=in_retry_time
@@ -413,8 +459,8 @@ NAMES = {
     """,
     "core.leader.commit.round_planner": """
         AskNodes=StartRound Missing=MissingDevices Opened=OpenResult Preparing=RoundPlanner
-        RoundPlanner.__init__(ledger=stable_state) RoundPlanner.start(track=pipeline,ask=proposal)
-        OpenResult.runners=nodes RoundPlanner.need=required_round
+        RoundPlanner.start(track=pipeline,ask=proposal) OpenResult.runners=nodes
+        RoundPlanner.need=required_round RoundPlanner.commits=_commits
     """,
     "core.leader.commit.rounds": """
         Done=OnRoundDone Kind=RoundKind Reply=RoundReply Rounds.check_unused(lives=incarnations)
@@ -436,20 +482,14 @@ NAMES = {
         DeferredFences.is_harmless=is_unable_to_write DeferredFences.on_waits=on_fence_pending
         DeferredFences.tend=reconcile
     """,
+    "core.leader.joins": "MissingMembers.by_life=by_incarnation",
     "core.leader.leave_records": "LeaveRecords.tend=reconcile",
     "core.leader.reconciler": """
-        Absence=MissingMembers HAND_OVER_WAIT_MS=TRANSFER_WAIT_MS Keeper=Reconciler
-        RESTING=QUIESCING
-        Reconciler.note_missing(life=incarnation) Reconciler.on_fenced(life=incarnation)
-        Reconciler.on_report(life=incarnation) MissingMembers.by_life=by_incarnation
-        Reconciler.absent=missing_members Reconciler.at_rest=may_unblock
-        Reconciler.everywhere=on_applied_everywhere Reconciler.is_still=is_quiesced
-        Reconciler.join_at_once=reset_join_backoff Reconciler.leftovers=orphaned_ranges
-        Reconciler.on_hold_ack=on_suspend_ack
-        Reconciler.passes=sync_jobs Reconciler.progress=pending_checkpoint Reconciler.rest=quiesce
-        Reconciler.stop_passes=stop_syncs Reconciler.tend=reconcile
-        Reconciler.tend_rest=check_quiesced Reconciler.unable=join_errors
-        Reconciler.unsettled_tracks=unsettled_pipelines
+        DEGRADED_WAIT_MS=core.config:
+        HAND_OVER_WAIT_MS=TRANSFER_WAIT_MS Keeper=compat.core_term:
+        Absence=core.leader.joins:MissingMembers JOINING=core.leader.joins:
+        RESTING=core.leader.sync.runner:QUIESCING FAILING=core.leader.sync.runner:
+        ENDING=core.leader.sync.runner:
     """,
     "core.leader.site_reconciler": """
         LOOK_MS=CHECK_INTERVAL_MS SETTLE_MS=TRANSFER_DELAY_MS SiteKeeper=SiteReconciler
@@ -501,53 +541,17 @@ NAMES = {
     "core.leader.sync.writer_choice": """
         TURN_MS=SYNC_TIME_SLICE_MS better_writers(turn_over=time_slice_over)
     """,
-    "core.leader.writer": """
-        PATROL_MS=REFRESH_INTERVAL_MS Writer.begin(projected=on_members)
-        Writer.is_harmless(life=incarnation) Writer.stop_unowned_sync(ask=proposal)
-        Writer.note_missing(life=incarnation) Writer.on_first_report(life=incarnation)
-        Writer.on_incarnation_fenced(life=incarnation) Writer.on_restarted(life=incarnation)
-        Writer.on_fence_confirmed(life=incarnation) Writer.start_round(track=pipeline,ask=proposal)
-        Writer.superblock_failed(doubt=kind) Writer.at_rest=may_unblock Writer.in_reach=keeps_quorum
-        Writer.make_way=stop_unowned_sync Writer.on_beat_ack=on_heartbeat_ack
-        Writer.on_beat_timer=on_heartbeat_timer Writer.on_consult=on_dry_run
-        Writer.on_everywhere=on_applied_everywhere Writer.on_hand_over_timer=on_transfer_timer
-        Writer.on_life_fenced=on_incarnation_fenced Writer.on_patrol_timer=on_refresh_timer
-        Writer.on_vouched=on_fence_confirmed Writer.tend=reconcile
-        Writer.try_give_word=try_complete_transfer
-    """,
-    "core.liveness.membership": """
-        ASKS_MAX=LEASE_REQUESTS_MAX CLOSED_MS=CLEAN_CLOSE_WINDOW_MS Peer=PeerState
-        Membership.__init__(ledger=stable_state,outlives=arrays_outlive_daemon)
-        Membership.has_reported(life=incarnation) Membership.retry_fence_in(life=incarnation)
-        Membership.cancel_fencing(life=incarnation) Membership.mark_for_fencing(life=incarnation)
-        Membership.died_after_leaving(life=incarnation) Membership.evict(life=incarnation)
-        Membership.has_daemon_exited(life=incarnation)
-        Membership.has_deferred_fence(life=incarnation) Membership.last_request_ms(life=incarnation)
-        Membership.is_marked_for_fencing(life=incarnation)
-        Membership.is_fenced_or_preempted(life=incarnation) Membership.is_silent(life=incarnation)
-        Membership.on_heartbeat(file_digest=clusterips_digest)
-        Membership.on_fence_timer(life=incarnation) Membership.unmark_for_fencing(life=incarnation)
-        Membership.peer_up(life=incarnation) Membership.fence_request(life=incarnation)
-        Membership.confirm_fence(life=incarnation) Membership.answered=has_reported
-        Membership.ask_again_in=retry_fence_in Membership.beat=send_heartbeats
-        Membership.condemn=mark_for_fencing Membership.died_unlisted=died_after_leaving
-        Membership.has_closed=has_daemon_exited Membership.heard_ms=last_request_ms
-        Membership.holding_all=all_suspended Membership.hung=reboot_reason
-        Membership.is_condemned=is_marked_for_fencing Membership.is_kept_out=has_fence_action
-        Membership.is_shut_out=is_fenced_or_preempted Membership.listed=running_incarnations
-        Membership.lives=incarnations Membership.lives_of=incarnations_of
-        Membership.on_beat=on_heartbeat Membership.on_beat_ack=on_heartbeat_ack
-        Membership.on_fence_waits=on_fence_pending Membership.pardon=unmark_for_fencing
-        Membership.request_for=fence_request Membership.trouble=storage_error
-        Membership.trouble_of=storage_error_of Membership.unsettled=possibly_dead
-        Membership.vouch=confirm_fence PeerState.absent_ms=silence_before_term_ms
-        PeerState.ask=lease_request PeerState.file_digest=clusterips_digest
-        PeerState.query_wait_ms=next_query_ms PeerState.silent_ms=silent_since_ms
-        PeerState.trouble=storage_error
+    "core.leader.term": "PATROL_MS=REFRESH_INTERVAL_MS Writer=compat.core_term:",
+    "core.liveness.failure_detector": """
+        Peer=PeerState PeerState.absent_ms=silence_before_term_ms PeerState.ask=lease_request
+        PeerState.file_digest=clusterips_digest PeerState.query_wait_ms=next_query_ms
+        PeerState.silent_ms=silent_since_ms PeerState.trouble=storage_error
+        Membership=compat.core_term: ASKS_MAX=core.liveness.io_lease:LEASE_REQUESTS_MAX
+        CLOSED_MS=core.liveness.connections:CLEAN_CLOSE_WINDOW_MS
     """,
     "core.liveness.reservations": """
-        Targets=PreemptionTargets is_outsiders_failure=is_failure_from_fenced_node
-        to_preempt(life=incarnation) PreemptionTargets.sources=resync_sources
+        Targets=PreemptionTargets to_preempt(life=incarnation)
+        PreemptionTargets.sources=resync_sources is_outsiders_failure=compat.core_term:
     """,
     "core.local.activity": "Activity=WriteActivity",
     "core.local.block_sizes": "BlockSizes.__init__(ledger=stable_state,asks=proposer)",
@@ -567,9 +571,7 @@ NAMES = {
         Proposer.on_advice=on_dry_run_reply Proposer.own=propose_internal
         PendingProposal.outcome=on_outcome PendingProposal.told=last_status
     """,
-    "core.local.read_lease": """
-        ReadLeases.__init__(start=start_number) ReadLeases.on_advice=on_dry_run_reply
-    """,
+    "core.local.read_lease": "ReadLeases.on_advice=on_dry_run_reply",
     "core.local.read_pinning": """
         Pins=ReadPinning ReadPinning.update(alone=without_writer) ReadPinning.tend=update
     """,
@@ -684,14 +686,10 @@ NAMES = {
     """,
     "core.node": """
         GATED=GATED_EFFECTS GATED_ENDS=GATED_COMPLETIONS OF_THE_WRITER=WRITER_MESSAGES
-        Node.asks=proposer
-        Node.feeding=watchdog_deadline Node.foresight=dry_runner Node.gated=gated_in_flight
-        Node.holds=suspensions Node.keeper=reconciler Node.ledger=stable_state
-        Node.on_advice=on_dry_run_reply
-        Node.on_asked=on_change_requested Node.on_beat=on_heartbeat
-        Node.on_fence_waits=on_fence_pending Node.on_held=on_range_suspended
+        Node.asks=proposer Node.feeding=watchdog_deadline Node.gated=gated_in_flight
+        Node.holds=suspensions Node.ledger=stable_state Node.on_advice=on_dry_run_reply
+        Node.on_asked=on_change_requested Node.on_beat=on_heartbeat Node.on_held=on_range_suspended
         Node.on_hold=on_suspend_range Node.on_lines=on_clusterips_changed Node.pins=read_pinning
-        Node.to_pass=forward_to_sync
     """,
     "core.quorum.election": """
         Lost=OnStepDown SHOW_VOTERS_AFTER=SEND_VOTERS_AFTER_ATTEMPTS Won=OnElected
@@ -703,7 +701,7 @@ NAMES = {
         Election.lines_digest=clusterips_digest Election.sees_term=observe_term
         Election.stand_down=step_down Election.withheld=is_withholding_vote
     """,
-    "core.quorum.reconfigure": "WitnessSetup.in_reach=keeps_quorum WitnessSetup.tend=reconcile",
+    "core.quorum.reconfigure": "WitnessSetup.in_reach=keeps_quorum",
     "core.quorum.records": "Snapshot=WitnessSnapshot WitnessSnapshot.projected=on_members",
     "core.quorum.stable_state": """
         Ledger=StableState genesis=initial_cluster gone_at=tombstone_version
@@ -778,11 +776,14 @@ NAMES = {
         Timing.stretch=lengthen_for_drift Timing.truly_at_least=min_true_ms
         Timing.truly_at_most=max_true_ms
     """,
-    "core.upgrade": "Upgrade.behind=nodes_below_level Upgrade.tend=reconcile",
+    "core.upgrade": "Upgrade.behind=nodes_below_level",
     "core.view": """
         NodeView.holding_all=all_suspended NodeView.passes=syncs NodeView.released=unblocked
     """,
-    "core.why": "PUT_RIGHT=WHEN_FIXED fencing_ends=fencing_hint",
+    "core.why": """
+        PUT_RIGHT=core.leader.waits:WHEN_FIXED fencing_ends=core.leader.waits:fencing_hint
+        waits_of_writer=compat.core_term:
+    """,
     "daemon.checks.bundle": "Bundle=SupportBundle COMMAND_S=COMMAND_TIMEOUT_S",
     "daemon.checks.checkup": """
         Examiner=NodeChecker NodeChecker.__init__(warnings_now=live_findings)

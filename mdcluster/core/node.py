@@ -1,8 +1,8 @@
 """The state machine of one node, composed from the parts of the core.
 
-`Node.step` takes an event and returns effects. It first passes the event to its handler
-(`routes.py`). It then updates everything that any event may affect, such as the suspension of
-writes without an I/O lease and the pinning of reads, and finally sets the timer.
+`Node.step` takes an event and returns effects. It first passes the event to its handler.
+It then updates everything that any event may affect, such as the suspension of writes
+without an I/O lease and the pinning of reads, and finally sets the timer.
 
 Decisions belong in the parts, which ARCHITECTURE.md lists.
 """
@@ -11,59 +11,15 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from mdcluster.core import routes
+from mdcluster.core import effects, events, messages, upgrade
 from mdcluster.core.config import NodeConfig, StoredState
-from mdcluster.core.effects import (
-    ClientReply,
-    Effect,
-    EraseSuperblock,
-    SetTimer,
-    StartSync,
-    WriteNonces,
-    WriteSuperblocks,
-    ZeroSlot,
-)
 from mdcluster.core.env import Env, TimerKey
-from mdcluster.core.events import (
-    Applied,
-    BadSectors,
-    ChangeRequested,
-    ClusteripsChanged,
-    DryRunRequested,
-    Erased,
-    Event,
-    FenceAcked,
-    Fenced,
-    FencePending,
-    LimitsChanged,
-    MemberFailed,
-    NoncesWritten,
-    PeerDown,
-    PeerUp,
-    PersistFailed,
-    PersistRecovered,
-    RangeSuspended,
-    Received,
-    ShutdownRequested,
-    SlotZeroed,
-    SuperblocksWritten,
-    SyncReached,
-    SyncStopped,
-    Tick,
-)
-from mdcluster.core.leader.commit.commits import Commits
-from mdcluster.core.leader.commit.dry_run import DryRunner
-from mdcluster.core.leader.commit.round_planner import RoundPlanner
-from mdcluster.core.leader.commit.rounds import Rounds
-from mdcluster.core.leader.deferred_fences import DeferredFences
-from mdcluster.core.leader.former_writers import FormerWriters
-from mdcluster.core.leader.leave_records import LeaveRecords
-from mdcluster.core.leader.reconciler import Reconciler
-from mdcluster.core.leader.site_reconciler import SiteReconciler
-from mdcluster.core.leader.sync.job import SyncJob
-from mdcluster.core.leader.write_paths import WritePathFinder
-from mdcluster.core.leader.writer import Writer
-from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.leader.memory import WriterMemory
+from mdcluster.core.leader.term import REFRESH_INTERVAL_MS, WriterTerm
+from mdcluster.core.liveness.connections import Connections
+from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.liveness.io_lease import IoLease
+from mdcluster.core.local import departures, proposer, read_lease, replica, responder
 from mdcluster.core.local._restarts import Restarts
 from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import DAEMON_STOPPING, NO_VOTER, Departures
@@ -74,29 +30,6 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.responder import Responder
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
-from mdcluster.core.messages import (
-    Abandon,
-    ApplyEntry,
-    ConfirmFence,
-    DryRun,
-    DryRunReply,
-    Heartbeat,
-    HeartbeatAck,
-    Message,
-    NodeProfile,
-    NodeReport,
-    Prepare,
-    PreVote,
-    PreVoteReply,
-    Probe,
-    Propose,
-    ProposeReply,
-    Replicate,
-    ReportRequest,
-    RequestVote,
-    SuspendRange,
-    UnblockWrites,
-)
 from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.changes import (
     Change,
@@ -104,7 +37,6 @@ from mdcluster.core.model.changes import (
     NoteBadSectors,
     StartArray,
     StopArray,
-    TransferWriter,
 )
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone
 from mdcluster.core.model.features import required_level
@@ -112,11 +44,13 @@ from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     ZERO_VERSION,
     ArrayId,
+    CommitVersion,
     DeviceId,
     Incarnation,
     NodeId,
 )
 from mdcluster.core.model.ranges import coarsened
+from mdcluster.core.quorum import election, witness
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.reconfigure import WitnessSetup
 from mdcluster.core.quorum.stable_state import StableState
@@ -125,23 +59,35 @@ from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules.sync.bad_sectors import SUSPECT_MAX
 from mdcluster.core.upgrade import Upgrade
 from mdcluster.core.view import NodeView, view_of
-from mdcluster.core.why import no_writer, waits_of_writer
+from mdcluster.core.why import no_writer
 
-GATED_EFFECTS = (StartSync, ZeroSlot, WriteNonces, EraseSuperblock, WriteSuperblocks)
-GATED_COMPLETIONS = (SyncStopped, SlotZeroed, NoncesWritten, Erased, SuperblocksWritten)
-"""`GATED_EFFECTS` effects pass the write gate, and each ends with one `GATED_COMPLETIONS` event. Until all have
+GATED_EFFECTS = (
+    effects.StartSync,
+    effects.ZeroSlot,
+    effects.WriteNonces,
+    effects.EraseSuperblock,
+    effects.WriteSuperblocks,
+)
+GATED_COMPLETIONS = (
+    events.SyncStopped,
+    events.SlotZeroed,
+    events.NoncesWritten,
+    events.Erased,
+    events.SuperblocksWritten,
+)
+"""Each of `GATED_EFFECTS` passes the write gate and ends with one of these events. Until all have
 ended, a node neither reports to another writer nor completes a transfer of the writer role."""
 
 WRITER_MESSAGES = (
-    Heartbeat,
-    ReportRequest,
-    Replicate,
-    ApplyEntry,
-    UnblockWrites,
-    Prepare,
-    Abandon,
-    Probe,
-    SuspendRange,
+    messages.Heartbeat,
+    messages.ReportRequest,
+    messages.Replicate,
+    messages.ApplyEntry,
+    messages.UnblockWrites,
+    messages.Prepare,
+    messages.Abandon,
+    messages.Probe,
+    messages.SuspendRange,
 )
 """Messages that only the writer of their term sends, so each shows that the writer is alive."""
 
@@ -157,7 +103,9 @@ class Node:
         self.gated_in_flight = 0  # the number of `GATED_EFFECTS` effects in progress
         self._query_from: tuple[NodeId, int] | None = None
         self._apply_wait_ms: dict[str, int] = {}
-        self.writer = Writer(self)
+        self._late_reports: set[Incarnation] = set()
+        self.term: WriterTerm | None = None  # None unless this node is the writer
+        self.writer_memory = WriterMemory(self.env)
         self.stable_state = StableState(
             self.env,
             stored.hard_state,
@@ -166,25 +114,16 @@ class Node:
             config.cluster_name,
             config.node_specs,
         )
-        self.upgrade = Upgrade(
-            self,
-            config.configured_timing or config.timing,
-            config.version,
-            reset=config.reset_timing,
-        )
-        # `stable_state.cluster` is replaced by each new cluster entry, so its method cannot be bound.
+        # Each cluster entry replaces `stable_state.cluster`, so its method cannot be bound.
         self.env.voter_of = lambda node: self.stable_state.cluster.voter(node)  # noqa: PLW0108
-        self.stable_state.on_cluster = self.upgrade.on_cluster
+        self.stable_state.on_cluster = self._on_cluster_stored
         self._compose()
         self.departures.leave_records = {
             one.array: one for one in stored.leave_records if one.incarnation == self.me
         }
         self.departures.may_record = lambda: self.stable_state.cluster.level >= LeaveRecord.SINCE
-        self._compose_writer(config.local_fault)
         self._inherit(frozenset(config.inherited))
-        self._handlers = routes.event_handlers(self)
-        self._messages = routes.message_handlers(self)
-        self._timers = routes.timer_handlers(self)
+        self._handlers = self._base_handlers()
 
     def _compose(self) -> None:
         env = self.env
@@ -193,16 +132,13 @@ class Node:
             self.stable_state,
             spectator=self.config.spectator,
             clusterips_digest=self.config.clusterips_digest,
-            on_elected=self.writer.begin,
-            on_step_down=self.writer.end,
+            on_elected=self._on_elected,
+            on_step_down=self._on_step_down,
         )
-        self.membership = Membership(
-            env,
-            self.stable_state,
-            self.election,
-            self.writer,
-            arrays_outlive_daemon=self.config.arrays_outlive_daemon,
-        )
+        base = env, self.stable_state, self.election
+        self.io_lease = IoLease(*base)
+        self.connections = Connections(env, self.election, self.io_lease)
+        self.upgrade = Upgrade(*base, self.connections)
         self.suspensions = Suspensions(
             env,
             serial_suspend=self.config.serial_suspend,
@@ -251,52 +187,96 @@ class Node:
         self.read_pinning = ReadPinning(env)
         self.block_sizes = BlockSizes(self.me, self.stable_state, self.proposer)
         self.read_leases = ReadLeases(
-            self, spectator=self.config.spectator, start_number=self._start_number
+            *base, self.replica, self.departures, self.known_writer, self._start_number
         )
-        self.witness = WitnessVoter(self)
-        self.witness_setup = WitnessSetup(self)
-        self.waiver = Waiver(self)
+        self.waiver = Waiver(*base, self.connections, lambda: self.term)
+        self.witness = WitnessVoter(
+            *base, lambda: self.term, lambda: self.witness_setup.is_verified
+        )
+        self.witness_setup: WitnessSetup = WitnessSetup(
+            *base, self.witness, self.waiver, lambda: self.term
+        )
 
-    def _compose_writer(self, local_fault: str) -> None:
-        """Create the parts that are active only while this node is the writer."""
-        env = self.env
-        self.rounds = Rounds(env)
-        self.preparing = RoundPlanner(
-            env,
-            self.stable_state,
-            self.membership,
-            self.rounds,
-            local_fault=local_fault,
-            note_missing=self.writer.note_missing,
-        )
-        self.commits = Commits(env, self.stable_state, self.election, self.membership, self.writer)
-        self.preparing.commits = self.commits
-        self.former_writers = FormerWriters(
-            env,
-            self.stable_state,
-            self.membership,
-            arrays_outlive_daemon=self.config.arrays_outlive_daemon,
-        )
-        self.preparing.former_writers_writing = lambda: self.former_writers.answering
-        self.write_paths = WritePathFinder(
-            env, self.rounds, lambda to: self.commits.propose_internal(TransferWriter(to))
-        )
-        self.deferred_fences = DeferredFences(self)
-        self.sites = SiteReconciler(self)
-        self.leave_records = LeaveRecords(self)
-        self.reconciler = Reconciler(
-            env,
-            self.stable_state,
-            self.membership,
-            self.commits,
-            self.replica,
-            self.suspensions,
-            candidates=self.preparing.candidates,
-            serial_suspend=self._needs_serial_suspend,
-        )
-        self.dry_runner = DryRunner(
-            env, self.commits, self.preparing, lambda: waits_of_writer(self)
-        )
+    def _base_handlers(self) -> dict[type | str, Callable[..., None]]:
+        """Return the handlers by event type, message type, or timer name."""
+        return {
+            events.Tick: self.on_tick,
+            events.Received: self.on_received,
+            events.PeerUp: self.on_peer_up,
+            events.PeerDown: self.on_peer_down,
+            events.ClusteripsChanged: self.on_clusterips_changed,
+            events.KeysRevoked: lambda e: self.reconfigure(revoked=e.names),
+            events.LimitsChanged: self.on_limits_changed,
+            events.SitesFound: lambda e: self.reconfigure(member_sites=dict(e.sites)),
+            events.TimingChanged: self.upgrade.on_timing_changed,
+            events.ChangeRequested: self.on_change_requested,
+            events.DryRunRequested: self.on_dry_run,
+            events.FenceAcked: self.on_fence_acked,
+            events.FenceStarted: self.connections.on_fence_started,
+            events.Preempted: self.io_lease.on_preempted,
+            events.RestartRequested: self.restarts.announce,
+            events.ShutdownRequested: self.on_shutdown,
+            events.PersistFailed: self.on_persist_failed,
+            events.PersistRecovered: self.on_persist_recovered,
+            events.Prepared: self.responder.on_prepared,
+            events.Probed: self.responder.on_probed,
+            events.Applied: self.on_applied,
+            events.AdoptedElsewhere: self.departures.array_adopted,
+            events.MembersOverwritten: self.departures.members_overwritten,
+            events.ArrayLeft: self.departures.array_left,
+            events.StoppedUncleanly: self.departures.stopped_uncleanly,
+            events.ArrayInUse: self.departures.array_in_use,
+            events.RangeSuspended: self.on_range_suspended,
+            events.MemberStatesSampled: self.replica.on_sampled,
+            events.MemberFailed: self.on_member_failed,
+            events.BadSectors: self.on_bad_sectors,
+            events.WitnessConfigured: self.witness_setup.on_configured,
+            events.WitnessAccessed: self.witness.on_accessed,
+            events.PeerWaived: self.waiver.on_waived,
+            events.Fenced: self.connections.on_fence_ended,
+            events.FencePending: self.connections.on_fence_ended,
+            messages.PreVote: self.election.on_pre_vote,
+            messages.PreVoteReply: self.election.on_pre_vote_reply,
+            messages.RequestVote: self.election.on_request_vote,
+            messages.Vote: self.election.on_vote,
+            messages.Transfer: self.election.on_transfer,
+            messages.Heartbeat: self.on_heartbeat,
+            messages.WitnessReport: self.witness_setup.on_report,
+            messages.ReportRequest: self.on_query,
+            messages.ProposeReply: lambda s, m: self.proposer.on_reply(m),
+            messages.DryRunReply: self.on_dry_run_reply,
+            messages.Replicate: self.on_replicate,
+            messages.Prepare: self.responder.on_prepare,
+            messages.Abandon: self.responder.on_abandon,
+            messages.ApplyEntry: self.on_apply,
+            messages.UnblockWrites: lambda s, m: self.replica.on_unblock_writes(m),
+            messages.Probe: self.responder.on_probe,
+            messages.SuspendRange: self.on_suspend_range,
+            messages.NodeProfile: self.upgrade.on_profile,
+            election.TIMER: lambda _: self.election.on_timer(),
+            "lease": lambda _: self.election.on_lease_timer(),
+            witness.TIMER: lambda _: self.witness.on_timer(),
+            replica.TIMER: lambda k: self.replica.on_timer(ArrayId(k[1])),
+            read_lease.TIMER: self.read_leases.on_timer,
+            responder.TIMER: lambda k: self.responder.on_timer(int(k[1])),
+            proposer.TIMER: lambda k: self.proposer.on_timer(k[1]),
+            "apply": lambda k: self.replica.retry(k[1]),
+            upgrade.TIMER: lambda _: self.upgrade.announce(),
+            departures.FAILED_TIMER: self.on_failed_timer,
+            departures.LEFT_TIMER: self.on_left_timer,
+            departures.SHUTDOWN_TIMER: lambda _: self.departures.on_shutdown_timer(),
+            # These can arrive after a step-down. While there is a term, it handles them instead.
+            events.NoncesWritten: lambda e: self.env.emit(effects.DropNonces(e.op)),
+            messages.PrepareReply: self._on_late_round_reply,
+            messages.ProbeReply: self._on_late_round_reply,
+            messages.NodeReport: self._on_late_report,
+            "patrol": lambda key: self.env.set_timer_in(key, REFRESH_INTERVAL_MS),
+        }
+
+    def _dispatch(self, key: type | str, *args: object) -> None:
+        """Call the handler for `key`, if any. Some timers have none, and only cause a step."""
+        if handler := (self.term and self.term.handlers.get(key)) or self._handlers.get(key):
+            handler(*args)
 
     def _inherit(self, arrays: frozenset[ArrayId]) -> None:
         """Take over the arrays that md already runs, and note listed arrays that it does not."""
@@ -312,7 +292,7 @@ class Node:
 
     # --- the runtime's interface --------------------------------------------------------
 
-    def start(self) -> list[Effect]:
+    def start(self) -> list[effects.Effect]:
         """Return the first effects of a newly started daemon."""
         self.election.start(max(self._lease_before_ms, self.upgrade.committed_timing.lease_ms))
         self.read_leases.start()
@@ -320,13 +300,13 @@ class Node:
             self.departures.not_running(array)
         return self._finish_step()
 
-    def step(self, event: Event, now_ms: int) -> list[Effect]:
+    def step(self, event: events.Event, now_ms: int) -> list[effects.Effect]:
         """Handle one event and return its effects. The node's time never goes backwards."""
         self.env.now_ms = max(now_ms, self.env.now_ms)
         self.election.check_lease()
         if isinstance(event, GATED_COMPLETIONS):
             self.gated_in_flight = max(self.gated_in_flight - 1, 0)
-        self._handlers[type(event)](event)
+        self._dispatch(type(event), event)
         return self._finish_step()
 
     @property
@@ -337,45 +317,94 @@ class Node:
         """Replace fields of `NodeConfig`, which says which fields may change."""
         self.env.config = replace(self.config, **settings)
 
-    def _finish_step(self) -> list[Effect]:
+    def _finish_step(self) -> list[effects.Effect]:
         """Update everything that any event may affect, and return the effects of this step."""
         self.waiver.answer_for_peer()
-        self.membership.check_io_lease()
+        self.io_lease.check()
         self.read_pinning.update(
             self.replica.states,
-            self.membership.possibly_dead,
+            self.liveness.possibly_dead,
             without_writer=not self._hears_writer(),
             changed=self.replica.take_changed(),
         )
-        self.writer.try_complete_transfer()
+        self._try_complete_transfer()
         self._try_report()
         if (
             self.stable_state.cluster.restarts
             and self.watchdog_deadline.has_fed
-            and not self.membership.all_suspended
+            and not self.io_lease.all_suspended
         ):
             self.restarts.withdraw()
         self.departures.behind &= not self.election.ready  # a ready writer has every commit
         if self.election.transfer_target is None:
             self.departures.try_stop()
         self.witness.access_if_due()
-        effects = self.env.take_effects()
-        for effect in effects:
+        out = self.env.take_effects()
+        for effect in out:
             self.responder.pauses.note(effect)
             if isinstance(effect, GATED_EFFECTS):
                 self.gated_in_flight += 1
-        self.watchdog_deadline.update(self.membership.io_lease_until_ms, writing=self.is_writing)
-        effects += self.env.take_effects()
+        self.watchdog_deadline.update(self.io_lease.until_ms, writing=self.is_writing)
+        out += self.env.take_effects()
         at_ms = self.env.timers.next_ms
         if at_ms is not None:
-            effects.append(SetTimer(at_ms))
-        return effects
+            out.append(effects.SetTimer(at_ms))
+        return out
+
+    # --- the writer's term ----------------------------------------------------------------
+
+    def _new_term(self) -> WriterTerm:
+        return WriterTerm(
+            self.env,
+            self.stable_state,
+            self.election,
+            self.connections,
+            self.writer_memory,
+            upgrade=self.upgrade,
+            witness_setup=self.witness_setup,
+            replica=self.replica,
+            suspensions=self.suspensions,
+            departures=self.departures,
+            proposer=self.proposer,
+        )
+
+    def _on_elected(self, newest: dict[str, Entry], on_members: dict[str, CommitVersion]) -> None:
+        self._late_reports.clear()
+        self.term = self._new_term()
+        self.term.begin(newest, on_members)
+
+    def _on_step_down(self, why: str) -> None:
+        self.env.notify("writer_stood_down", node=self.me.node, why=why)
+        if self.term:
+            self.term.close()
+        self.term = None
+
+    def _try_complete_transfer(self) -> None:
+        if self.election.transfer_target is not None and not self.is_writing:
+            self.env.timers.cancel(("handover",))
+            self.election.complete_transfer()
+
+    def _on_late_round_reply(
+        self, sender: Incarnation, msg: messages.PrepareReply | messages.ProbeReply
+    ) -> None:
+        if msg.op in self.writer_memory.ended_rounds:  # the high bits of `op` are the round's term
+            self.env.send(sender.node, messages.Abandon(msg.op >> 32, msg.op))
+
+    def _on_late_report(self, sender: Incarnation, _: messages.NodeReport) -> None:
+        if sender not in self._late_reports:
+            self._late_reports.add(sender)
+            self.env.notify("node_reported", node=sender.node)
+
+    @property
+    def liveness(self) -> Connections | FailureDetector:
+        """This node's best knowledge of which nodes are alive."""
+        return self.term.detector if self.term else self.connections
 
     # --- timers -------------------------------------------------------------------------
 
-    def on_tick(self, _: Tick) -> None:
+    def on_tick(self, _: events.Tick) -> None:
         for key in self.env.timers.take_due(self.env.now_ms):
-            self._timers[key[0]](key)
+            self._dispatch(key[0], key)
 
     def on_failed_timer(self, key: TimerKey) -> None:
         _, array, device, why, how = key
@@ -386,28 +415,34 @@ class Node:
 
     # --- checking the sender and term of a message --------------------------------------
 
-    def on_received(self, ev: Received) -> None:
+    def on_received(self, ev: events.Received) -> None:
         sender, msg = ev.sender, ev.message
-        if sender != self.me and self.membership.incarnations.get(sender.node) != sender:
+        if sender != self.me and self.connections.incarnations.get(sender.node) != sender:
             return  # the sender is not the node's current incarnation
         if self._is_current(sender, msg):
-            self._messages[type(msg)](sender, msg)
+            self._dispatch(type(msg), sender, msg)
 
-    def _is_current(self, sender: Incarnation, msg: Message) -> bool:
+    def _is_current(self, sender: Incarnation, msg: messages.Message) -> bool:
         """Adopt a higher term and return whether to handle `msg`. Reject an outdated heartbeat."""
-        if isinstance(msg, PreVote | RequestVote | NodeProfile):
+        if isinstance(msg, messages.PreVote | messages.RequestVote | messages.NodeProfile):
             return True
         of_writer = isinstance(msg, WRITER_MESSAGES)
         self.election.observe_term(sender.node, msg.term, proven=of_writer or _rejects_writer(msg))
         if msg.term > self.stable_state.term:
             return False
         if isinstance(
-            msg, PreVoteReply | Propose | ProposeReply | DryRun | DryRunReply | ConfirmFence
+            msg,
+            messages.PreVoteReply
+            | messages.Propose
+            | messages.ProposeReply
+            | messages.DryRun
+            | messages.DryRunReply
+            | messages.ConfirmFence,
         ):
             return True
-        if msg.term < self.stable_state.term and isinstance(msg, Heartbeat):
+        if msg.term < self.stable_state.term and isinstance(msg, messages.Heartbeat):
             self.env.send(
-                sender.node, HeartbeatAck(self.stable_state.term, 0, 0, 0, ""), urgent=True
+                sender.node, messages.HeartbeatAck(self.stable_state.term, 0, 0, 0, ""), urgent=True
             )
         if msg.term < self.stable_state.term:
             return False
@@ -425,7 +460,7 @@ class Node:
         self.election.follow_writer(sender.node)
         self.env.set_timer_in(("silence",), self.env.timing.suspect_ms + 1)
         if new:
-            self.membership.new_writer()
+            self.io_lease.new_writer()
             self.proposer.new_writer()
 
     def _hears_writer(self) -> bool:
@@ -442,23 +477,23 @@ class Node:
 
     # --- heartbeats and reports ---------------------------------------------------------
 
-    def on_heartbeat(self, sender: Incarnation, msg: Heartbeat) -> None:
+    def on_heartbeat(self, sender: Incarnation, msg: messages.Heartbeat) -> None:
         self.witness_setup.report_to(sender.node)
         self.departures.behind &= msg.behind
         if msg.granted_request:
             self.read_leases.on_grant(msg.term)
-        digests = self.replica.digest, self.config.clusterips_digest
-        self.membership.on_heartbeat(sender, msg, *digests, writing=self.is_writing)
+        self.connections.suspects = frozenset(msg.suspects)
+        self.io_lease.on_heartbeat(sender, msg, self.replica.digest, writing=self.is_writing)
 
-    def on_dry_run_reply(self, sender: Incarnation, msg: DryRunReply) -> None:
+    def on_dry_run_reply(self, sender: Incarnation, msg: messages.DryRunReply) -> None:
         self.read_leases.on_dry_run_reply(msg)
         self.proposer.on_dry_run_reply(msg)
 
-    def on_query(self, sender: Incarnation, msg: ReportRequest) -> None:
+    def on_query(self, sender: Incarnation, msg: messages.ReportRequest) -> None:
         self._query_from = (sender.node, msg.term)
 
     def _try_report(self) -> None:
-        """Answer a pending `ReportRequest`, once no gated write or move of a suspended range is running.
+        """Answer a pending `ReportRequest`, once no gated write or move of a range is running.
 
         A restarted daemon must also have caught up on the arrays that it inherited.
         """
@@ -472,7 +507,7 @@ class Node:
         holds = self.suspensions.reports()
         self.env.send(
             writer,
-            NodeReport(
+            messages.NodeReport(
                 term,
                 applied,
                 running,
@@ -484,18 +519,23 @@ class Node:
 
     # --- storing and applying entries ---------------------------------------------------
 
-    def on_replicate(self, sender: Incarnation, msg: Replicate) -> None:
+    def _on_cluster_stored(self) -> None:
+        self.upgrade.on_cluster()
+        if self.term:
+            self.term.upgrade.on_cluster()
+
+    def on_replicate(self, sender: Incarnation, msg: messages.Replicate) -> None:
         self.replica.on_replicate(sender.node, msg)
         self.election.voters_changed()
 
-    def on_apply(self, sender: Incarnation, msg: ApplyEntry) -> None:
+    def on_apply(self, sender: Incarnation, msg: messages.ApplyEntry) -> None:
         entry = msg.entry
         is_new = entry.version > self.replica.applied.get(entry.key, ZERO_VERSION)
         if is_new and isinstance(entry.state, ArrayState):
             self.departures.before_apply(entry.state)
         self.read_leases.on_apply(sender.node, msg)
 
-    def on_applied(self, ev: Applied) -> None:
+    def on_applied(self, ev: events.Applied) -> None:
         self.replica.on_applied(ev)
         self.block_sizes.on_applied(ev.key, ev.block_bytes)
         t = self.env.timing
@@ -535,16 +575,19 @@ class Node:
         for array in self.replica.note_tombstones(gone):
             if self.replica.is_released(array):
                 self.departures.forget(array)
-                self.reconciler.forget(array)
+                self.writer_memory.unowned.forget(array)
+                if self.term:
+                    self.term.forget(array)
                 self.suspensions.on_array_stopped(array)
 
     # --- member failures and bad sectors ------------------------------------------------
 
-    def on_member_failed(self, ev: MemberFailed) -> None:
+    def on_member_failed(self, ev: events.MemberFailed) -> None:
         self.departures.member_failed(ev)
-        self.reconciler.failure_proposed(ev.array)
+        if self.term:
+            self.term.syncs.failure_proposed(ev.array)
 
-    def on_bad_sectors(self, ev: BadSectors) -> None:
+    def on_bad_sectors(self, ev: events.BadSectors) -> None:
         found = coarsened(ev.ranges, SUSPECT_MAX)
         if ev.device is not None:
             self.departures.bad_sectors[ev.array, ev.device] = found
@@ -559,61 +602,39 @@ class Node:
 
     # --- resync -------------------------------------------------------------------------
 
-    def on_suspend_range(self, sender: Incarnation, msg: SuspendRange) -> None:
+    def on_suspend_range(self, sender: Incarnation, msg: messages.SuspendRange) -> None:
         state = self.replica.states.get(msg.array)
         if state is not None and self.replica.runs(state):
             self.suspensions.on_suspend_range(sender, msg)
 
-    def _needs_serial_suspend(self, incarnation: Incarnation) -> bool:
-        """Return whether `incarnation` must move suspended ranges in turn. Assume so until it reports."""
-        if incarnation == self.me:
-            return self.config.serial_suspend
-        report = self.membership.reports.get(incarnation)
-        return report is None or report.serial_suspend
-
-    def on_range_suspended(self, ev: RangeSuspended) -> None:
+    def on_range_suspended(self, ev: events.RangeSuspended) -> None:
         """Pass the result on, unless md is hung. A hung node falls silent so that it is fenced."""
         if not ev.hung:
             self.suspensions.on_range_suspended(ev)
             return
         why = f"md on {self.env.name} is hung ({ev.problem}); restart this host"
-        self.membership.reboot_reason = self.election.ineligible_reason = why
+        self.io_lease.reboot_reason = self.election.ineligible_reason = why
         self.env.notify("md_hangs", array=ev.array, why=why)
         if self.election.is_writer:
             self.election.step_down(why)
 
-    def forward_to_sync(self, array: ArrayId, hear: Callable[[SyncJob], None]) -> None:
-        sync = self.reconciler.sync_jobs.get(array)
-        if sync is not None:
-            hear(sync)
-
-    def on_sync_reached(self, ev: SyncReached) -> None:
-        self.forward_to_sync(ev.array, lambda sync: sync.on_sync_reached(ev))
-        self.reconciler.check_quiesced(ev.array)
-        self.commits.on_sync_quiesced(ev.array)
-
-    def on_sync_stopped(self, ev: SyncStopped) -> None:
-        self.forward_to_sync(ev.array, lambda sync: sync.on_sync_stopped(ev))
-        self.reconciler.check_quiesced(ev.array)
-        self.commits.on_sync_quiesced(ev.array)
-        self.writer.reconcile(ev.array)
-
-    def on_peer_up(self, ev: PeerUp) -> None:
+    def on_peer_up(self, ev: events.PeerUp) -> None:
         self.upgrade.on_peer_up(ev)
-        self.membership.peer_up(ev.incarnation, ev.name, ev.start_number)
+        self.liveness.peer_up(ev.incarnation, ev.name, ev.start_number)
 
-    def on_peer_down(self, ev: PeerDown) -> None:
-        self.membership.peer_down(ev.node)
-        self.rounds.on_peer_down(ev.node)
+    def on_peer_down(self, ev: events.PeerDown) -> None:
+        self.liveness.peer_down(ev.node)
+        if self.term:
+            self.term.rounds.on_peer_down(ev.node)
 
     # --- configuration, clients and shutdown --------------------------------------------
 
-    def on_limits_changed(self, ev: LimitsChanged) -> None:
+    def on_limits_changed(self, ev: events.LimitsChanged) -> None:
         self.reconfigure(limits=ev.limits)
-        for sync in self.reconciler.sync_jobs.values():
+        for sync in self.term.syncs.jobs.values() if self.term else ():
             sync.set_limits(ev.limits)
 
-    def on_clusterips_changed(self, ev: ClusteripsChanged) -> None:
+    def on_clusterips_changed(self, ev: events.ClusteripsChanged) -> None:
         self.reconfigure(node_specs=ev.node_specs, clusterips_digest=ev.digest)
         self.stable_state.on_clusterips_changed(ev.node_specs)
         self.election.clusterips_digest = ev.digest
@@ -622,19 +643,20 @@ class Node:
             self.reconfigure(spectator=mine.spectator)
             self.election.spectator = mine.spectator
         self.election.voters_changed()
-        self.writer.reconcile()
+        if self.term:
+            self.term.reconcile()
 
     def _refuse_above_level(self, proposal: str, changes: tuple[Change, ...]) -> bool:
         """Refuse changes above the feature level here, as an older writer cannot decode them."""
         if why := self.upgrade.refusal(changes, self.stable_state.cluster):
-            self.env.emit(ClientReply(proposal, "refused", why))
+            self.env.emit(effects.ClientReply(proposal, "refused", why))
         return bool(why)
 
-    def on_dry_run(self, ev: DryRunRequested) -> None:
+    def on_dry_run(self, ev: events.DryRunRequested) -> None:
         if not self._refuse_above_level(ev.proposal, ev.changes):
             self.proposer.propose_for_client(ev.proposal, ev.changes, ev.force, dry_run=True)
 
-    def on_change_requested(self, ev: ChangeRequested) -> None:
+    def on_change_requested(self, ev: events.ChangeRequested) -> None:
         if self._refuse_above_level(ev.proposal, (ev.change,)):
             return
         if isinstance(ev.change, StartArray):
@@ -643,45 +665,40 @@ class Node:
             self.proposer.cancel_activations(ev.change)
         self.proposer.propose_for_client(ev.proposal, (ev.change,), ev.force)
 
-    def on_fenced(self, ev: Fenced) -> None:
-        self.membership.on_confirmed(ev)
-        self.deferred_fences.on_confirmed(ev)
-
-    def on_fence_pending(self, ev: FencePending) -> None:
-        self.membership.on_fence_pending(ev)
-        self.deferred_fences.on_fence_pending(ev)
-
-    def on_fence_acked(self, ev: FenceAcked) -> None:
+    def on_fence_acked(self, ev: events.FenceAcked) -> None:
         """Confirm fencing for the incarnations known now, so that a later one is not affected."""
-        writer = self.known_writer()
-        for incarnation in sorted(self.membership.incarnations_of(ev.node)):
-            if self.election.is_writer:
-                self.membership.confirm_fence(incarnation)
+        writer, stored = self.known_writer(), self.stable_state
+        known = stored.running_incarnations.union(
+            stored.unfenced, stored.cluster.writers, self.connections.incarnations.values()
+        )
+        for incarnation in sorted(x for x in known if x.node == ev.node):
+            if self.term:
+                self.term.detector.confirm_fence(incarnation)
             elif writer is not None:
-                self.env.send(writer, ConfirmFence(self.stable_state.term, incarnation))
+                self.env.send(writer, messages.ConfirmFence(self.stable_state.term, incarnation))
 
-    def on_persist_failed(self, ev: PersistFailed) -> None:
+    def on_persist_failed(self, ev: events.PersistFailed) -> None:
         """Stop voting, campaigning and leading, because this node cannot persist its state."""
         why = f"cannot write the state directory of {self.env.name}: {ev.why}"
-        self.election.ineligible_reason = self.membership.storage_error = why
+        self.election.ineligible_reason = self.io_lease.storage_error = why
         self.env.notify("state_directory_failed", why=ev.why)
         if self.election.is_writer:
             self.election.step_down(self.election.ineligible_reason)
 
-    def on_persist_recovered(self, _: PersistRecovered) -> None:
-        self.election.ineligible_reason, self.membership.storage_error = (
-            self.membership.reboot_reason,
+    def on_persist_recovered(self, _: events.PersistRecovered) -> None:
+        self.election.ineligible_reason, self.io_lease.storage_error = (
+            self.io_lease.reboot_reason,
             "",
         )
 
-    def on_shutdown(self, _: ShutdownRequested) -> None:
+    def on_shutdown(self, _: events.ShutdownRequested) -> None:
         if self.departures.shutting_down:
             return
         self.departures.shut_down()
-        if self.election.is_writer:
-            target = self.reconciler.successor(self.stable_state.cluster)
-            if target is not None and self.election.ready:
-                self.commits.propose_internal(TransferWriter(target))
+        if self.term and self.election.ready:
+            target = self.term.detector.successor(self.stable_state.cluster)
+            if target is not None:
+                self.term.transfer_to(target)
 
     def _join_epoch_in(self, array: ArrayId) -> int:
         state = self.stable_state.array(array)
@@ -711,6 +728,6 @@ class Node:
         return view_of(self)
 
 
-def _rejects_writer(msg: Message) -> bool:
+def _rejects_writer(msg: messages.Message) -> bool:
     """Return whether `msg`, given a higher term, shows that its sender rejects this writer."""
-    return isinstance(msg, HeartbeatAck)
+    return isinstance(msg, messages.HeartbeatAck)

@@ -1,17 +1,15 @@
 """A read-only snapshot of a node's state, for status reports and the simulator's checks."""
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.features import LEVEL
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId
 from mdcluster.core.model.waits import Wait
-from mdcluster.core.why import waits
-
-if TYPE_CHECKING:
-    from mdcluster.core.node import Node
+from mdcluster.core.quorum.reconfigure import WitnessSetup
+from mdcluster.core.why import Parts, waits
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,15 +42,18 @@ class NodeView:
     witness_usable: bool = False  # the witness votes for this node's side of a partition
     witness_warning: str = ""
     waived: NodeId | None = None  # the peer that --continue-without has declared dead
-    silent: frozenset[Incarnation] = (
-        frozenset()
-    )  # incarnations that may not be serving their arrays
+    silent: frozenset[Incarnation] = frozenset()  # these may not be serving their arrays
 
 
-def view_of(node: "Node", *, with_waits: bool = True) -> NodeView:
+class ViewedParts(Parts, Protocol):
+    witness_setup: WitnessSetup
+
+
+def view_of(node: ViewedParts, *, with_waits: bool = True) -> NodeView:
     """Take a snapshot between two steps. Collecting the waits costs O(arrays * nodes)."""
     stable_state, replica, election = node.stable_state, node.replica, node.election
-    membership = node.membership
+    jobs = node.term.syncs.jobs if node.term else {}
+    others = stable_state.running_incarnations - {node.env.me}
     return NodeView(
         me=node.env.me,
         name=node.env.name,
@@ -61,8 +62,8 @@ def view_of(node: "Node", *, with_waits: bool = True) -> NodeView:
         writer=election.writer,
         ready=election.ready,
         lease_until_ms=election.lease_until_ms,
-        io_lease_until_ms=membership.io_lease_until_ms,
-        all_suspended=membership.all_suspended,
+        io_lease_until_ms=node.io_lease.until_ms,
+        all_suspended=node.io_lease.all_suspended,
         cluster=stable_state.cluster,
         entries=tuple(stable_state.entries[k] for k in sorted(stable_state.entries)),
         applied=tuple(sorted(replica.applied.items())),
@@ -70,18 +71,16 @@ def view_of(node: "Node", *, with_waits: bool = True) -> NodeView:
         states=tuple(
             replica.states[k] for k in sorted(replica.states) if replica.accepts_commits(k)
         ),
-        suspects=membership.suspects,
-        fenced=tuple(sorted(membership.fenced)),
-        syncs=tuple(
-            (array, *sync.progress()) for array, sync in sorted(node.reconciler.sync_jobs.items())
-        ),
+        suspects=node.connections.suspects,
+        fenced=tuple(sorted(node.term.detector.fenced)) if node.term else (),
+        syncs=tuple((array, *sync.progress()) for array, sync in sorted(jobs.items())),
         waiting=tuple(waits(node)) if with_waits else (),
         names=tuple(sorted(node.env.names.items())),
-        up=frozenset(membership.up),
+        up=frozenset(node.connections.up),
         witness_usable=node.witness.shows_writer_heartbeats,
         witness_warning=node.witness_setup.warning,
         waived=node.waiver.peer,
-        silent=membership.silent(),
+        silent=frozenset(filter(node.liveness.is_silent, others)),
         levels=tuple(node.upgrade.levels.items()),
         versions=tuple((n, profile.version) for n, profile in node.upgrade.profiles.items()),
         to_upgrade=tuple(node.upgrade.nodes_below_level(LEVEL))

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from mdcluster.control.arrays import ArrayDetail, ArrayStateName, Health, MdstatArray, WaitInfo
 from mdcluster.control.status import ClusterStatus, NodeRole
+from mdcluster.core.leader.waits import fencing_hint
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments
 from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
@@ -15,7 +16,6 @@ from mdcluster.core.rules.site_placement import indispensable_sites
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_in
 from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.view import NodeView
-from mdcluster.core.why import fencing_hint
 from mdcluster.status.views import names_of
 from mdcluster.status.wait_ages import with_cures
 

@@ -36,7 +36,7 @@ from mdcluster.control.status import (
     WitnessInfo,
 )
 from mdcluster.control.verbs import Scope
-from mdcluster.core.liveness.membership import WRITABLE
+from mdcluster.core.liveness.failure_detector import WRITABLE
 from mdcluster.core.model.array import ActiveSync, ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, NODE, Cure, Hint, mdcadm
 from mdcluster.core.model.features import FIRST_LEVEL

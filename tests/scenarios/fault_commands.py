@@ -254,8 +254,9 @@ class FaultCommands:
             incarnation = incarnation_of(host.node, boot)
             self.world.confirmed_dead.add(incarnation)
             for other in self.hosts.values():
-                if other.core is not None and incarnation in other.core.membership.fencing:
-                    heard_ms = other.core.membership.last_request_ms(incarnation)
+                term = other.core and other.core.term
+                if term and incarnation in term.detector.fencing:
+                    heard_ms = term.detector.last_request_ms(incarnation)
                     other.event(Fenced(incarnation, "it has ended", heard_ms))
 
     def do_watchdogs(self, ms: str) -> None:

@@ -7,8 +7,8 @@ import pytest
 from mdcluster.core.leader import auto_re_add
 from mdcluster.core.leader.commit.round_planner import RoundPlanner
 from mdcluster.core.leader.commit.rounds import Rounds
-from mdcluster.core.leader.reconciler import Reconciler
 from mdcluster.core.leader.sync.job import SyncJob
+from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.rules.sync import bad_sectors
 from tests.scenarios.planted import assert_caught
 
@@ -58,7 +58,7 @@ BUGS = {
         lambda *_: False,
         "readonly-slow-commit",
     ),
-    "a pass outlives its array": (Reconciler, "_drop_sync", lambda *_: None, "release-in-a-pass"),
+    "a pass outlives its array": (SyncRunner, "drop", lambda *_: None, "release-in-a-pass"),
 }
 
 

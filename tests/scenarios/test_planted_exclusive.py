@@ -9,7 +9,7 @@ from tests.scenarios.script import ScenarioError
 
 BUGS = {
     "exclusive": ("commit.evaluation.activation_wait", lambda *_: ""),
-    "exclusive-migration": ("reconciler.Reconciler.quiesce", lambda *_, **__: False),
+    "exclusive-migration": ("sync.runner.SyncRunner.quiesce", lambda *_, **__: False),
     "exclusive-unowned": (
         "sync.unowned_schedule.UnownedSyncs.stop_for_command",
         lambda *_: None,

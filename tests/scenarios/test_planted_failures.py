@@ -8,7 +8,7 @@ from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.dry_run import DryRunner
 from mdcluster.core.leader.commit.evaluation import ProposalEvaluator
 from mdcluster.core.leader.commit.round_planner import RoundPlanner
-from mdcluster.core.leader.reconciler import Reconciler
+from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.replica import Replica
 from tests.scenarios.runner import Runner
@@ -25,7 +25,7 @@ def test_reminders_only_for_the_oldest_commit_are_caught(monkeypatch):
 
 
 def test_a_change_that_goes_ahead_during_a_copy_is_caught(monkeypatch):
-    monkeypatch.setattr(Reconciler, "is_quiesced", lambda *_: True)
+    monkeypatch.setattr(SyncRunner, "is_quiesced", lambda *_: True)
     path = Path(__file__).with_name("pause.txt")
     assert Runner(path).run() != path.read_text()
 

@@ -4,10 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.leader import writer
 from mdcluster.core.leader.commit import outages
+from mdcluster.core.leader.term import WriterTerm
 from mdcluster.core.liveness import reservations
-from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.liveness.connections import Connections
+from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.model.reasons import Code, Reason
 from tests.scenarios.runner import Runner
@@ -17,11 +19,11 @@ from tests.scenarios.script import ScenarioError
 @pytest.mark.parametrize(
     ("owner", "method", "scenario", "line"),
     [
-        (Membership, "has_fence_action", "returns-while-agent-runs", "expect holding c"),
-        (Membership, "has_fence_action", "preempted", "expect member r0 d1 in_sync"),
-        (Membership, "is_fenced_or_preempted", "site-no-abort", "expect holding c"),
-        (Membership, "on_preempted", "preempted", "expect holding a"),
-        (writer, "is_failure_from_fenced_node", "preempted-next-writer", "expect member"),
+        (Connections, "has_fence_action", "returns-while-agent-runs", "expect holding c"),
+        (Connections, "has_fence_action", "preempted", "expect member r0 d1 in_sync"),
+        (FailureDetector, "is_fenced_or_preempted", "site-no-abort", "expect holding c"),
+        (IoLease, "on_preempted", "preempted", "expect holding a"),
+        (WriterTerm, "is_failure_from_fenced_node", "preempted-next-writer", "expect member"),
         (Replica, "possibly_in_use", "preempt-failed-member", "must-preempt"),
         (reservations, "resync_sources", "preempt-source-last", "must-preempt"),
     ],

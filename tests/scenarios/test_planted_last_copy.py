@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.leader import writer
+from mdcluster.core.leader import term
 from mdcluster.core.leader.commit import commits
 from mdcluster.core.leader.former_writers import FormerWriters
 from mdcluster.core.leader.sync import job
@@ -15,7 +15,7 @@ from mdcluster.core.rules.sync import bad_sectors
 from tests.scenarios.planted import assert_caught
 
 _WITHIN, _STEP = bad_sectors.within_array, RepairScheduler.next_step
-_ON_HEARTBEAT, _PROPOSE = FormerWriters.on_heartbeat, writer.Writer.on_propose
+_ON_HEARTBEAT, _PROPOSE = FormerWriters.on_heartbeat, term.WriterTerm.on_propose
 
 BUGS = {
     "an overwritten member stays": (
@@ -43,7 +43,7 @@ BUGS = {
         "failure-reaches-disk",
     ),
     "writers are not listed": (
-        writer,
+        term,
         "with_writer",
         lambda cluster, *_: cluster,
         "former-writer-release",
@@ -55,7 +55,7 @@ BUGS = {
         "former-writer-stalls",
     ),
     "a transfer clears nothing": (
-        writer,
+        term,
         "with_writer",
         lambda cluster, incarnation, _: voters.with_writer(cluster, incarnation),
         "former-writer-transfer",
@@ -85,10 +85,10 @@ BUGS = {
         "create-outcome-unknown",
     ),
     "a proposal of any term is taken": (
-        writer.Writer,
+        term.WriterTerm,
         "on_propose",
         lambda self, sender, msg: _PROPOSE(
-            self, sender, replace(msg, term=self._node.stable_state.term)
+            self, sender, replace(msg, term=self._stable_state.term)
         ),
         "late-proposal",
     ),

@@ -7,7 +7,7 @@ import pytest
 from mdcluster.core.leader.commit.round_planner import RoundPlanner
 from mdcluster.core.leader.deferred_fences import DeferredFences
 from mdcluster.core.leader.sync.job import SyncJob
-from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.quorum.stable_state import StableState
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -23,7 +23,7 @@ def _without_the_own_slot(self, env, limits, state, *args, **options):
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "scenario", "line"),
     [
-        (Membership, "has_deferred_fence", lambda *_: False, "site-unfenced-lease", "holding c"),
+        (StableState, "has_deferred_fence", lambda *_: False, "site-unfenced-lease", "holding c"),
         (
             DeferredFences,
             "_outage_has_lasted",

@@ -102,7 +102,9 @@ class Outages:
             return False
         if any(x.parked or any(gate.in_outage for gate in x.gates.values()) for x in arrays):
             return False
-        if any(host.core.commits.outages._since_ms for host in self.world.hosts):
+        if any(
+            host.core.term and host.core.term.commits.outages._since_ms for host in self.world.hosts
+        ):
             return False  # a superblock write has failed, and its retry is still pending
         return not self.world.check.superblocks_behind(self.world.array(self.uuid))
 

@@ -15,7 +15,7 @@ from typing import Any
 from mdcluster.core.effects import CloseWriteGate, ResumeWrites, ShutdownComplete, ZeroSlot
 from mdcluster.core.events import Fenced, MemberStatesSampled, RangeSuspended, SyncReached
 from mdcluster.core.joint_timing import JointTiming
-from mdcluster.core.leader import reconciler, writer
+from mdcluster.core.leader import reconciler, term
 from mdcluster.core.leader.commit import commits, evaluation, outages
 from mdcluster.core.leader.commit.apply_progress import ApplyProgress
 from mdcluster.core.leader.commit.commits import Commits
@@ -23,12 +23,14 @@ from mdcluster.core.leader.commit.evaluation import ProposalEvaluator
 from mdcluster.core.leader.commit.outages import SuperblockOutages
 from mdcluster.core.leader.commit.pipeline import Pipeline, Stage, UnappliedCommit
 from mdcluster.core.leader.commit.round_planner import RoundPlanner
+from mdcluster.core.leader.joins import Joins
 from mdcluster.core.leader.reconciler import Reconciler
-from mdcluster.core.leader.sync import bitmap_plan, job
+from mdcluster.core.leader.sync import bitmap_plan, job, runner
 from mdcluster.core.leader.sync.bitmap_plan import BitmapPlan
 from mdcluster.core.leader.sync.job import SyncJob
+from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.leader.sync.suspend_coordinator import SuspendCoordinator
-from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import SHUTDOWN_TIMER, Departures
 from mdcluster.core.local.read_lease import ReadLeases
@@ -111,7 +113,7 @@ def planted(bug: PlantedBug) -> Iterator[None]:
 # --- faulty replacements for production functions -----------------------------------------
 
 _end_incarnation = arrays._HANDLERS[EndIncarnation]
-_begin_term = Commits.begin_term
+_recommit = Commits.recommit
 _begin_transfer = Election.begin_transfer
 _complete_transfer = Election.complete_transfer
 _on_range_suspended = Suspensions.on_range_suspended
@@ -121,7 +123,7 @@ _set_bits = SyncJob._set_bits
 _step_problem = job._step_problem
 _reconcile_array = Reconciler._reconcile_array
 _try_report = Node._try_report
-_confirm_fence = Membership.confirm_fence
+_confirm_fence = FailureDetector.confirm_fence
 
 
 def _without_closing_write_gate(call: Callable[..., None]) -> Callable[..., None]:
@@ -181,9 +183,8 @@ def _trusts_old_terms(self: Commits, newest: Any) -> None:
     """Treat the entries of older terms as committed, instead of committing them again."""
     entries: list[Entry] = list(newest)
     if any(old.version == ZERO_VERSION for old in entries):
-        _begin_term(self, entries)
+        _recommit(self, entries)
         return
-    self.end_term()
     for old in entries:
         pipeline = self.pipelines.setdefault(old.key, Pipeline(old.key))
         pipeline.entry = old
@@ -192,7 +193,7 @@ def _trusts_old_terms(self: Commits, newest: Any) -> None:
     self._writer.on_ready()
 
 
-def _fenced_by_silence(self: Membership, incarnation: Incarnation) -> None:
+def _fenced_by_silence(self: FailureDetector, incarnation: Incarnation) -> None:
     self.fencing[incarnation] = ""
     self.on_confirmed(
         Fenced(incarnation, "silent for long enough", self.last_request_ms(incarnation))
@@ -265,11 +266,11 @@ def _report_at_once(self: Node) -> None:
     self.gated_in_flight = gated
 
 
-def _never_pauses_for_join(self: Reconciler, array: ArrayId) -> bool:
+def _never_pauses_for_join(self: Joins, array: ArrayId) -> bool:
     return True
 
 
-def _only_suspects(self: Membership) -> frozenset[NodeId]:
+def _only_suspects(self: FailureDetector) -> frozenset[NodeId]:
     return self.suspects
 
 
@@ -277,7 +278,7 @@ def _ends_unfenced_incarnations(
     self: Reconciler, pipeline: Pipeline, state: ArrayState, able: set[Incarnation]
 ) -> None:
     for incarnation in state.running:
-        if incarnation in self._membership.fencing:
+        if incarnation in self._detector.fencing:
             self._commits.propose_internal(EndIncarnation(state.uuid, incarnation))
     _reconcile_array(self, pipeline, state, able)
 
@@ -296,11 +297,11 @@ def _leaves_nothing(self: Departures, why: str) -> None:
     return None
 
 
-def _any_other_is_successor(self: Membership, incarnation: Incarnation) -> bool:
+def _any_other_is_successor(self: FailureDetector, incarnation: Incarnation) -> bool:
     return self.incarnations.get(incarnation.node, incarnation) != incarnation
 
 
-def _confirms_all_incarnations(self: Membership, incarnation: Incarnation) -> None:
+def _confirms_all_incarnations(self: FailureDetector, incarnation: Incarnation) -> None:
     for other in sorted(self.running_incarnations()):
         if other.node == incarnation.node and other in self.fencing:
             _confirm_fence(self, other)
@@ -333,15 +334,13 @@ _inherit = Md.inherit
 _apply_state = MdArray.apply_state
 
 
-def _all_connected_reported(self: Reconciler, state: ArrayState) -> bool:
-    return all(
-        self._membership.has_reported(x) for x in state.running if _daemon_is_connected(self, x)
-    )
+def _all_connected_reported(self: FailureDetector, state: ArrayState) -> bool:
+    return all(self.has_reported(x) for x in state.running if x.node in self.up)
 
 
 def _daemon_is_connected(self: Any, incarnation: Incarnation) -> bool:
     """Whether the incarnation's daemon is connected. The bug ignores arrays without a daemon."""
-    up: set[NodeId] = self._membership.up
+    up: set[NodeId] = self._detector.up
     return incarnation == self._env.me or incarnation.node in up
 
 
@@ -355,7 +354,7 @@ def _lagging_if_connected(
     ]
 
 
-def _others_if_connected(self: Reconciler, state: ArrayState) -> set[Incarnation]:
+def _others_if_connected(self: SyncRunner, state: ArrayState) -> set[Incarnation]:
     return {
         incarnation
         for incarnation in _others(self, state)
@@ -364,7 +363,7 @@ def _others_if_connected(self: Reconciler, state: ArrayState) -> set[Incarnation
 
 
 _lagging = ApplyProgress.lagging
-_others = Reconciler._others
+_others = SyncRunner._others
 
 
 def _ignores_stopped_array(self: Departures, array: ArrayId) -> None:
@@ -386,16 +385,16 @@ def _fence_after(t: Timing, periods: int, grace_ms: int) -> int:
     return t.on_any_clock(silent_ms + t.device_timeout_ms)
 
 
-def _without_restart(self, incarnation, fence_request=Membership.fence_request, **more):
+def _without_restart(self, incarnation, fence_request=FailureDetector.fence_request, **more):
     return replace(fence_request(self, incarnation, **more), restart_ms=0)
 
 
-def _grants_to_all(self: Membership, node: NodeId) -> int:
+def _grants_to_all(self: FailureDetector, node: NodeId) -> int:
     peer = self.peers.get(node)
     return peer.lease_request if peer is not None else 0
 
 
-def _accepts_outdated_fence(self: Membership, ev: Fenced) -> None:
+def _accepts_outdated_fence(self: FailureDetector, ev: Fenced) -> None:
     if ev.incarnation in self.fencing or ev.incarnation in self.running_incarnations():
         self.fencing.setdefault(ev.incarnation, "")
         self._record_fenced(ev.incarnation, ev.how)
@@ -428,7 +427,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(7)",
     ),
     "announced_restart_ignored": PlantedBug(
-        ((Membership, "fence_request", _without_restart),),
+        ((FailureDetector, "fence_request", _without_restart),),
         scenes.config_factory(
             scenes.never_restarts, timing=WATCHDOG_TIMING, fault_phase_us=40_000_000, **KERNEL
         ),
@@ -440,14 +439,14 @@ PLANTED: dict[str, PlantedBug] = {
         "(7)",
     ),
     "condemned_keeps_its_lease": PlantedBug(
-        ((Membership, "_grantable_request", _grants_to_all),),
+        ((FailureDetector, "_grantable_request", _grants_to_all),),
         scenes.config_factory(
             scenes.follower_cannot_apply, timing=WATCHDOG_TIMING, fault_phase_us=16_000_000
         ),
         "(5)",
     ),
     "confirmed_for_an_earlier_silence": PlantedBug(
-        ((Membership, "on_confirmed", _accepts_outdated_fence),),
+        ((FailureDetector, "on_confirmed", _accepts_outdated_fence),),
         scenes.config_factory(scenes.slow_providers, timing=LONG_GRACE, fault_phase_us=30_000_000),
         "(7)",
     ),
@@ -503,7 +502,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(6)",
     ),
     "old_term_entry_counts_as_committed": PlantedBug(
-        ((Commits, "begin_term", _trusts_old_terms),),
+        ((Commits, "recommit", _trusts_old_terms),),
         scenes.config_factory(scenes.entry_on_writer_only),
         "(3)",
     ),
@@ -518,7 +517,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(1)",
     ),
     "silence_taken_for_fencing": PlantedBug(
-        ((Membership, "evict", _fenced_by_silence),),
+        ((FailureDetector, "evict", _fenced_by_silence),),
         scenes.config_factory(scenes.long_freeze),
         "(7)",
     ),
@@ -648,12 +647,12 @@ PLANTED: dict[str, PlantedBug] = {
         "superblock",
     ),
     "join_while_copying": PlantedBug(
-        ((Reconciler, "_paused_for_join", _never_pauses_for_join),),
+        ((Joins, "_paused_for_join", _never_pauses_for_join),),
         scenes.config_factory(scenes.join_in_resync),
         "(6)",
     ),
     "pins_dropped_at_election": PlantedBug(
-        ((Membership, "possibly_dead", property(_only_suspects)),),
+        ((FailureDetector, "possibly_dead", property(_only_suspects)),),
         scenes.config_factory(
             scenes.two_deaths, hosts=5, quirks=Quirks(reads_stable_after_us=1_200_000)
         ),
@@ -685,17 +684,17 @@ PLANTED: dict[str, PlantedBug] = {
         "(8)",
     ),
     "met_before_is_met_later": PlantedBug(
-        ((Membership, "_has_successor", _any_other_is_successor),),
+        ((FailureDetector, "has_successor", _any_other_is_successor),),
         scenes.config_factory(scenes.reboots_unseen_by_next_writer),
         "(7)",
     ),
     "late_word_ends_the_next_life": PlantedBug(
-        ((Membership, "confirm_fence", _confirms_all_incarnations),),
+        ((FailureDetector, "confirm_fence", _confirms_all_incarnations),),
         scenes.config_factory(scenes.late_fence_ack, hosts=5),
         "(7)",
     ),
     "what_was_released_comes_back": PlantedBug(
-        ((writer, "without_released", lambda entries, cluster: entries),),
+        ((term, "without_released", lambda entries, cluster: entries),),
         scenes.config_factory(scenes.released_while_away, assume_clean=True),
         "(3)",
     ),
@@ -735,8 +734,8 @@ PLANTED: dict[str, PlantedBug] = {
     ),
     "copying_of_a_dead_daemon_ignored": PlantedBug(
         (
-            (Reconciler, "_all_answered", _all_connected_reported),
-            (Reconciler, "_others", _others_if_connected),
+            (FailureDetector, "all_reported", _all_connected_reported),
+            (SyncRunner, "_others", _others_if_connected),
             (ApplyProgress, "lagging", _lagging_if_connected),
         ),
         scenes.config_factory(scenes.daemon_of_the_writer_dies, **KERNEL),
@@ -805,7 +804,7 @@ PLANTED: dict[str, PlantedBug] = {
         "which is stopped there",
     ),
     "abandoned_resync_is_announced_complete": PlantedBug(
-        ((reconciler, "_known_complete", lambda state: state.size_sectors),),
+        ((runner, "_known_complete", lambda state: state.size_sectors),),
         scenes.config_factory(array_scenes.writer_stops_in_resync, bitmap=False),
         "(6)",
     ),
@@ -862,7 +861,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(3)",
     ),
     "fenced_without_delay": PlantedBug(
-        ((Membership, "_delay_left_ms", lambda self, incarnation: 0),),
+        ((FailureDetector, "_delay_left_ms", lambda self, incarnation: 0),),
         lambda: hiccups.config_with(hiccups.pause),
         "needless fence",
     ),

@@ -148,7 +148,8 @@ def _new_size(run: Run, size_sectors: int) -> None:
     def clog() -> None:
         """Delay messages to the follower as soon as the resize's prepare round has ended."""
         nonlocal asked
-        rounds = host.core.rounds.rounds.values() if isinstance(host.core, Node) else ()
+        term = host.core.term if isinstance(host.core, Node) else None
+        rounds = term.rounds.rounds.values() if term else ()
         asks = any(one.kind is RoundKind.RESHAPE for one in rounds)
         if asked and not asks:
             world.network.clogged_until_us[writer, slow] = world.now_us + 350_000

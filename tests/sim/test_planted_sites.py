@@ -25,7 +25,7 @@ _with_re_add_fields = re_add.with_re_add_fields
 
 
 def _host_is_never_up(self, ev):
-    self._node.membership._daemon_exited.clear()
+    self._detector._connections.daemon_exited.clear()
     _on_fence_pending(self, replace(ev, host_up=False))
 
 

@@ -19,7 +19,7 @@ def test_a_late_connection_timeout_does_not_count_as_a_daemon_exit():
     old = next_writer(world.hosts)
     old.freeze()
     new = next_writer([host for host in world.hosts if host is not old])
-    assert old.node in new.core.membership.up
+    assert old.node in new.core.connections.up
     new.deliver(PeerDown(old.node))
-    new.core.membership.evict(old.incarnation)
+    new.core.term.detector.evict(old.incarnation)
     assert new.core.env.take_effects()[-1].daemon_exited is False

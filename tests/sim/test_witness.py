@@ -12,7 +12,7 @@ from mdcluster.core.events import (
     PersistRecovered,
     WitnessAccessed,
 )
-from mdcluster.core.leader import reconciler
+from mdcluster.core.leader import voter_reconciler
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.model.changes import FailMember
 from mdcluster.core.quorum import reconfigure
@@ -433,7 +433,7 @@ BUGS = {
         "(9)",
     ),
     "a_revoked_node_keeps_its_vote": PlantedBug(
-        ((reconciler, "next_unbinding", lambda *_: None),),
+        ((voter_reconciler, "next_unbinding", lambda *_: None),),
         config_factory(revoked_while_the_writer_restarts),
         "(9)",
     ),

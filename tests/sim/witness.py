@@ -121,7 +121,7 @@ class Witnesses:
         peer = sole_peer(stable_state.cluster, host.node)
         if peer is None or any(h.node == peer and h.md_up for h in self.world.hosts):
             return
-        if peer in host.core.membership.up or self.is_outdated(host, peer):
+        if peer in host.core.connections.up or self.is_outdated(host, peer):
             self.world.event_counts["waivers refused"] += 1
             return
         self.survivor_terms[host.node] = stable_state.term + 1

@@ -3,6 +3,7 @@
 import asyncio
 from pathlib import Path
 
+from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.events import ChangeRequested, NodeSpec
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import Change
@@ -71,23 +72,24 @@ class SingleNode:
         self.store = Store.open(folder / state, fresh=not any((folder / state).iterdir()))
         memory = self.store.contents
         known = [r.entry.state for r in memory.entries.values()]
-        self.node = Node(
+        config = NodeConfig(
             ME,
             "alone",
             TIMING,
-            LINES,
-            "digest",
-            1,
-            spectator=False,
-            hard_state=memory.hard_state,
-            entries=[record.entry for record in memory.entries.values()],
-            on_members=memory.on_members,
+            seed=1,
+            node_specs=LINES,
+            clusterips_digest="digest",
             cluster_name="lab",
-            now_ms=boottime_ms(),
-            start_number=boottime_ms(),
             inherited=inherited,
             arrays_outlive_daemon=self.driver.outlives_daemon,
         )
+        stored = StoredState(
+            memory.hard_state,
+            [record.entry for record in memory.entries.values()],
+            on_members=memory.on_members,
+            start_number=boottime_ms(),
+        )
+        self.node = Node(config, stored, boottime_ms())
         self.members = MemberDisks(
             NODE, self.gate, (f"{folder}/*.img",), TIMING, lambda: self.node.stable_state.entries
         )

@@ -3,6 +3,7 @@
 from collections import deque
 from dataclasses import replace
 
+from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.effects import Apply, Send, SetTimer, WriteSuperblocks
 from mdcluster.core.events import (
     Applied,
@@ -76,17 +77,19 @@ class World:
         self.events: deque[Event] = deque()
         self.committed: list[tuple[int, str]] = []  # time in ms and key of each `Replicate` sent
         lines = tuple(NodeSpec(incarnation.node, False, 100) for incarnation in INCARNATIONS)
-        self.node = Node(
-            *(INCARNATIONS[0], "a", Timing(), lines, "lines", 1),
-            spectator=False,
-            hard_state=HardState(1, None),
-            entries=self.entries,
-            on_members={},
+        config = NodeConfig(
+            INCARNATIONS[0],
+            "a",
+            Timing(),
+            seed=1,
+            node_specs=lines,
+            clusterips_digest="lines",
             cluster_name="c",
-            now_ms=0,
             inherited=arrays,
             arrays_outlive_daemon=True,
         )
+        stored = StoredState(HardState(1, None), self.entries)
+        self.node = Node(config, stored, 0)
         self.node.start()
         self.events.extend(
             PeerUp(incarnation, incarnation.node) for incarnation in INCARNATIONS[1:]
@@ -166,7 +169,7 @@ class LargeWorld(World):
         return [e.message for e in self.effects if isinstance(getattr(e, "message", None), kind)]
 
     def refusal(self, change):
-        commits = self.node.commits
+        commits = self.node.term.commits
         pipeline = Pipeline("new") if change is CREATE else commits.pipelines[CLUSTER_KEY]
         why = commits.evaluation.refusal(pipeline, Proposal("p", change, False, None))
         assert not why or why.code == Code.LIMIT, why

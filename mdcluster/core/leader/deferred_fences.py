@@ -11,26 +11,28 @@ lost member must do no harm (docs/adr/0027-site-loss.md).
 * After the deferral is committed, writes are unblocked once the node is reset or locked out of all
   remaining members. It can then complete no write. Everything else waits for the full fence.
 * The deferral ends when the node applies the failure or a provider confirms the fence. Until then
-  the node gets no I/O lease (`membership.py`), and the member is not reused (`site_loss.py`).
+  the node gets no I/O lease (`failure_detector.py`), and the member is not reused (`site_loss.py`).
 """
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
+from mdcluster.core.env import Env
 from mdcluster.core.events import Fenced, FencePending
+from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.pipeline import Pipeline
+from mdcluster.core.leader.commit.rounds import Rounds
+from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.reservations import members_at_risk
+from mdcluster.core.local.replica import Replica
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import CompleteFence, DeferFence
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ZERO_VERSION, DeviceId, Incarnation
 from mdcluster.core.model.waits import Wait, WaitCause
+from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.re_add import SITES_LEVEL
 from mdcluster.core.rules.site_loss import deferred_devices
-
-if TYPE_CHECKING:
-    from mdcluster.core.node import Node
 
 OUTAGE_POLL_MS = 500
 """Interval between fence attempts while the writer measures the length of a member's outage."""
@@ -45,45 +47,50 @@ class _FenceProgress:
 
 
 class DeferredFences:
-    """Defers and later completes fences. It has state only while this node is the writer."""
+    """Defers and later completes fences."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        detector: FailureDetector,
+        commits: Commits,
+        rounds: Rounds,
+        replica: Replica,
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._detector = detector
+        self._commits = commits
+        self._rounds = rounds
+        self._replica = replica
         self._progress: dict[Incarnation, _FenceProgress] = {}
         self._confirmed: set[Incarnation] = set()
-        self._attempts: dict[
-            Incarnation, tuple[int, str]
-        ] = {}  # next attempt's time, and the last result
-
-    def end_term(self) -> None:
-        self._progress, self._confirmed, self._attempts = {}, set(), {}
+        self._attempts: dict[Incarnation, tuple[int, str]] = {}  # next time, and the last result
 
     # --- deferring a fence -------------------------------------------------------------------
 
     def on_fence_pending(self, ev: FencePending) -> None:
-        node = self._node
         if ev.incarnation in self._attempts:
             self._attempts[ev.incarnation] = self._attempts[ev.incarnation][0], ev.why
-        if not self._is_current(ev) or node.stable_state.cluster.level < SITES_LEVEL:
+        if not self._is_current(ev) or self._stable_state.cluster.level < SITES_LEVEL:
             return
-        node.rounds.skip_in_probes(ev.incarnation)
+        self._rounds.skip_in_probes(ev.incarnation)
         known = self._progress_of(ev.incarnation)
         before = known.unreachable_since_ms if known else {}
         unreachable = (
-            ()
-            if ev.host_up or node.membership.has_daemon_exited(ev.incarnation)
-            else ev.unreachable
+            () if ev.host_up or self._detector.has_daemon_exited(ev.incarnation) else ev.unreachable
         )
-        since_ms = {device: before.get(device, node.env.now_ms) for device in unreachable}
+        since_ms = {device: before.get(device, self._env.now_ms) for device in unreachable}
         progress = self._progress[ev.incarnation] = _FenceProgress(ev, since_ms)
-        for pipeline, state in self._arrays():
+        for pipeline, state in self._commits.committed_arrays():
             if ev.incarnation in state.running:
                 self._defer(pipeline, state, progress)
 
     def _is_current(self, answer: FencePending) -> bool:
-        membership = self._node.membership
-        fencing = answer.incarnation in membership.fencing
-        return fencing and answer.last_request_ms == membership.last_request_ms(answer.incarnation)
+        detector = self._detector
+        fencing = answer.incarnation in detector.fencing
+        return fencing and answer.last_request_ms == detector.last_request_ms(answer.incarnation)
 
     def _progress_of(self, incarnation: Incarnation) -> _FenceProgress | None:
         if incarnation in self._progress and not self._is_current(
@@ -93,38 +100,38 @@ class DeferredFences:
         return self._progress.get(incarnation)
 
     def _defer(self, pipeline: Pipeline, state: ArrayState, progress: _FenceProgress) -> None:
-        node, incarnation = self._node, progress.answer.incarnation
-        at_risk = members_at_risk(node, state) - deferred_devices(state, incarnation)
+        incarnation = progress.answer.incarnation
+        at_risk = members_at_risk(self._replica, state) - deferred_devices(state, incarnation)
         lost = at_risk & progress.unreachable_since_ms.keys()
         if lost and survives_without(state, *lost):
             if all(
                 self._outage_has_lasted(state, one, progress.unreachable_since_ms[one])
                 for one in lost
             ):
-                node.commits.propose_internal(
+                self._commits.propose_internal(
                     DeferFence(state.uuid, incarnation, tuple(sorted(lost)))
                 )
-                node.rounds.interrupt_for_failure(state.uuid)
+                self._rounds.interrupt_for_failure(state.uuid)
             else:
-                node.membership.retry_fence_in(incarnation, OUTAGE_POLL_MS)
+                self._detector.retry_fence_in(incarnation, OUTAGE_POLL_MS)
         elif self._cannot_write(state, progress) and (
             dropped := self._undeferred(state, incarnation)
         ):
-            node.commits.propose_internal(
+            self._commits.propose_internal(
                 DeferFence(state.uuid, incarnation, tuple(sorted(dropped)))
             )
-        node.commits.unblock_early(pipeline)
+        self._commits.unblock_early(pipeline)
 
     def _outage_has_lasted(self, state: ArrayState, device: DeviceId, since_ms: int) -> bool:
         member = state.member(device)
         if member is not None and member.io_error:
             return True  # the node that reported the I/O error has already waited out the outage
-        return self._node.env.now_ms - since_ms >= (self._node.config.path_retry_ms or 0)
+        return self._env.now_ms - since_ms >= (self._env.config.path_retry_ms or 0)
 
     def _undeferred(self, state: ArrayState, incarnation: Incarnation) -> set[DeviceId]:
         """Return the failed members that the node may still write to and that have no deferral."""
         in_use = {member.device for member in state.writable}
-        return members_at_risk(self._node, state) - in_use - deferred_devices(state, incarnation)
+        return members_at_risk(self._replica, state) - in_use - deferred_devices(state, incarnation)
 
     @staticmethod
     def _cannot_write(state: ArrayState, progress: _FenceProgress) -> bool:
@@ -145,65 +152,55 @@ class DeferredFences:
     def on_deferred(self, state: ArrayState) -> None:
         """Retry fencing at once, because a committed deferral leaves fewer members to fence."""
         for incarnation in sorted({incarnation for incarnation, _ in state.deferred_fences}):
-            self._node.membership.retry_fence_in(incarnation, 0)
+            self._detector.retry_fence_in(incarnation, 0)
 
     # --- completing a deferred fence ---------------------------------------------------------
 
     def on_confirmed(self, ev: Fenced) -> None:
-        if ev.deferred and ev.last_request_ms == self._node.membership.last_request_ms(
-            ev.incarnation
-        ):
+        if ev.deferred and ev.last_request_ms == self._detector.last_request_ms(ev.incarnation):
             self.confirm(ev.incarnation)
 
     def confirm(self, incarnation: Incarnation) -> None:
         """Record that no write of this incarnation can reach any member."""
-        if self._node.election.is_writer and incarnation in self._node.stable_state.unfenced:
+        if incarnation in self._stable_state.unfenced:
             self._confirmed.add(incarnation)
 
     def reconcile(self) -> None:
-        node = self._node
-        unfenced = node.stable_state.unfenced
+        unfenced = self._stable_state.unfenced
         self._confirmed &= unfenced
         self._attempts = {
             incarnation: asked
             for incarnation, asked in self._attempts.items()
             if incarnation in unfenced
         }
-        for pipeline, state in self._arrays() if unfenced else ():
+        for pipeline, state in self._commits.committed_arrays() if unfenced else ():
             for incarnation in sorted({incarnation for incarnation, _ in state.deferred_fences}):
                 if incarnation in self._confirmed or self._has_applied(pipeline, incarnation):
-                    node.commits.propose_internal(CompleteFence(state.uuid, incarnation))
+                    self._commits.propose_internal(CompleteFence(state.uuid, incarnation))
                 elif (
-                    incarnation not in node.membership.running_incarnations()
-                    and incarnation != node.me
+                    incarnation not in self._detector.running_incarnations()
+                    and incarnation != self._env.me
                 ):
                     self._request_fence(incarnation)
 
     def _has_applied(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
         assert pipeline.committed is not None
         applied = pipeline.applied_by.get(incarnation, ZERO_VERSION) >= pipeline.committed.version
-        return applied and self._node.membership.has_reported(incarnation)
+        return applied and self._detector.has_reported(incarnation)
 
     def _request_fence(self, incarnation: Incarnation) -> None:
-        env = self._node.env
+        env = self._env
         due_ms, why = self._attempts.get(incarnation, (0, "a fence provider"))
         if env.now_ms >= due_ms:
             self._attempts[incarnation] = env.now_ms + env.timing.retry_max_ms, why
-            env.emit(self._node.membership.fence_request(incarnation, deferred=True))
-
-    def _arrays(self) -> list[tuple[Pipeline, ArrayState]]:
-        pipelines = self._node.commits.pipelines.values()
-        states = (
-            (pipeline, pipeline.committed.state) for pipeline in pipelines if pipeline.committed
-        )
-        return [(pipeline, state) for pipeline, state in states if isinstance(state, ArrayState)]
+            env.emit(self._detector.fence_request(incarnation, deferred=True))
 
     def waiting(self) -> list[Wait]:
         waits = []
-        for _, state in self._arrays() if self._attempts else ():
+        for _, state in self._commits.committed_arrays() if self._attempts else ():
             for incarnation, (_, why) in sorted(self._attempts.items()):
                 if devices := sorted(deferred_devices(state, incarnation)):
-                    name = self._node.env.name_of(incarnation.node)
+                    name = self._env.name_of(incarnation.node)
                     text = f"{', '.join(devices)} cannot return while {name} may write to it: {why}"
                     ends = Hint(
                         f"the member is reachable, or {name} has rebooted; only if its host is "

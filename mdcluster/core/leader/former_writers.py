@@ -15,7 +15,7 @@ reused. These rules keep late writes away from such disks:
 
 from mdcluster.core.effects import NEVER
 from mdcluster.core.env import Env
-from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.changes import (
     AddMember,
     AdoptArray,
@@ -31,28 +31,14 @@ from mdcluster.core.quorum.stable_state import StableState
 
 
 class FormerWriters:
-    """Decides when a former writer can have no metadata write in flight.
+    """Decides when a former writer can have no metadata write in flight."""
 
-    `outlives` means that an incarnation is a boot, whose last writes may still be in the fabric.
-    """
-
-    def __init__(
-        self,
-        env: Env,
-        stable_state: StableState,
-        membership: Membership,
-        *,
-        arrays_outlive_daemon: bool,
-    ) -> None:
+    def __init__(self, env: Env, stable_state: StableState, detector: FailureDetector) -> None:
         self._env = env
         self._stable_state = stable_state
-        self._membership = membership
-        self._arrays_outlive_daemon = arrays_outlive_daemon
+        self._detector = detector
         self._finished: set[Incarnation] = set()
         self._writing: set[Incarnation] = set()  # former writers that reported a write in flight
-
-    def end_term(self) -> None:
-        self._finished, self._writing = set(), set()
 
     def on_heartbeat(self, incarnation: Incarnation, *, writing: bool) -> None:
         """Record a heartbeat reply, which proves that the sender has closed its write gate."""
@@ -80,9 +66,7 @@ class FormerWriters:
     def answering(self) -> set[Incarnation]:
         incarnations = self._writing.intersection(self.unfinished)
         return {
-            incarnation
-            for incarnation in incarnations
-            if not self._membership.is_silent(incarnation)
+            incarnation for incarnation in incarnations if not self._detector.is_silent(incarnation)
         }
 
     def wait_reason(self, change: Change) -> str:
@@ -102,8 +86,8 @@ class FormerWriters:
     def fence_and_wait(self, incarnations: list[Incarnation]) -> str:
         """Fence the silent incarnations in `incarnations`. Return the reason to wait, or '' if empty."""
         for incarnation in incarnations:
-            if self._membership.died_after_leaving(incarnation):
-                self._membership.evict(incarnation)
+            if self._detector.died_after_leaving(incarnation):
+                self._detector.evict(incarnation)
         if not incarnations:
             return ""
         names = " and ".join(
@@ -125,9 +109,12 @@ class FormerWriters:
         ]
 
     def _has_finished(self, incarnation: Incarnation) -> bool:
-        if incarnation in self._finished or incarnation in self._membership.fenced:
+        if incarnation in self._finished or incarnation in self._detector.fenced:
             return True
-        if (succeeded_ms := self._membership.successor_seen_ms(incarnation)) != NEVER:
-            landed_ms = self._env.timing.write_settle_ms if self._arrays_outlive_daemon else 0
+        if (succeeded_ms := self._detector.successor_seen_ms(incarnation)) != NEVER:
+            # An incarnation may be a whole boot, whose last writes can still be in the fabric.
+            landed_ms = (
+                self._env.timing.write_settle_ms if self._env.config.arrays_outlive_daemon else 0
+            )
             return self._env.now_ms >= succeeded_ms + landed_ms
         return self._stable_state.cluster.voter(incarnation.node) is None

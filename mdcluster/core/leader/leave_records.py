@@ -6,36 +6,44 @@ running the array until they join it anew (`departures.py`). So a record on a me
 node has stopped writing, and the writer may commit the departure without the node's answer.
 """
 
-from typing import TYPE_CHECKING
-
 from mdcluster.core.effects import ReadLeaveRecords
+from mdcluster.core.env import Env
 from mdcluster.core.events import LeaveRecordsRead
+from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.evaluation import committed_state
+from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.changes import EndIncarnation, RemoveRunningNode
 from mdcluster.core.model.ids import Incarnation
-
-if TYPE_CHECKING:
-    from mdcluster.core.node import Node
+from mdcluster.core.quorum.election import Election
+from mdcluster.core.quorum.stable_state import StableState
 
 READ_AGAIN_MS = 2000
 """Interval between reads of the leave records, since disks may appear later than hosts."""
 
 
 class LeaveRecords:
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        detector: FailureDetector,
+        commits: Commits,
+        election: Election,
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._election = election
+        self._detector = detector
+        self._commits = commits
         self._next_read_ms: dict[Incarnation, int] = {}
         self._departed: set[Incarnation] = set()
 
-    def end_term(self) -> None:
-        self._next_read_ms, self._departed = {}, set()
-
     def reconcile(self) -> None:
-        env, membership = self._node.env, self._node.membership
-        if self._node.stable_state.cluster.level < LeaveRecord.SINCE:
+        env, detector = self._env, self._detector
+        if self._stable_state.cluster.level < LeaveRecord.SINCE:
             return
-        absent = sorted(filter(self._is_absent, membership.running_incarnations()))
+        absent = sorted(filter(self._is_absent, detector.running_incarnations()))
         self._next_read_ms = {
             incarnation: self._next_read_ms.get(incarnation, 0) for incarnation in absent
         }
@@ -43,21 +51,21 @@ class LeaveRecords:
             if env.now_ms >= self._next_read_ms[incarnation]:
                 self._next_read_ms[incarnation] = env.now_ms + READ_AGAIN_MS
                 env.emit(ReadLeaveRecords(incarnation))
-        for incarnation in sorted(self._departed - membership.running_incarnations()):
+        for incarnation in sorted(self._departed - detector.running_incarnations()):
             self._departed.discard(incarnation)
-            membership.cancel_fencing(incarnation)
+            detector.cancel_fencing(incarnation)
 
     def _is_absent(self, incarnation: Incarnation) -> bool:
-        membership = self._node.membership
+        detector = self._detector
         connected = (
-            incarnation.node in membership.up
-            and membership.incarnations[incarnation.node] == incarnation
+            incarnation.node in detector.up
+            and detector.incarnations[incarnation.node] == incarnation
         )
-        return not (connected or incarnation == self._node.me or incarnation in membership.fenced)
+        return not (connected or incarnation == self._env.me or incarnation in detector.fenced)
 
     def on_read(self, ev: LeaveRecordsRead) -> None:
-        commits = self._node.commits
-        for record in ev.records if self._node.election.ready else ():
+        commits = self._commits
+        for record in ev.records if self._election.ready else ():
             pipeline = commits.pipelines.get(record.array)
             state = committed_state(pipeline) if pipeline is not None else None
             if (

@@ -4,17 +4,17 @@ The writer's site continues when the sites lose contact. So the writer role move
 site, or away from a site that lacks data, but only to a site with a full copy of every array.
 """
 
-from typing import TYPE_CHECKING
-
+from mdcluster.core.env import Env
+from mdcluster.core.leader.commit.commits import Commits
+from mdcluster.core.leader.memory import WriterMemory
 from mdcluster.core.leader.sync.writer_choice import due_sync
+from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import SetSites, TransferWriter
 from mdcluster.core.model.ids import NodeId
+from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.re_add import SITES_LEVEL
 from mdcluster.core.rules.site_placement import without_full_copy
-
-if TYPE_CHECKING:
-    from mdcluster.core.node import Node
 
 CHECK_INTERVAL_MS = 1000
 TRANSFER_DELAY_MS = 10_000
@@ -22,51 +22,54 @@ TRANSFER_DELAY_MS = 10_000
 
 
 class SiteReconciler:
-    def __init__(self, node: "Node") -> None:
-        self._node = node
-        self._due_ms = 0
-        self._transfer_candidate: tuple[NodeId | None, int] = (
-            None,
-            0,
-        )  # a better writer, and when it was found
-
-    def end_term(self) -> None:
-        self._transfer_candidate = None, 0
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        detector: FailureDetector,
+        commits: Commits,
+        memory: WriterMemory,
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._detector = detector
+        self._commits = commits
+        self._memory = memory
+        self._transfer_candidate: tuple[NodeId | None, int] = None, 0  # a better writer, since when
 
     def reconcile(self) -> None:
-        node = self._node
-        now_ms = node.env.now_ms
-        if now_ms < self._due_ms or not (node.config.member_sites or node.env.sites):
+        now_ms = self._env.now_ms
+        if now_ms < self._memory.next_site_check_ms or not (
+            self._env.config.member_sites or self._env.sites
+        ):
             return
-        self._due_ms = now_ms + CHECK_INTERVAL_MS
-        known = (t.committed.state for t in node.commits.pipelines.values() if t.committed)
-        states = [state for state in known if isinstance(state, ArrayState) and not state.released]
-        for state in states if node.stable_state.cluster.level >= SITES_LEVEL else ():
+        self._memory.next_site_check_ms = now_ms + CHECK_INTERVAL_MS
+        states = [state for _, state in self._commits.committed_arrays() if not state.released]
+        for state in states if self._stable_state.cluster.level >= SITES_LEVEL else ():
             self._record_sites(state)
         target = self._better_writer([state for state in states if state.active])
         if target != self._transfer_candidate[0]:
             self._transfer_candidate = target, now_ms
         elif target is not None and now_ms - self._transfer_candidate[1] >= TRANSFER_DELAY_MS:
             self._transfer_candidate = None, 0
-            node.commits.propose_internal(TransferWriter(target))
+            self._commits.propose_internal(TransferWriter(target))
 
     def _record_sites(self, state: ArrayState) -> None:
-        sites = self._node.config.member_sites
+        sites = self._env.config.member_sites
         found = ((m, sites.get(m.device, m.site)) for m in state.members)
         if changed := tuple((m.device, site) for m, site in found if site != m.site):
-            self._node.commits.propose_internal(SetSites(state.uuid, changed))
+            self._commits.propose_internal(SetSites(state.uuid, changed))
 
     def _better_writer(self, states: list[ArrayState]) -> NodeId | None:
-        node = self._node
-        env, membership = node.env, node.membership
+        env, detector = self._env, self._detector
         here = env.site_of(env.me.node)
         lacking = {site for state in states for site in without_full_copy(state)}
-        preferred = next((spec.site for spec in node.config.node_specs if spec.preferred), "")
+        preferred = next((spec.site for spec in self._env.config.node_specs if spec.preferred), "")
         if preferred and preferred not in lacking:
             wanted = {preferred}
         else:
             wanted = set(env.sites.values()) - lacking
-        if not here or here in wanted or membership.fencing:
+        if not here or here in wanted or detector.fencing:
             return None
         # Skip nodes that would give the role away again: a node that cannot run a pending sync, or
         # whose clusterips differs.
@@ -77,11 +80,11 @@ class SiteReconciler:
         ]
         able = {
             incarnation.node
-            for incarnation in node.preparing.candidates() - {env.me}
+            for incarnation in detector.candidates() - {env.me}
             if env.site_of(incarnation.node) in wanted
-            and membership.has_reported(incarnation)
-            and membership.peers[incarnation.node].clusterips_digest
-            == node.config.clusterips_digest
+            and detector.has_reported(incarnation)
+            and detector.peers[incarnation.node].clusterips_digest
+            == self._env.config.clusterips_digest
             and all(incarnation.node in running_nodes for running_nodes in syncing)
         }
-        return node.reconciler.successor(node.stable_state.cluster, able)
+        return detector.successor(self._stable_state.cluster, able)

@@ -42,12 +42,7 @@ class WritePathFinder:
         self._rounds = rounds
         self._transfer = transfer
         self._probing: set[ArrayId] = set()
-        self._no_better_writer: dict[
-            ArrayId, CommitVersion
-        ] = {}  # commits whose probe found no better writer
-
-    def end_term(self) -> None:
-        self._probing, self._no_better_writer = set(), {}
+        self._no_better_writer: dict[ArrayId, CommitVersion] = {}  # commits probed in vain
 
     def find_better_writer(
         self,

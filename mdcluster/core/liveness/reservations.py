@@ -2,17 +2,18 @@
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from mdcluster.core.messages import Propose
+from mdcluster.core.env import Env
+from mdcluster.core.liveness.io_lease import IoLease
+from mdcluster.core.local.replica import Replica
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.ids import DeviceId, Incarnation, NodeId
+from mdcluster.core.quorum.current_term import Term
+from mdcluster.core.quorum.election import Election
+from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import resync_sources
 from mdcluster.core.rules.site_loss import deferred_devices
-
-if TYPE_CHECKING:
-    from mdcluster.core.node import Node
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,38 +49,47 @@ class PreemptionTargets:
         return tuple(stage for stage in (first, last) if stage)
 
 
-def to_reserve(node: "Node") -> list[DeviceId]:
+class Reserver(Protocol):
+    """The parts of a node that decide which members it reserves."""
+
+    env: Env
+    stable_state: StableState
+    election: Election
+    io_lease: IoLease
+    replica: Replica
+
+    @property
+    def term(self) -> Term | None: ...
+
+
+def to_reserve(node: Reserver) -> list[DeviceId]:
     if _reservation_obstacle(node, frozenset()):
         return []
     return [m.device for state in _states(node) if state.running for m in state.writable]
 
 
-def to_refresh(node: "Node") -> list[DeviceId]:
+def to_refresh(node: Reserver) -> list[DeviceId]:
     """Return the members to register on again, or [] if this node has lost its I/O lease."""
     # A node without a lease may have been preempted, and must not undo that.
-    states = () if node.membership.all_suspended else node.replica.states.values()
-    return [m.device for state in states if node.me in state.running for m in state.writable]
+    states = () if node.io_lease.all_suspended else node.replica.states.values()
+    return [m.device for state in states if node.env.me in state.running for m in state.writable]
 
 
-def to_preempt(node: "Node", incarnation: Incarnation) -> PreemptionTargets:
+def to_preempt(node: Reserver, incarnation: Incarnation) -> PreemptionTargets:
     arrays, others = list[frozenset[DeviceId]](), set[DeviceId]()
     for state in _states(node):
         if incarnation in state.running:
-            arrays.append(frozenset(members_at_risk(node, state)))
+            arrays.append(frozenset(members_at_risk(node.replica, state)))
         elif state.running:
             others |= {m.device for m in state.writable}
     if not arrays and others and incarnation in node.stable_state.cluster.writers:
         arrays.append(frozenset(others))  # a former writer is fenced for its metadata writes
     required = frozenset().union(*arrays)
-    committed = (
-        pipeline.committed.state
-        for pipeline in node.commits.pipelines.values()
-        if pipeline.committed
+    committed = node.term.commits.committed_arrays() if node.term else []
+    deferred = {d for _, state in committed for d in deferred_devices(state, incarnation)}
+    obstacle = _reservation_obstacle(
+        node, frozenset(node.term.detector.fencing if node.term else ())
     )
-    deferred = {
-        d for s in committed if isinstance(s, ArrayState) for d in deferred_devices(s, incarnation)
-    }
-    obstacle = _reservation_obstacle(node, frozenset(node.membership.fencing))
     sources = frozenset(device for state in _stored(node) for device in resync_sources(state))
     return PreemptionTargets(
         tuple(sorted(required - deferred)),
@@ -91,59 +101,41 @@ def to_preempt(node: "Node", incarnation: Incarnation) -> PreemptionTargets:
     )
 
 
-def members_at_risk(node: "Node", state: ArrayState) -> set[DeviceId]:
+def members_at_risk(replica: Replica, state: ArrayState) -> set[DeviceId]:
     """Return the members that a node may write to, even if it has missed a member's failure."""
-    applied = node.replica.states.get(state.uuid, state)
+    applied = replica.states.get(state.uuid, state)
     in_use = {m.device for m in (*state.writable, *applied.writable)}
-    return in_use | node.replica.possibly_in_use(state)
+    return in_use | replica.possibly_in_use(state)
 
 
-def users_of(node: "Node", device: DeviceId) -> set[NodeId]:
+def users_of(node: Reserver, device: DeviceId) -> set[NodeId]:
     """Return the nodes that a reservation of this member must not lock out."""
     states = (state for state in _stored(node) if state.member(device))
-    return {
-        incarnation.node
-        for s in states
-        for incarnation in s.running
-        if incarnation not in node.membership.fenced
-    }
+    fenced = node.term.detector.fenced if node.term else {}
+    return {x.node for state in states for x in state.running if x not in fenced}
 
 
-def is_failure_from_fenced_node(node: "Node", sender: Incarnation, msg: Propose) -> bool:
-    """Return whether `msg` reports an I/O error of a node that an earlier writer may have fenced.
-
-    Such a node may have lost its storage session too, and then never sees a reservation conflict.
-    """
-    if not (node.config.uses_reservations and isinstance(msg.change, FailMember)):
-        return False
-    state = node.stable_state.array(msg.change.array)
-    automatic = msg.proposal.startswith(
-        f"{sender.boot_id}:"
-    )  # the ID format of `Proposer.propose_internal`
-    return automatic and state is not None and sender not in state.running
-
-
-def _states(node: "Node") -> list[ArrayState]:
+def _states(node: Reserver) -> list[ArrayState]:
     return [*_stored(node), *node.replica.states.values()]
 
 
-def _stored(node: "Node") -> list[ArrayState]:
+def _stored(node: Reserver) -> list[ArrayState]:
     states = (entry.state for entry in node.stable_state.entries.values())
     return [state for state in states if isinstance(state, ArrayState)]
 
 
-def _reservation_obstacle(node: "Node", exempt: frozenset[Incarnation]) -> str:
+def _reservation_obstacle(node: Reserver, exempt: frozenset[Incarnation]) -> str:
     """Return why reserving is unsafe, or ''. It would lock out healthy unregistered nodes."""
-    membership = node.membership
-    if not (node.election.is_writer and node.election.has_lease):
+    if not (node.term and node.election.has_lease):
         return "this node is not the writer"
-    incarnations = membership.running_incarnations() | {
-        membership.incarnations[peer] for peer in membership.up
+    detector = node.term.detector
+    incarnations = detector.running_incarnations() | {
+        detector.incarnations[peer] for peer in detector.up
     }
     for incarnation in sorted(
-        incarnations - exempt - node.stable_state.unfenced - {node.me, *membership.fenced}
+        incarnations - exempt - node.stable_state.unfenced - {node.env.me, *detector.fenced}
     ):
-        report = membership.reports.get(incarnation)
+        report = detector.reports.get(incarnation)
         if report is None or not report.uses_reservations:
             return (
                 f"{node.env.name_of(incarnation.node)} has not confirmed that it uses reservations"

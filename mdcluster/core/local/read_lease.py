@@ -14,22 +14,22 @@ because md may only read members that a writer has recently confirmed as in sync
 The kernel driver blocks reads by failing every member, so the state is applied again afterwards.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from mdcluster.core.effects import AllowReads
-from mdcluster.core.env import TimerKey
+from mdcluster.core.env import Env, TimerKey
+from mdcluster.core.local.departures import Departures
+from mdcluster.core.local.replica import Replica
 from mdcluster.core.messages import ApplyEntry, DryRun, DryRunReply
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import BumpEventCount
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
-from mdcluster.core.quorum.stable_state import tombstone_version
+from mdcluster.core.quorum.election import Election
+from mdcluster.core.quorum.stable_state import StableState, tombstone_version
 from mdcluster.core.timing import Timing
-
-if TYPE_CHECKING:
-    from mdcluster.core.node import Node
 
 TIMER = "reads"
 QUERIES_MAX = 8
@@ -69,11 +69,24 @@ class _Lease:
 class ReadLeases:
     """A spectator's read leases. On a daemon that started as a voter, commits just pass through."""
 
-    def __init__(self, node: "Node", *, spectator: bool, start_number: int) -> None:
-        self._node = node
-        self._env = node.env
-        self._spectator = spectator
-        self._prefix = f"{node.me.boot_id}:{start_number}:read:"
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        election: Election,
+        replica: Replica,
+        departures: Departures,
+        known_writer: Callable[[], NodeId | None],
+        start_number: int,
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._election = election
+        self._replica = replica
+        self._departures = departures
+        self._known_writer = known_writer
+        self._spectator = env.config.spectator
+        self._prefix = f"{env.me.boot_id}:{start_number}:read:"
         self._serial = 0
         self._budget = QUERIES_MAX
         self._granted_term = 0
@@ -81,7 +94,7 @@ class ReadLeases:
 
     def start(self) -> None:
         """Block reads from inherited arrays, since it is unknown which members they read."""
-        for array in sorted(self._node.replica.inherited) if self._spectator else ():
+        for array in sorted(self._replica.inherited) if self._spectator else ():
             self._lease_of(array).revoked = True
             self._update(array)
 
@@ -96,12 +109,12 @@ class ReadLeases:
         """Pass a commit on to the replica, now or once its new members are confirmed."""
         entry = msg.entry
         if not self._spectator or not isinstance(entry.state, ArrayState):
-            self._node.replica.on_apply(writer, msg)
+            self._replica.on_apply(writer, msg)
             return
         array = entry.state.uuid
         lease = self._lease_of(array)
         if lease.entry is not None and entry.version <= lease.entry.version:
-            self._node.replica.on_apply(writer, msg)
+            self._replica.on_apply(writer, msg)
             return
         if lease.deferred is None or lease.deferred[1].entry.version <= entry.version:
             lease.deferred, lease.renew_ms = (writer, msg), 0
@@ -122,7 +135,7 @@ class ReadLeases:
         lease.revoked |= bool(lease.sources) and not wanted
         lease.sources |= wanted
         self._update(array)
-        self._node.replica.on_apply(writer, msg)
+        self._replica.on_apply(writer, msg)
 
     def on_applied(self, entry: Entry) -> None:
         array = ArrayId(entry.key)
@@ -140,9 +153,9 @@ class ReadLeases:
         self._granted_term = term
 
     def _writer(self) -> NodeId | None:
-        election = self._node.election
-        leased = election.has_lease or self._granted_term == self._node.stable_state.term
-        return self._node.known_writer() if leased else None
+        election = self._election
+        leased = election.has_lease or self._granted_term == self._stable_state.term
+        return self._known_writer() if leased else None
 
     def on_timer(self, _: TimerKey) -> None:
         self._budget = QUERIES_MAX
@@ -159,9 +172,9 @@ class ReadLeases:
     def _is_released(self, array: ArrayId, lease: _Lease) -> bool:
         newest = lease.deferred[1].entry if lease.deferred else lease.entry
         void = (newest.version if newest else ZERO_VERSION) <= tombstone_version(
-            self._node.stable_state.cluster, array
+            self._stable_state.cluster, array
         )
-        return void and self._node.replica.is_released(array)
+        return void and self._replica.is_released(array)
 
     def _query(self, array: ArrayId) -> None:
         lease, writer = self._leases[array], self._writer()
@@ -175,7 +188,7 @@ class ReadLeases:
         query = f"{self._prefix}{self._serial}:{array}"
         lease.queries = {q: end_ms for q, end_ms in lease.queries.items() if end_ms > now_ms}
         lease.queries[query], lease.queried_ms = now_ms + usable_ms, now_ms
-        run = DryRun(self._node.stable_state.term, query, (BumpEventCount(array),), False)
+        run = DryRun(self._stable_state.term, query, (BumpEventCount(array),), False)
         self._env.send(writer, run, urgent=True)
 
     @property
@@ -216,7 +229,7 @@ class ReadLeases:
             elif lease.needs_reapply and not lease.until_ms:
                 self._env.notify("reads_resumed", array=array)
             lease.until_ms = until_ms
-        replica = self._node.replica
+        replica = self._replica
         if until_ms and lease.needs_reapply and lease.entry and not replica.is_applying(array):
             lease.needs_reapply, lease.reapplying = False, True
             replica.apply_again(lease.entry)
@@ -226,7 +239,7 @@ class ReadLeases:
         return [
             Wait(array, WaitCause.LEASE, *self._explain(array, lease))
             for array, lease in sorted(self._leases.items())
-            if self._is_blocked(lease) and array not in self._node.departures.left
+            if self._is_blocked(lease) and array not in self._departures.left
         ]
 
     def _is_blocked(self, lease: _Lease) -> bool:
@@ -238,7 +251,7 @@ class ReadLeases:
         """Return the `text`, `by` and `ends` fields of the wait for a blocked array."""
         me, writer = (self._env.name,), self._writer()
         text = f"reads fail on spectator {self._env.name}"
-        if problem := self._node.replica.problems.get(array):
+        if problem := self._replica.problems.get(array):
             return f"{text}: it cannot apply a change: {problem}", me, "this problem is fixed"
         if lease.revoked and lease.entry and not sources_of(lease.entry.state):
             text += ": the array was stopped or made exclusive"

@@ -1,14 +1,14 @@
 """The explanation of a missing quorum in `mdcadm --why`, including the witness's part in it."""
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from mdcluster.core.env import Env
+from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.quorum.stable_state import majority, votes_of
 from mdcluster.core.quorum.waiver import sole_peer
-
-if TYPE_CHECKING:
-    from mdcluster.core.node import Node
+from mdcluster.core.quorum.witness import WitnessVoter
 
 
 class Shortfall(NamedTuple):
@@ -19,23 +19,24 @@ class Shortfall(NamedTuple):
     ends: str = ""
 
 
-def shortfall(node: "Node", up: set[NodeId]) -> Shortfall | None:
+def shortfall(
+    env: Env, cluster: ClusterState, witness_voter: WitnessVoter, up: set[NodeId]
+) -> Shortfall | None:
     """Return the shortfall of votes, or None if the nodes in `up` can elect a writer."""
-    cluster = node.stable_state.cluster
     votes, witness = votes_of(cluster), cluster.witness
     hosts = majority(len(votes)) - sum(vote in up for vote in votes)
-    if hosts <= 0 or node.waiver.peer is not None:
+    if hosts <= 0:
         return None
-    if peer := sole_peer(cluster, node.me.node):
+    if peer := sole_peer(cluster, env.me.node):
         name = next(voter.name for voter in cluster.voters if voter.node == peer)
-        cure = mdcadm("--continue-without", name, node=node.env.name, risky=True)
+        cure = mdcadm("--continue-without", name, node=env.name, risky=True)
         ends: str = Hint(f"; if {name} is powered off: ", cure)
         return Shortfall(hosts, "; two nodes without a witness need each other", ends)
     if witness is None or not witness.votes:
         return Shortfall(hosts)
-    if problem := node.witness.problem:
+    if problem := witness_voter.problem:
         ends = ", or the witness is back" if witness.votes >= hosts else ""
         return Shortfall(hosts, f"; the witness cannot be used: {problem}", ends)
-    if holder := node.witness.lease_holder:
+    if holder := witness_voter.lease_holder:
         return Shortfall(hosts, f"; {holder} holds the lease on the witness")
     return Shortfall(hosts - witness.votes) if hosts > witness.votes else None

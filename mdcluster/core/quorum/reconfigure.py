@@ -8,27 +8,42 @@
 """
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
+from mdcluster.core.env import Env
 from mdcluster.core.events import WitnessConfigured
+from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.pipeline import Stage
 from mdcluster.core.messages import WitnessReport
 from mdcluster.core.model.changes import SetWitness
 from mdcluster.core.model.cluster import ClusterState, Witness
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
-from mdcluster.core.quorum.stable_state import is_quorum
+from mdcluster.core.quorum.current_term import CurrentTerm
+from mdcluster.core.quorum.election import Election
+from mdcluster.core.quorum.stable_state import StableState, is_quorum
+from mdcluster.core.quorum.waiver import Waiver
+from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules.cluster.capacity import witness_problem
 from mdcluster.core.rules.cluster.witness_votes import next_step
-
-if TYPE_CHECKING:
-    from mdcluster.core.node import Node
 
 
 class WitnessSetup:
     """Reports this node's witness settings with each heartbeat. On the writer, proposes changes."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        election: Election,
+        witness: WitnessVoter,
+        waiver: Waiver,
+        term: CurrentTerm,
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._election = election
+        self._witness = witness
+        self._waiver = waiver
+        self._term = term
         # This is None until the settings are read, so that a starting node requests no removal.
         self.configured: WitnessConfigured | None = None
         self._reports: dict[NodeId, WitnessReport] = {}
@@ -41,31 +56,34 @@ class WitnessSetup:
 
     def _own_report(self) -> WitnessReport | None:
         """Return this node's report, or None if no witness is committed or configured."""
-        node, configured = self._node, self.configured
-        present = node.stable_state.cluster.witness
+        configured = self.configured
+        present = self._stable_state.cluster.witness
         if configured is None or configured.problem:
             wanted = replace(present, votes=0) if present else None
         else:
             wanted = configured.witness
         if present is None and wanted is None:
             return None
-        verified = present.id if present and node.witness.shows_writer_heartbeats else None
-        return WitnessReport(node.stable_state.term, wanted, verified)
+        verified = present.id if present and self._witness.shows_writer_heartbeats else None
+        return WitnessReport(self._stable_state.term, wanted, verified)
 
     def report_to(self, writer: NodeId) -> None:
         if report := self._own_report():
-            self._node.env.send(writer, report, urgent=True)
+            self._env.send(writer, report, urgent=True)
 
     # --- on the writer ---------------------------------------------------------------------
 
+    def _is_alive(self, node: NodeId) -> bool:
+        term = self._term()
+        return term.detector.alive(node) if term else node == self._env.me.node
+
     def _live_reports(self, own: WitnessReport) -> dict[str, WitnessReport | None]:
-        node = self._node
         reports = {n: r for n, r in self._reports.items() if r.term == own.term}
-        reports[node.me.node] = own
+        reports[self._env.me.node] = own
         return {
             voter.name: reports.get(voter.node)
-            for voter in node.stable_state.cluster.voters
-            if voter.node is not None and node.membership.alive(voter.node)
+            for voter in self._stable_state.cluster.voters
+            if voter.node is not None and self._is_alive(voter.node)
         }
 
     def _dissenters(self, own: WitnessReport) -> list[str]:
@@ -79,55 +97,54 @@ class WitnessSetup:
     @property
     def is_verified(self) -> bool:
         """Whether every live voter sees the writer's heartbeats on the witness."""
-        own, witness = self._own_report(), self._node.stable_state.cluster.witness
+        own, witness = self._own_report(), self._stable_state.cluster.witness
         return own is not None and witness is not None and not self._unverified(own, witness)
 
-    def reconcile(self) -> None:
-        own, cluster = self._own_report(), self._node.stable_state.cluster
-        pipeline = self._node.commits.pipelines.get(CLUSTER_KEY)
+    def reconcile(self, commits: Commits) -> None:
+        own, cluster = self._own_report(), self._stable_state.cluster
+        pipeline = commits.pipelines.get(CLUSTER_KEY)
         if own is None or pipeline is None or cluster.level < SetWitness.SINCE:
             return
-        if pipeline.stage is not Stage.IDLE or pipeline.queue or self._node.waiver.peer:
+        if pipeline.stage is not Stage.IDLE or pipeline.queue or self._waiver.peer:
             return
         present = cluster.witness
         step = next_step(cluster, present if self._dissenters(own) else own.wanted)
         if step and present and step.votes > present.votes and self._unverified(own, present):
             return
         if step != present and not self._capacity_problem:
-            self._node.commits.propose_internal(SetWitness(step))
+            commits.propose_internal(SetWitness(step))
 
     @property
     def _capacity_problem(self) -> str:
-        stable_state = self._node.stable_state
+        stable_state = self._stable_state
         return (
             "" if stable_state.cluster.witness else witness_problem(len(stable_state.entries) - 1)
         )
 
     def keeps_quorum(self, cluster: ClusterState) -> bool:
         """Return whether the writer would keep its quorum under the voter set of `cluster`."""
-        node = self._node
         if cluster.witness is None:
             return True
-        live = {v.node for v in cluster.voters if v.node and node.membership.alive(v.node)}
-        if node.witness.shows_writer_heartbeats:
+        live = {v.node for v in cluster.voters if v.node and self._is_alive(v.node)}
+        if self._witness.shows_writer_heartbeats:
             live.add(cluster.witness.id)
-        return is_quorum(cluster, live, node.env.names)
+        return is_quorum(cluster, live, self._env.names)
 
     @property
     def warning(self) -> str:
         """Why the witness differs from the settings or cannot serve every node; otherwise ''."""
-        node, own = self._node, self._own_report()
-        cluster = node.stable_state.cluster
+        own = self._own_report()
+        cluster = self._stable_state.cluster
         if self.configured is not None and self.configured.problem:
             return self.configured.problem
-        if own is None or node.witness.problem or not node.election.is_voter:
-            return node.witness.problem
+        if own is None or self._witness.problem or not self._election.is_voter:
+            return self._witness.problem
         if cluster.level < SetWitness.SINCE:
             return "a witness is used once all nodes are upgraded"
         if self._capacity_problem:
             return str(self._capacity_problem)
-        if not node.election.is_writer:
-            blind = cluster.witness and node.election.writer and own.verified is None
+        if not self._election.is_writer:
+            blind = cluster.witness and self._election.writer and own.verified is None
             return "the writer's heartbeats are not visible on it" if blind else ""
         if names := self._dissenters(own):
             return f"[quorum] leads to another witness, or to none, on {', '.join(names)}"

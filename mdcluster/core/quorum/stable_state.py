@@ -93,6 +93,9 @@ class StableState:
             )
         return self._unfenced
 
+    def has_deferred_fence(self, incarnation: Incarnation) -> bool:
+        return incarnation in self.unfenced
+
     def _update_caches(self, entry: Entry) -> None:
         old, new = self.array(entry.key), entry.state
         if old is None or not isinstance(new, ArrayState):

@@ -9,17 +9,17 @@ The daemon first checks on the members that the peer has not continued alone as 
 (`members/survivor.py`). docs/adr/0018-continue-without.md has the full argument.
 """
 
-from typing import TYPE_CHECKING
-
+from mdcluster.core.env import Env
 from mdcluster.core.events import PeerWaived
+from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.pipeline import Stage
+from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.messages import PreVoteReply, ReplicateAck, Vote
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
-from mdcluster.core.quorum.election import Role
-
-if TYPE_CHECKING:
-    from mdcluster.core.node import Node
+from mdcluster.core.quorum.current_term import CurrentTerm
+from mdcluster.core.quorum.election import Election, Role
+from mdcluster.core.quorum.stable_state import StableState
 
 
 def sole_peer(cluster: ClusterState, me: NodeId) -> NodeId | None:
@@ -31,19 +31,29 @@ def sole_peer(cluster: ClusterState, me: NodeId) -> NodeId | None:
 
 
 class Waiver:
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        election: Election,
+        connections: Connections,
+        term: CurrentTerm,
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._election = election
+        self._connections = connections
+        self._term = term
         self.peer: NodeId | None = None
 
     def on_waived(self, ev: PeerWaived) -> None:
-        node = self._node
-        checked = ev.term == node.stable_state.term and not node.election.is_writer
-        if checked and ev.node == sole_peer(node.stable_state.cluster, node.me.node):
+        checked = ev.term == self._stable_state.term and not self._election.is_writer
+        if checked and ev.node == sole_peer(self._stable_state.cluster, self._env.me.node):
             self.peer = ev.node
-            node.env.notify("quorum_waived", node=ev.node)
+            self._env.notify("quorum_waived", node=ev.node)
 
     def _covers(self, cluster: ClusterState) -> bool:
-        return sole_peer(cluster, self._node.me.node) == self.peer
+        return sole_peer(cluster, self._env.me.node) == self.peer
 
     def _may_win_term(self, term: int) -> bool:
         """Return whether this node may win `term` alone. One node has the even terms, one the odd.
@@ -51,50 +61,49 @@ class Waiver:
         If both nodes continued alone, their terms differ, and the higher wins when they meet.
         """
         assert self.peer is not None
-        return term % 2 == (self._node.me.node > self.peer)
+        return term % 2 == (self._env.me.node > self.peer)
 
     def _is_over(self) -> bool:
-        node = self._node
-        pipeline = node.commits.pipelines.get(CLUSTER_KEY)
-        voters = node.commits.previous_voters(pipeline) if pipeline else node.stable_state.cluster
-        return self.peer in node.membership.up or not self._covers(voters)
+        voters, term = self._stable_state.cluster, self._term()
+        if term and (pipeline := term.commits.pipelines.get(CLUSTER_KEY)):
+            voters = term.commits.previous_voters(pipeline)
+        return self.peer in self._connections.up or not self._covers(voters)
 
     def answer_for_peer(self) -> None:
         """Vote and acknowledge in the dead peer's place. This runs after every step."""
-        node, peer = self._node, self.peer
+        peer = self.peer
         if peer is None:
             return
         if self._is_over():
             self.peer = None
-            node.env.notify("quorum_restored", node=peer)
+            self._env.notify("quorum_restored", node=peer)
             return
-        election, proxy = node.election, Incarnation(peer, "")
-        if self._covers(node.stable_state.cluster):
+        election, proxy = self._election, Incarnation(peer, "")
+        if self._covers(self._stable_state.cluster):
             if election.role is Role.PRE_CANDIDATE:
-                if not self._may_win_term(node.stable_state.term + 1):
-                    node.stable_state.enter_term(node.stable_state.term + 1, None)
-                election.on_pre_vote_reply(proxy, PreVoteReply(node.stable_state.term, True, ""))
-            if election.role is Role.CANDIDATE and self._may_win_term(node.stable_state.term):
-                election.on_vote(proxy, Vote(node.stable_state.term, True, "", (), ()))
+                if not self._may_win_term(self._stable_state.term + 1):
+                    self._stable_state.enter_term(self._stable_state.term + 1, None)
+                election.on_pre_vote_reply(proxy, PreVoteReply(self._stable_state.term, True, ""))
+            if election.role is Role.CANDIDATE and self._may_win_term(self._stable_state.term):
+                election.on_vote(proxy, Vote(self._stable_state.term, True, "", (), ()))
             election.on_round_ack(peer, election.round)
-        if election.is_writer:
+        if term := self._term():
             for incarnation in sorted(
-                node.membership.running_incarnations().union(node.stable_state.cluster.writers)
+                self._stable_state.running_incarnations.union(self._stable_state.cluster.writers)
             ):
                 if incarnation.node == peer:
-                    node.membership.confirm_fence(incarnation)
-            self._acknowledge(peer)
+                    term.detector.confirm_fence(incarnation)
+            self._acknowledge(term.commits, peer)
 
-    def _acknowledge(self, peer: NodeId) -> None:
+    def _acknowledge(self, commits: Commits, peer: NodeId) -> None:
         """Acknowledge locally stored entries for the peer, without counting it as having a copy."""
-        node = self._node
-        for pipeline in list(node.commits.pipelines.values()):
-            stored = pipeline.stage is Stage.REPLICATING and node.me.node in pipeline.acks
+        for pipeline in list(commits.pipelines.values()):
+            stored = pipeline.stage is Stage.REPLICATING and self._env.me.node in pipeline.acks
             if (
                 stored
                 and pipeline.entry is not None
-                and self._covers(node.commits.previous_voters(pipeline))
+                and self._covers(commits.previous_voters(pipeline))
             ):
-                ack = ReplicateAck(node.stable_state.term, pipeline.key, pipeline.entry.version)
-                node.commits.on_replicate_ack(peer, ack)
+                ack = ReplicateAck(self._stable_state.term, pipeline.key, pipeline.entry.version)
+                commits.on_replicate_ack(peer, ack)
                 pipeline.stored_by.discard(peer)

@@ -20,20 +20,19 @@ While the hosts alone form a quorum, the writer skips most heartbeats on the wit
 costs I/O and an etcd revision. It still stores each commit, and resumes after one missed round.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
 
 from mdcluster.core.effects import AccessWitness
+from mdcluster.core.env import Env
 from mdcluster.core.events import WitnessAccessed
 from mdcluster.core.messages import PreVoteReply, ReplicateAck, Vote
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.core.quorum.election import Role
+from mdcluster.core.quorum.current_term import CurrentTerm
+from mdcluster.core.quorum.election import Election, Role
 from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
-from mdcluster.core.quorum.stable_state import is_quorum
-
-if TYPE_CHECKING:
-    from mdcluster.core.node import Node
+from mdcluster.core.quorum.stable_state import StableState, is_quorum
 
 TIMER = "witness"
 IDLE_HEARTBEATS = 4
@@ -78,9 +77,20 @@ class WitnessLink:
 class WitnessVoter:
     """Casts the witness's votes for this node. It is idle unless the cluster has a witness."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
-        self._env = node.env
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        election: Election,
+        term: CurrentTerm,
+        is_verified: Callable[[], bool],
+    ) -> None:
+        """`is_verified` returns whether all live voters see the writer's heartbeats here."""
+        self._env = env
+        self._stable_state = stable_state
+        self._election = election
+        self._term = term
+        self._is_verified = is_verified
         self._links: dict[NodeId, WitnessLink] = {}
         self._failing = False
         self._last_unneeded_ms = 0  # the last time at which this node did not need the witness
@@ -88,15 +98,15 @@ class WitnessVoter:
 
     @property
     def _link(self) -> WitnessLink | None:
-        witness = self._node.stable_state.cluster.witness
+        witness = self._stable_state.cluster.witness
         return self._links.get(witness.id) if witness else None
 
     # --- accesses --------------------------------------------------------------------------
 
     def access_if_due(self) -> None:
         """Begin an access to the witness if one is due. This runs after every step."""
-        witness = self._node.stable_state.cluster.witness
-        if witness is None or not self._node.election.is_voter:
+        witness = self._stable_state.cluster.witness
+        if witness is None or not self._election.is_voter:
             return
         link = self._link
         if link is None:
@@ -122,7 +132,7 @@ class WitnessVoter:
     @property
     def _idle_renewal_ms(self) -> int:
         """The interval between the writer's renewals on an unneeded witness; 0 skips none."""
-        cluster = self._node.stable_state.cluster
+        cluster = self._stable_state.cluster
         assert cluster.witness is not None
         heartbeats = IDLE_ETCD_HEARTBEATS if cluster.witness.kind == "etcd" else IDLE_HEARTBEATS
         return heartbeats * self._env.timing.heartbeat_ms * (cluster.level >= SKIP_RENEWALS_LEVEL)
@@ -141,23 +151,21 @@ class WitnessVoter:
 
     def _hosts_suffice(self) -> bool:
         """Return whether a quorum of hosts has just answered, and all see the writer's record."""
-        node, env = self._node, self._env
-        cluster = node.stable_state.cluster
+        env = self._env
+        cluster = self._stable_state.cluster
         assert cluster.witness is not None
-        answered = node.election.acked_since(env.now_ms - 3 * env.timing.heartbeat_ms // 2)
+        answered = self._election.acked_since(env.now_ms - 3 * env.timing.heartbeat_ms // 2)
         hosts = answered - {cluster.witness.id} | {env.me.node}
-        return is_quorum(cluster, hosts, env.names) and node.witness_setup.is_verified
+        return is_quorum(cluster, hosts, env.names) and self._is_verified()
 
     def _needs_long_lease(self, context: AccessContext) -> bool:
         """Return whether to claim a long lease, which would delay this writer's successor.
 
         None is claimed during a short outage, or while the other live hosts could elect a writer.
         """
-        node, env = self._node, self._env
-        cluster, others = (
-            node.stable_state.cluster,
-            {*filter(node.membership.alive, node.membership.peers)},
-        )
+        env = self._env
+        cluster, term = self._stable_state.cluster, self._term()
+        others = {*filter(term.detector.alive, term.detector.peers)} if term else set()
         assert cluster.witness is not None
         if context.role is not Role.WRITER or any(
             is_quorum(cluster, {*others, voter}, env.names)
@@ -168,13 +176,13 @@ class WitnessVoter:
         return env.now_ms - self._last_unneeded_ms > LONG_LEASE_AFTER_MS
 
     def _ack_by_long_lease(self, link: WitnessLink, witness: NodeId) -> None:
-        election = self._node.election
+        election = self._election
         covered = self._env.now_ms + self._env.timing.lease_usable_ms <= link.long_lease_until_ms
-        if covered and election.has_lease and link.acked_term == self._node.stable_state.term:
+        if covered and election.has_lease and link.acked_term == self._stable_state.term:
             election.on_round_ack(witness, election.round)
 
     def _current_context(self) -> AccessContext:
-        election, stable_state = self._node.election, self._node.stable_state
+        election, stable_state = self._election, self._stable_state
         if election.is_writer:
             return AccessContext(
                 Role.WRITER, stable_state.term, election.round, (*stable_state.entries.values(),)
@@ -185,7 +193,7 @@ class WitnessVoter:
         if not link.error and context != link.context:
             return True
         now_ms, pause_ms = self._env.now_ms, self._env.timing.heartbeat_ms
-        heard_ms = self._node.election.writer_heard_ms
+        heard_ms = self._election.writer_heard_ms
         if context.role is Role.WRITER and not link.error:
             return False  # the next heartbeat round will trigger an access
         if context.role is Role.FOLLOWER and heard_ms is not None and now_ms - heard_ms <= pause_ms:
@@ -207,7 +215,7 @@ class WitnessVoter:
     def _snapshot(self, context: AccessContext) -> WitnessSnapshot | None:
         if context.role is not Role.WRITER:
             return None
-        on_members = tuple(sorted(self._node.stable_state.on_members.items()))
+        on_members = tuple(sorted(self._stable_state.on_members.items()))
         return WitnessSnapshot(context.term, context.entries, on_members)
 
     def on_accessed(self, ev: WitnessAccessed) -> None:
@@ -226,8 +234,8 @@ class WitnessVoter:
                 link.seen[record.node] = record, now_ms
                 if known is not None:
                     link.renewed.add(record.node)
-        role = self._node.election.role
-        if link is not self._link or context.term != self._node.stable_state.term:
+        role = self._election.role
+        if link is not self._link or context.term != self._stable_state.term:
             return
         if context.role is Role.CANDIDATE:
             self._vote(link, ev, context.term)  # this counts even if the campaign has timed out
@@ -261,29 +269,30 @@ class WitnessVoter:
         """
         return any(
             isinstance(entry.state, ClusterState)
-            and entry.version > self._node.stable_state.version(entry.key)
-            and not self._node.election.could_win(entry.state, ev.witness)
+            and entry.version > self._stable_state.version(entry.key)
+            and not self._election.could_win(entry.state, ev.witness)
             for entry in (ev.snapshot.entries if ev.snapshot else ())
         )
 
     def _pre_vote(self, link: WitnessLink, ev: WitnessAccessed) -> None:
-        stable_state = self._node.stable_state
+        stable_state = self._stable_state
         if not link.fetch or self._lease_holder(link) is not None or self._is_outvoted(ev):
             return
         if self._highest_term(ev) > stable_state.term:
             stable_state.enter_term(self._highest_term(ev), None)
         reply = PreVoteReply(stable_state.term, True, "")
-        self._node.election.on_pre_vote_reply(Incarnation(ev.witness, ""), reply)
+        self._election.on_pre_vote_reply(Incarnation(ev.witness, ""), reply)
 
     def _vote(self, link: WitnessLink, ev: WitnessAccessed, term: int) -> None:
         if self._has_rival(link, term) or self._lease_holder(link) is not None:
             return
         newest = ev.snapshot or WitnessSnapshot(0, (), ())
         vote = Vote(term, True, "", newest.entries, newest.on_members)
-        self._node.election.on_vote(Incarnation(ev.witness, ""), vote)
+        self._election.on_vote(Incarnation(ev.witness, ""), vote)
 
     def _acknowledge(self, link: WitnessLink, ev: WitnessAccessed, context: AccessContext) -> None:
-        election, commits = self._node.election, self._node.commits
+        election, writer = self._election, self._term()
+        assert writer is not None
         if (term := self._highest_term(ev)) > context.term:
             election.raise_term(term, f"term {term} seen on the witness")
             return
@@ -296,9 +305,9 @@ class WitnessVoter:
         had_lease = election.has_lease
         election.on_round_ack(ev.witness, context.round)
         if election.has_lease and not had_lease:
-            commits.on_gate_opened()
+            writer.commits.on_gate_opened()
         for entry in context.entries:
-            commits.on_replicate_ack(
+            writer.commits.on_replicate_ack(
                 ev.witness, ReplicateAck(context.term, entry.key, entry.version)
             )
 
@@ -327,7 +336,7 @@ class WitnessVoter:
     @property
     def shows_writer_heartbeats(self) -> bool:
         """Whether the writer's heartbeats are visible on the witness. A clone shows none."""
-        link, election, term = self._link, self._node.election, self._node.stable_state.term
+        link, election, term = self._link, self._election, self._stable_state.term
         if link is None or self.problem or election.writer is None:
             return False
         if election.is_writer:

@@ -6,7 +6,7 @@ import pytest
 
 from mdcluster.core.events import ClusteripsChanged, NodeSpec, Received, Tick, WitnessConfigured
 from mdcluster.core.leader.reconciler import Reconciler
-from mdcluster.core.leader.writer import REFRESH_INTERVAL_MS
+from mdcluster.core.leader.term import REFRESH_INTERVAL_MS
 from mdcluster.core.messages import HeartbeatAck, RequestVote, UnblockWrites, Vote
 from mdcluster.core.model.changes import (
     AddVoter,
@@ -70,7 +70,7 @@ def test_an_idle_writer_reconciles_an_array_only_for_its_refresh(monkeypatch):
 
 def test_a_lagging_node_gets_the_latest_unblock_messages_and_then_all():
     world = elected(100)
-    world.node.commits.propose_internal(BumpEventCount("r007"))
+    world.node.term.commits.propose_internal(BumpEventCount("r007"))
     behind = Received(INCARNATIONS[1], HeartbeatAck(world.node.stable_state.term, 0, 0, 1, "lines"))
     world.step(Tick())
     world.drain()
@@ -87,7 +87,7 @@ def test_array_65_needs_level_4():
 
 def test_a_witness_and_array_65_exclude_each_other():
     world = elected(64)
-    world.node.commits.propose_internal(SetWitness(WITNESS))  # proposed, but not yet committed
+    world.node.term.commits.propose_internal(SetWitness(WITNESS))  # proposed, but not yet committed
     assert "with a witness can have at most 64 arrays" in world.refusal(CREATE)
     world = elected(65)
     assert "at most 64 arrays" in world.refusal(SetWitness(WITNESS))
@@ -103,7 +103,9 @@ def test_voters_and_arrays_limit_each_other(monkeypatch):
     assert "3 voters can have at most 70 arrays" in world.refusal(CREATE)
     assert "4 voters" in world.refusal(AddVoter("d", 100))
     assert not world.refusal(AddVoter("b", 200)), "a new priority is no growth"
-    world.step(ClusteripsChanged((*world.node.node_specs, NodeSpec("d", False, 100)), "lines"))
+    world.step(
+        ClusteripsChanged((*world.node.config.node_specs, NodeSpec("d", False, 100)), "lines")
+    )
     assert len(world.node.stable_state.cluster.voters) == 3
     assert any("cannot add d" in wait.text for wait in world.node.view().waiting)
 

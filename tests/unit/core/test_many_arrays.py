@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from mdcluster.core.leader.writer import REFRESH_INTERVAL_MS
+from mdcluster.core.leader.term import REFRESH_INTERVAL_MS
 from tests.support.writer_world import ARRAYS, INCARNATIONS, World
 
 

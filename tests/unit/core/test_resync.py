@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from mdcluster.core.config import NodeConfig
 from mdcluster.core.effects import (
     Effect,
     LimitSync,
@@ -65,7 +66,7 @@ class SyncRig:
         limits: SyncLimits = LIMITS,
         serial_suspend_nodes: tuple[Incarnation, ...] = (),
     ) -> None:
-        self.env = Env(N1, "one", TIMING, seed=1)
+        self.env = Env(NodeConfig(N1, "one", TIMING, seed=1))
         self.env.now_ms = 1000
         self.state = state
         self.proposed: list[ArrayChange] = []

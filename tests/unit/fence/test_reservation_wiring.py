@@ -25,7 +25,7 @@ async def test_a_host_that_reboots_during_an_attempt_keeps_its_keys(
     def start(*names):
         cluster.do_start(*names)
         for name in names:
-            cluster.hosts[name].core.uses_reservations = True
+            cluster.hosts[name].core.reconfigure(uses_reservations=True)
         cluster.do_advance("3000")
 
     cluster.do_nodes("a", "b", "c", "md=kernel")
@@ -62,7 +62,8 @@ async def test_a_host_that_reboots_during_an_attempt_keeps_its_keys(
         chain, _ = await fencing.start_fencing(
             owned, settings, writer, driver, registry, lambda _: None
         )
-        said = await chain.fence(replace(writer.membership.fence_request(old_boot), delay_ms=0))
+        request = writer.term.detector.fence_request(old_boot)
+        said = await chain.fence(replace(request, delay_ms=0))
     assert lookups, said
     assert san.registered() == keys
     assert isinstance(said, Fenced) != reboots

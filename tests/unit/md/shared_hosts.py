@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from mdcluster.core import effects as e
+from mdcluster.core.config import NodeConfig
 from mdcluster.core.env import Env
 from mdcluster.core.events import BitsSet, RangeSuspended, SlotZeroed, SyncReached, SyncStopped
 from mdcluster.core.leader.sync.job import SyncJob
@@ -54,7 +55,7 @@ class Host:
             injector=self.faults,
             bitmap_clear_ms=10**7,
         )
-        self.env = Env(self.incarnation, node, Timing(), 0)
+        self.env = Env(NodeConfig(self.incarnation, node, Timing(), 0))
         self.holds = Suspensions(self.env)
         self.sync_job: SyncJob | None = None
         self.queue: list[e.Effect] = []
@@ -202,7 +203,7 @@ class Hosts:
         await host.driver.pin_reads(ARRAY, must_pin(self.state, frozenset()))
 
     def _publish_state(self) -> None:
-        """Pass the new state to the sync and the hosts, as the writer's `Reconciler` does."""
+        """Pass the new state to the sync and the hosts, as the writer's `SyncRunner` does."""
         now, others = self.writer.sync_job, set(self.state.running) - {self.writer.incarnation}
         if now is not None:
             for incarnation in sorted(now.others - others):

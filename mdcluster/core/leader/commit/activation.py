@@ -1,33 +1,33 @@
 """Conditions under which the activation of an exclusive array must wait."""
 
 from mdcluster.core.env import Env
-from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import Change
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.rules.exclusive import is_activation
 
 
-def activation_wait(env: Env, membership: Membership, state: object, change: Change) -> str:
+def activation_wait(env: Env, detector: FailureDetector, state: object, change: Change) -> str:
     """Return why an activation can be neither granted nor refused yet, or ''."""
     if not (is_activation(change, state) and isinstance(state, ArrayState) and change.node):
         return ""
     for incarnation in state.running:
-        if not _is_responsive(env, membership, incarnation):
+        if not _is_responsive(env, detector, incarnation):
             name = env.name_of(incarnation.node)
             return f"{state.name} is active on {name}; waiting until that node answers or is fenced"
-    joiner = membership.incarnations.get(change.node)
+    joiner = detector.incarnations.get(change.node)
     if (
         state.running
-        and change.node in membership.up
+        and change.node in detector.up
         and joiner
-        and not membership.has_reported(joiner)
+        and not detector.has_reported(joiner)
     ):
         return f"waiting for an answer from {env.name_of(change.node)}"
     return ""
 
 
-def _is_responsive(env: Env, membership: Membership, incarnation: Incarnation) -> bool:
+def _is_responsive(env: Env, detector: FailureDetector, incarnation: Incarnation) -> bool:
     """Return whether the node answered within two heartbeats.
 
     This is stricter than the failure detector, so an early failover waits and is not refused.
@@ -35,12 +35,10 @@ def _is_responsive(env: Env, membership: Membership, incarnation: Incarnation) -
     if incarnation == env.me:
         return True
     connected = (
-        incarnation.node in membership.up
-        and membership.incarnations.get(incarnation.node) == incarnation
+        incarnation.node in detector.up
+        and detector.incarnations.get(incarnation.node) == incarnation
     )
-    if not (
-        connected and membership.has_reported(incarnation) and membership.alive(incarnation.node)
-    ):
+    if not (connected and detector.has_reported(incarnation) and detector.alive(incarnation.node)):
         return False
-    silent_ms = env.now_ms - membership.peers[incarnation.node].last_ack_ms
-    return incarnation not in membership.fenced and silent_ms <= 2 * env.timing.heartbeat_ms
+    silent_ms = env.now_ms - detector.peers[incarnation.node].last_ack_ms
+    return incarnation not in detector.fenced and silent_ms <= 2 * env.timing.heartbeat_ms

@@ -11,7 +11,7 @@ from collections.abc import Container, Iterable
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.pipeline import UNAPPLIED_MAX, Pipeline, Stage, UnappliedCommit
-from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.messages import ApplyAck, PeerProgress
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
@@ -26,13 +26,10 @@ APPLY_EXTENSION_MAX_MS = 600_000
 class ApplyProgress:
     """Tracks each node's progress in applying the commits of this term."""
 
-    def __init__(self, env: Env, membership: Membership) -> None:
+    def __init__(self, env: Env, detector: FailureDetector) -> None:
         self._env = env
-        self._membership = membership
+        self._detector = detector
         self._restarted_ms: dict[Incarnation, int] = {}
-
-    def end_term(self) -> None:
-        self._restarted_ms = {}
 
     def on_apply_ack(self, pipeline: Pipeline, sender: Incarnation, msg: ApplyAck) -> None:
         """Record the progress or the error that an `ApplyAck` reports."""
@@ -53,7 +50,7 @@ class ApplyProgress:
             pipeline.problems[sender] = msg.problem
         elif msg.in_progress == ZERO_VERSION:
             pipeline.problems.pop(sender, None)
-        elif sender not in pipeline.problems and not self._membership.is_marked_for_fencing(sender):
+        elif sender not in pipeline.problems and not self._detector.is_marked_for_fencing(sender):
             # Retries of a failed attempt do not count as progress.
             pipeline.progress_reported_ms[sender] = self._env.now_ms
             pipeline.applying[sender] = msg.in_progress
@@ -70,7 +67,7 @@ class ApplyProgress:
         return sorted(
             incarnation
             for incarnation in commit.must_apply
-            if incarnation not in self._membership.fenced
+            if incarnation not in self._detector.fenced
             and pipeline.applied_by.get(incarnation, ZERO_VERSION) < commit.entry.version
         )
 
@@ -128,7 +125,7 @@ class ApplyProgress:
         """Return whether the incarnation is late, and is dead or delays a critical commit."""
         if not self.is_late(pipeline, incarnation):
             return False
-        return _is_critical(pipeline) or self._membership.died_after_leaving(incarnation)
+        return _is_critical(pipeline) or self._detector.died_after_leaving(incarnation)
 
     def why_late(self, pipeline: Pipeline) -> str:
         """Return a message for the proposer about late or failing nodes, or ''."""
@@ -153,7 +150,7 @@ class ApplyProgress:
         waits = []
         for incarnation in self.lagging(pipeline, commit):
             has_deadline = commit.first_applied_ms is not None and _is_critical(pipeline)
-            may_end = has_deadline or incarnation in self._membership.fencing
+            may_end = has_deadline or incarnation in self._detector.fencing
             ends = "the node has applied the change" + " or is fenced" * may_end
             waits.append(self._wait_record(pipeline, incarnation, ends))
         return waits
@@ -161,7 +158,7 @@ class ApplyProgress:
     def _wait_record(self, pipeline: Pipeline, incarnation: Incarnation, ends: str) -> Wait:
         name = self._env.name_of(incarnation.node)
         why = pipeline.problems.get(incarnation) or "has not applied the change"
-        if trouble := self._membership.storage_error_of(incarnation.node):
+        if trouble := self._detector.storage_error_of(incarnation.node):
             why = f"has not stored the change: {trouble}"
         heard_ms = pipeline.progress_reported_ms.get(incarnation)
         lately_ms = self._env.now_ms - self._env.timing.apply_deadline_ms

@@ -27,6 +27,7 @@ has a tombstone for the array.
 from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import replace
+from typing import Protocol
 
 from mdcluster.core.effects import WriteSuperblocks
 from mdcluster.core.env import Env
@@ -42,9 +43,11 @@ from mdcluster.core.leader.commit.pipeline import (
     Stage,
     UnappliedCommit,
 )
+from mdcluster.core.leader.former_writers import FormerWriters
+from mdcluster.core.leader.memory import WriterMemory
+from mdcluster.core.leader.upgrade_reconciler import UpgradeReconciler
 from mdcluster.core.leader.write_paths import awaits_path, has_unrecorded_failure
-from mdcluster.core.leader.writer import Writer
-from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.replica import digest
 from mdcluster.core.messages import (
     ApplyAck,
@@ -60,8 +63,10 @@ from mdcluster.core.model.changes import (
     ArrayChange,
     BumpEventCount,
     Change,
+    Checkpoint,
     ClusterChange,
     EndIncarnation,
+    FailureKind,
     ForgetArray,
     ReleaseArray,
     StartArray,
@@ -99,29 +104,53 @@ SUPERBLOCK_RETRY_MAX_MS = 8_000
 """Longest backoff before a failed superblock write is retried."""
 
 
+class CommitHooks(Protocol):
+    """The parts of the writer's term that a commit consults or notifies. See `WriterTerm`."""
+
+    former_writers: FormerWriters
+    upgrade: UpgradeReconciler
+
+    def progress(self, state: ArrayState) -> Checkpoint | None: ...
+    def keeps_quorum(self, voters: ClusterState) -> bool: ...
+    def stop_unowned_sync(self, proposal: Proposal) -> str: ...
+    def start_round(self, pipeline: Pipeline, proposal: Proposal) -> bool: ...
+    def on_committed(self, before: ArrayState, entry: Entry) -> None: ...
+    def on_ready(self) -> None: ...
+    def seek_write_path(self, state: ArrayState, version: CommitVersion) -> bool: ...
+    def superblock_failed(
+        self, state: ArrayState, device: DeviceId, why: str, kind: FailureKind | None
+    ) -> None: ...
+    def is_harmless(self, state: ArrayState, incarnation: Incarnation) -> bool: ...
+    def may_unblock(self, state: ArrayState) -> bool: ...
+    def on_applied_everywhere(self, entry: Entry) -> None: ...
+    def on_cannot_apply(self, entry: Entry, why: str) -> None: ...
+
+
 class Commits:
-    """The commit pipelines of all entries. They exist only while this node is the writer."""
+    """The commit pipelines of all entries, for one term."""
 
     def __init__(
         self,
         env: Env,
         stable_state: StableState,
         election: Election,
-        membership: Membership,
-        writer: Writer,
+        detector: FailureDetector,
+        writer: CommitHooks,
+        memory: WriterMemory,
     ) -> None:
         self._env = env
         self._stable_state = stable_state
         self._election = election
-        self._membership = membership
+        self._detector = detector
         self._writer = writer
+        self._memory = memory
         self.pipelines: dict[str, Pipeline] = {}
-        self.applied = ApplyProgress(env, membership)
+        self.applied = ApplyProgress(env, detector)
         self.outages = SuperblockOutages(env)
         self.evaluation = ProposalEvaluator(
             env,
             stable_state,
-            membership,
+            detector,
             pipelines=lambda: self.pipelines,
             lagging=self.applied.lagging,
             progress=writer.progress,
@@ -129,22 +158,16 @@ class Commits:
             has_reachable_quorum=writer.keeps_quorum,
         )
         self._recommits: set[str] = set()
-        self._refused: dict[str, str] = {}  # proposal ID -> reason, oldest first
         self._next_catch_up_ms: dict[NodeId, int] = {}
         self._digest: int | None = None  # cache for `expected_digest`
-        self._unblocked: dict[
-            str, CommitVersion
-        ] = {}  # the unblocked versions that `_digest` covers
+        self._unblocked: dict[str, CommitVersion] = {}  # the versions that `_digest` covers
         # For each node, the value of `_unblocked` when the node's digest last matched.
         self._confirmed: dict[NodeId, dict[str, CommitVersion]] = {}
-        self._serial = 0
-        self._last_refreshed = ""  # the array that the periodic refresh visited last
 
     # --- start and end of a term ----------------------------------------------------------
 
-    def begin_term(self, newest: Iterable[Entry]) -> None:
+    def recommit(self, newest: Iterable[Entry]) -> None:
         """Commit the newest version of every entry again, under this writer's term."""
-        self.end_term()
         entries = list(newest)
         self._recommits = {e.key for e in entries}
         for old in entries:
@@ -154,12 +177,7 @@ class Commits:
                 pipeline, Entry(old.key, version, old.state, old.recent_proposals), old.state, None
             )
 
-    def end_term(self) -> None:
-        self.pipelines = {}
-        self._recommits = set()
-        self._next_catch_up_ms, self._confirmed, self._digest = {}, {}, None
-        self.applied.end_term()
-        self.outages.end_term()
+    def close(self) -> None:
         self._env.timers.cancel_all("commit")
         self._env.timers.cancel_all(SUPERBLOCK_TIMER)
 
@@ -170,8 +188,10 @@ class Commits:
         pipeline = self.pipelines.get(key_of(change))
         if pipeline is None or self.is_pending(pipeline, change):
             return
-        self._serial += 1
-        proposal = f"{self._env.me.boot_id}/{self._stable_state.term}/{self._serial}"
+        self._memory.proposal_serial += 1
+        proposal = (
+            f"{self._env.me.boot_id}/{self._stable_state.term}/{self._memory.proposal_serial}"
+        )
         self.propose(Proposal(proposal, change, False, None))
 
     @staticmethod
@@ -206,8 +226,8 @@ class Commits:
             return
         if pipeline is not None and self._is_retry(pipeline, proposal):
             return
-        if proposal.proposal_id in self._refused:
-            self.answer(proposal, "refused", self._refused[proposal.proposal_id])
+        if proposal.proposal_id in self._memory.refused:
+            self.answer(proposal, "refused", self._memory.refused[proposal.proposal_id])
             return
         if term := self.evaluation.term_needed(proposal.change):
             # Only a writer of a higher term can give the array commit versions above its events.
@@ -278,9 +298,9 @@ class Commits:
         if proposal.origin is not None:
             code, cures = "", cures_of(text)
             if state == "refused":
-                self._refused[proposal.proposal_id] = text
-                if len(self._refused) > REFUSED_MAX:
-                    del self._refused[next(iter(self._refused))]
+                self._memory.refused[proposal.proposal_id] = text
+                if len(self._memory.refused) > REFUSED_MAX:
+                    del self._memory.refused[next(iter(self._memory.refused))]
                 reason = reason_of(text, Code.CONFLICT)
                 text, code = refusal_texts.text_for_peer(reason), reason.code
             reply = ProposeReply(
@@ -446,7 +466,7 @@ class Commits:
         entry = pipeline.entry
         assert entry is not None
         for node in sorted(self._voters() - pipeline.acks - {self._env.me.node}):
-            if node in self._membership.up:
+            if node in self._detector.up:
                 self._env.send(node, Replicate(self._stable_state.term, entry))
 
     def _voters(self) -> set[NodeId]:
@@ -457,7 +477,7 @@ class Commits:
             sets.append(pipeline.before)
         nodes = {v.node for s in sets for v in s.voters if v.node is not None}
         if not all(s.uuid for s in sets):  # at bootstrap, voters are known only by name
-            nodes |= self._membership.up
+            nodes |= self._detector.up
         return nodes
 
     def on_replicate_ack(self, node: NodeId, msg: ReplicateAck) -> None:
@@ -657,7 +677,7 @@ class Commits:
         """Send the newest commit to all nodes, once its superblock writes have been attempted."""
         pipeline.stage, pipeline.entry = Stage.IDLE, None
         pipeline.problems.clear()  # the reported errors concerned an earlier commit
-        for node in sorted(self._membership.up | {self._env.me.node}):
+        for node in sorted(self._detector.up | {self._env.me.node}):
             self._send_apply(pipeline, node)
         self._backoff(pipeline, restart=True)
         self._try_unblock(pipeline)
@@ -667,10 +687,10 @@ class Commits:
         entry = pipeline.committed
         assert entry is not None
         incarnation = (
-            self._env.me if node == self._env.me.node else self._membership.incarnations.get(node)
+            self._env.me if node == self._env.me.node else self._detector.incarnations.get(node)
         )
-        if incarnation is not None and incarnation not in self._membership.fenced:
-            if node in self._membership.suspects:
+        if incarnation is not None and incarnation not in self._detector.fenced:
+            if node in self._detector.suspects:
                 return  # sending nothing proves that a suspect node has missed this commit
             pipeline.sent[incarnation] = entry.version
         on_members = self._stable_state.on_members.get(pipeline.key, ZERO_VERSION)
@@ -682,10 +702,10 @@ class Commits:
         if pipeline is None:
             return
         self.applied.on_apply_ack(pipeline, sender, msg)
-        if self._membership.is_marked_for_fencing(sender) and not any(
+        if self._detector.is_marked_for_fencing(sender) and not any(
             self.applied.must_be_evicted(t, sender) for t in self.pipelines.values()
         ):
-            self._membership.unmark_for_fencing(sender)
+            self._detector.unmark_for_fencing(sender)
         self._try_unblock(pipeline)
 
     def _try_unblock(self, pipeline: Pipeline) -> None:
@@ -707,7 +727,7 @@ class Commits:
             self._writer.on_applied_everywhere(commit.entry)
             if not pipeline.unapplied:
                 pipeline.blocks_writes = False
-                for node in sorted(self._membership.up | {self._env.me.node}):
+                for node in sorted(self._detector.up | {self._env.me.node}):
                     self._send_unblock(pipeline, node)
                 if pipeline.stage is Stage.IDLE:  # otherwise the next commit is using the timer
                     self._env.timers.cancel(("commit", pipeline.key))
@@ -721,7 +741,7 @@ class Commits:
             return
         assert isinstance(entry.state, ArrayState)
         if harmless.issuperset(self._awaited(pipeline)) and self._writer.may_unblock(entry.state):
-            for node in sorted(self._membership.up | {self._env.me.node}):
+            for node in sorted(self._detector.up | {self._env.me.node}):
                 self._env.send(
                     node,
                     UnblockWrites(self._stable_state.term, pipeline.key, entry.version, early=True),
@@ -781,8 +801,9 @@ class Commits:
         """
         keys = sorted(key for key in self.pipelines if key != CLUSTER_KEY)
         for _ in keys[:count]:
-            self._last_refreshed = keys[bisect_right(keys, self._last_refreshed) % len(keys)]
-            self._refresh(self.pipelines[self._last_refreshed])
+            key = keys[bisect_right(keys, self._memory.last_refreshed) % len(keys)]
+            self._memory.last_refreshed = key
+            self._refresh(self.pipelines[key])
 
     def _refresh(self, pipeline: Pipeline) -> None:
         state = committed_state(pipeline)
@@ -806,7 +827,7 @@ class Commits:
     def _backlog_ms(self) -> int:
         """Estimate the time that outstanding replies need. Earlier retries would only add load."""
         busy = sum(1 for t in self.pipelines.values() if t.unapplied or t.entry is not None)
-        answers = max(busy, len(self._recommits)) * len(self._membership.up)
+        answers = max(busy, len(self._recommits)) * len(self._detector.up)
         return min(answers * REPLY_ALLOWANCE_MS, self._env.timing.apply_deadline_ms // 2)
 
     def on_timer(self, key: str) -> None:
@@ -828,7 +849,7 @@ class Commits:
         """Resend the commit to lagging nodes, and mark overdue nodes for fencing."""
         oldest = pipeline.unapplied[0]
         for incarnation in self._awaited(pipeline):
-            if incarnation.node in self._membership.up or incarnation == self._env.me:
+            if incarnation.node in self._detector.up or incarnation == self._env.me:
                 self._send_apply(pipeline, incarnation.node)
             late = self.applied.must_be_evicted(pipeline, incarnation)
             if late and incarnation == self._env.me:
@@ -836,7 +857,7 @@ class Commits:
                     oldest.entry, pipeline.problems.get(incarnation, "md is not responding")
                 )
             elif late:
-                self._membership.mark_for_fencing(incarnation)
+                self._detector.mark_for_fencing(incarnation)
 
     def _awaited(self, pipeline: Pipeline) -> list[Incarnation]:
         """Return the incarnations that have yet to apply any of the open commits.
@@ -850,6 +871,19 @@ class Commits:
                 for incarnation in self.applied.lagging(pipeline, one)
             }
         )
+
+    def awaits_readonly(self, array: ArrayId, incarnation: Incarnation) -> bool:
+        pipeline, entry = self.pipelines.get(array), self._stable_state.entries.get(array)
+        if pipeline is None or entry is None or not isinstance(entry.state, ArrayState):
+            return False
+        return (
+            entry.state.readonly
+            and pipeline.applied_by.get(incarnation, ZERO_VERSION) < entry.version
+        )
+
+    def missed_stop(self, array: ArrayId, incarnation: Incarnation) -> bool:
+        pipeline = self.pipelines.get(array)
+        return pipeline is not None and self.applied.missed_stop(pipeline, incarnation)
 
     def on_restarted(self, incarnation: Incarnation) -> None:
         """Make a restarted daemon apply the newest commits again."""
@@ -887,6 +921,10 @@ class Commits:
             t.stage in (Stage.IDLE, Stage.WRITING_SUPERBLOCKS) for t in self.pipelines.values()
         )
 
+    def committed_arrays(self) -> list[tuple[Pipeline, ArrayState]]:
+        states = ((pipeline, committed_state(pipeline)) for pipeline in self.pipelines.values())
+        return [(pipeline, state) for pipeline, state in states if isinstance(state, ArrayState)]
+
     def on_digest(self, node: NodeId, reported: int) -> None:
         if reported != self.expected_digest():
             self.catch_up(node)
@@ -904,7 +942,7 @@ class Commits:
         # unconfirmed `UnblockWrites` messages. A second mismatch repeats all of them.
         confirmed = self._confirmed.pop(node, {})
         self._next_catch_up_ms[node] = self._env.now_ms + pause_ms
-        incarnation = self._membership.incarnations.get(node)
+        incarnation = self._detector.incarnations.get(node)
         for pipeline in self.pipelines.values():
             if pipeline.committed is None or not pipeline.is_distributed:
                 continue

@@ -12,6 +12,7 @@ from mdcluster.core.leader.commit.commits import Commits, key_of
 from mdcluster.core.leader.commit.evaluation import committed_state
 from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal, Stage
 from mdcluster.core.leader.commit.round_planner import OpenResult, RoundPlanner
+from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.messages import DryRun, DryRunReply
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import (
@@ -43,16 +44,15 @@ class DryRunner:
         env: Env,
         commits: Commits,
         planner: RoundPlanner,
+        detector: FailureDetector,
         waiting: Callable[[], list[Wait]],
     ) -> None:
         self._env = env
         self._commits = commits
-        self._preparing = planner
+        self._planner = planner
+        self._detector = detector
         self._waiting = waiting
         self._opening: set[str] = set()  # IDs of the dry runs whose open round is running
-
-    def end_term(self) -> None:
-        self._opening.clear()
 
     def on_dry_run(self, sender: Incarnation, msg: DryRun) -> None:
         """Answer a dry-run request. A start is answered after the nodes have opened the members."""
@@ -94,7 +94,7 @@ class DryRunner:
             return
 
         if (stop := self._stop_before(change)) is not None and stop.node == change.node:
-            runner = tuple(x for x in self._preparing.candidates() if x.node == stop.node)
+            runner = tuple(x for x in self._detector.candidates() if x.node == stop.node)
             to(
                 self._plan(pipeline, proposer, OpenResult(runner, ()))
             )  # the node has all members open already
@@ -110,7 +110,7 @@ class DryRunner:
             else:
                 to(self._plan(pipeline, proposer, found))
 
-        self._preparing.try_open(change, state, proposer[0].force and not state.running, opened)
+        self._planner.try_open(change, state, proposer[0].force and not state.running, opened)
 
     def _plan(
         self, pipeline: Pipeline | None, proposer: list[Proposal], result: OpenResult | None = None
@@ -149,7 +149,7 @@ class DryRunner:
             made = [stop, *made]
             before = reported_state(before) if isinstance(before, ArrayState) else before
         state = before if isinstance(before, ArrayState) else None
-        kind, asked = self._preparing.required_round(proposal.change, state) or ("", set())
+        kind, asked = self._planner.required_round(proposal.change, state) or ("", set())
         running_nodes = result.nodes if result else ()
         if isinstance(proposal.change, CreateArray | AdoptArray):
             running_nodes = tuple(sorted(asked))

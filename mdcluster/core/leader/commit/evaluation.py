@@ -10,7 +10,8 @@ from dataclasses import replace
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.activation import activation_wait
 from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal, Stage, UnappliedCommit
-from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.leader.upgrade_reconciler import UpgradeReconciler
+from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.changes import (
     AddRunningNode,
@@ -63,7 +64,7 @@ from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.snapshots import snapshot_conflict
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.core.rules.sync.unowned import starts_for_check
-from mdcluster.core.upgrade import Upgrade, level_refusal
+from mdcluster.core.upgrade import level_refusal
 
 _SELF_CONTAINED = (
     BumpEventCount,
@@ -84,12 +85,12 @@ class ProposalEvaluator:
         self,
         env: Env,
         stable_state: StableState,
-        membership: Membership,
+        detector: FailureDetector,
         *,
         pipelines: Callable[[], Mapping[str, Pipeline]],
         lagging: Callable[[Pipeline, UnappliedCommit], list[Incarnation]],
         progress: Callable[[ArrayState], Checkpoint | None],
-        upgrade: Upgrade | None = None,
+        upgrade: UpgradeReconciler | None = None,
         has_reachable_quorum: Callable[[ClusterState], bool] = lambda _: True,
     ) -> None:
         """`upgrade` and `has_reachable_quorum` have defaults for compatibility with version 0.2."""
@@ -97,7 +98,7 @@ class ProposalEvaluator:
         self._has_reachable_quorum = has_reachable_quorum
         self._env = env
         self._stable_state = stable_state
-        self._membership = membership
+        self._detector = detector
         self._pipelines = pipelines
         self._lagging = lagging
         self._progress = progress
@@ -263,7 +264,7 @@ class ProposalEvaluator:
         A reshape must start from a state that every node has (see `reshape.py`). A device may be
         erased only when no node can still use it as a member.
         """
-        why = activation_wait(self._env, self._membership, committed_state(pipeline), change)
+        why = activation_wait(self._env, self._detector, committed_state(pipeline), change)
         if why := why or self._forget_wait(change):
             return why  # only dry runs get here, since real proposals wait in `retry_reason`
         about: Pipeline | None = pipeline
@@ -294,7 +295,7 @@ class ProposalEvaluator:
         """
         return any(
             incarnation not in commit.entry.state.running
-            and (commit.entry.state.exclusive or self._membership.alive(incarnation.node))
+            and (commit.entry.state.exclusive or self._detector.alive(incarnation.node))
             for commit in pipeline.unapplied
             if isinstance(commit.entry.state, ArrayState)
             for incarnation in self._lagging(pipeline, commit)
@@ -313,7 +314,7 @@ class ProposalEvaluator:
         if isinstance(state, ClusterState):
             return self._voter_change_wait(state, change) or self._forget_wait(change)
         return (
-            activation_wait(self._env, self._membership, state, change)
+            activation_wait(self._env, self._detector, state, change)
             or self._silent_node_wait(state, change)
             or _resize_wait(state, change)
             or _pending_bitmap_wait(state, change)
@@ -324,11 +325,11 @@ class ProposalEvaluator:
     def _silent_node_wait(self, state: ArrayState | None, change: Change) -> str:
         """Return why a start must wait for an answer from a node, or ''."""
         node = change.node if isinstance(change, StartArray) else None
-        if node is not None and node in self._membership.up and not self._membership.alive(node):
+        if node is not None and node in self._detector.up and not self._detector.alive(node):
             return f"waiting for a heartbeat from {self._env.name_of(node)}"
         if not (isinstance(change, StartArray) and state is not None and state.running):
             return ""
-        if any(self._membership.has_reported(incarnation) for incarnation in state.running):
+        if any(self._detector.has_reported(incarnation) for incarnation in state.running):
             return ""
         names = sorted({self._env.name_of(incarnation.node) for incarnation in state.running})
         return (
@@ -452,7 +453,7 @@ class ProposalEvaluator:
         """Return an `EndIncarnation` for each fenced incarnation, so that no stop counts it as clean."""
         running = state.running if state is not None else ()
         return [
-            EndIncarnation(state.uuid, x) for x in running if x in self._membership.fenced and state
+            EndIncarnation(state.uuid, x) for x in running if x in self._detector.fenced and state
         ]
 
     def _checkpoints(
@@ -467,7 +468,7 @@ class ProposalEvaluator:
         name = self._env.name_of(change.target)
         if self._stable_state.cluster.voter(change.target) is None:
             return Refused(f"cannot transfer the writer role to {name}: it is not a voter")
-        if not self._membership.alive(change.target):
+        if not self._detector.alive(change.target):
             return Refused(f"cannot transfer the writer role to {name}: it does not answer")
         return None
 

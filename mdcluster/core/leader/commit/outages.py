@@ -21,9 +21,6 @@ class SuperblockOutages:
         self._env = env
         self._since_ms: dict[ArrayId, dict[DeviceId, int]] = {}
 
-    def end_term(self) -> None:
-        self._since_ms = {}
-
     def in_retry_time(self, array: ArrayId, now_ms: int) -> bool:
         """Return whether a member of the array is unreachable but still within its retry time."""
         since_ms = self._since_ms.get(array, {}).values()

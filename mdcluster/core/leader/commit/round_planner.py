@@ -19,7 +19,9 @@ from mdcluster.core.leader.commit.evaluation import committed_state
 from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal
 from mdcluster.core.leader.commit.rounds import OnRoundDone, Round, RoundKind, RoundReply, Rounds
 from mdcluster.core.leader.commit.site_tie_break import SiteTieBreaker, StrandedNodes
-from mdcluster.core.liveness.membership import Membership
+from mdcluster.core.leader.former_writers import FormerWriters
+from mdcluster.core.leader.memory import WriterMemory
+from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import (
     AddMember,
@@ -46,9 +48,9 @@ from mdcluster.core.model.changes import (
     TrustBitmap,
 )
 from mdcluster.core.model.cures import Hint, mdcadm
-from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, Incarnation, NodeId
+from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason, prefixed
-from mdcluster.core.quorum.stable_state import StableState, may_vote
+from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.exclusive import nodes_to_stop
 from mdcluster.core.rules.geometry import survives_without
@@ -76,40 +78,22 @@ class RoundPlanner:
         self,
         env: Env,
         stable_state: StableState,
-        membership: Membership,
+        detector: FailureDetector,
+        commits: Commits,
         rounds: Rounds,
-        *,
-        local_fault: str,
+        former_writers: FormerWriters,
         note_missing: Callable[[str, Incarnation, MissingDevices, str], None],
+        memory: WriterMemory,
     ) -> None:
         self._env = env
         self._stable_state = stable_state
-        self._membership = membership
+        self._detector = detector
         self._rounds = rounds
-        self._local_fault = local_fault
+        self._commits = commits
+        self._former_writers = former_writers
         self._note_missing = note_missing
-        # `Node` sets these two attributes later, because the parts refer to each other.
-        self.commits: Commits
-        self.former_writers_writing: Callable[[], set[Incarnation]] = set
-        self._ties = SiteTieBreaker(env, rounds)
-        # For each start that waits for members: its proposal ID, and when the wait began.
-        self._member_waits: dict[ArrayId, tuple[str, int]] = {}
-        rounds.version_on_members = stable_state.version_on_members
-        rounds.missed_stop = self._missed_stop
-        rounds.awaits_readonly = self._awaits_readonly
-
-    def _awaits_readonly(self, array: ArrayId, incarnation: Incarnation) -> bool:
-        pipeline, entry = self.commits.pipelines.get(array), self._stable_state.entries.get(array)
-        if pipeline is None or entry is None or not isinstance(entry.state, ArrayState):
-            return False
-        return (
-            entry.state.readonly
-            and pipeline.applied_by.get(incarnation, ZERO_VERSION) < entry.version
-        )
-
-    def _missed_stop(self, array: ArrayId, incarnation: Incarnation) -> bool:
-        pipeline = self.commits.pipelines.get(array)
-        return pipeline is not None and self.commits.applied.missed_stop(pipeline, incarnation)
+        self._ties = SiteTieBreaker(env, rounds, memory.site_outages)
+        self._member_waits = memory.member_waits
 
     def start(self, pipeline: Pipeline, proposal: Proposal) -> bool:
         """Start the round that this proposal needs. Return False if it needs none."""
@@ -127,17 +111,17 @@ class RoundPlanner:
     ) -> tuple[RoundKind, set[Incarnation]] | None:
         """Return the kind of round that the change needs and its participants, or None."""
         if isinstance(change, CreateArray | AdoptArray):
-            return RoundKind.CLAIM, self.candidates()
+            return RoundKind.CLAIM, self._detector.candidates()
         if isinstance(change, EraseDevice):
             return RoundKind.ERASE, {self._env.me}
         if isinstance(change, ForgetArray) and change.lost:
-            return RoundKind.OPEN, self.candidates()
+            return RoundKind.OPEN, self._detector.candidates()
         if state is None:
             return None
         if isinstance(change, AddMember | ReAddMember | RestoreSuperblocks):
             return RoundKind.CLAIM, self._users(state)
         if isinstance(change, StartArray) and not _on_node(set(state.running), change.node):
-            return RoundKind.OPEN, _on_node(self.candidates(), change.node)
+            return RoundKind.OPEN, _on_node(self._detector.candidates(), change.node)
         if isinstance(change, AddRunningNode) and change.incarnation not in self._running(state):
             return RoundKind.OPEN, {change.incarnation}
         if isinstance(change, SetSize) and change.data_sizes:
@@ -220,21 +204,12 @@ class RoundPlanner:
 
     # --- participants of rounds -----------------------------------------------------------
 
-    def candidates(self) -> set[Incarnation]:
-        """Return the incarnations that could run an array: connected, live, unfenced voters."""
-        incarnations, there = {self._env.me}, self._membership
-        for node, incarnation in there.incarnations.items():
-            heard = node in there.up and there.alive(node)
-            if heard and may_vote(self._stable_state.cluster, node, None):
-                incarnations.add(incarnation)
-        return {x for x in incarnations if x not in there.fenced}
-
     def _running(self, state: ArrayState) -> set[Incarnation]:
-        return {x for x in state.running if x not in self._membership.fenced}
+        return {x for x in state.running if x not in self._detector.fenced}
 
     def _users(self, state: ArrayState) -> set[Incarnation]:
         """Return the incarnations that run the array, or all candidates if none does."""
-        return self._running(state) or self.candidates()
+        return self._running(state) or self._detector.candidates()
 
     # --- claiming, erasing and searching for devices --------------------------------------
 
@@ -256,8 +231,8 @@ class RoundPlanner:
             )
             if problem:
                 self._rounds.abandon(round_)
-                self.commits.round_failed(pipeline, "refused", problem)
-            elif not self.commits.round_done(
+                self._commits.round_failed(pipeline, "refused", problem)
+            elif not self._commits.round_done(
                 pipeline, tuple(sorted(incarnations & set(round_.replies)))
             ):
                 self._rounds.abandon(round_)
@@ -266,14 +241,14 @@ class RoundPlanner:
         array = proposal.change.array  # type: ignore[union-attr]
         asked = incarnations | self._requesting_node(proposal)
         if not isinstance(proposal.change, ReAddMember):
-            asked |= self.former_writers_writing()
+            asked |= self._former_writers.answering
         self._rounds.claim(array, members, asked, proposal.origin, proposal.force, done, adopt)
 
     def _requesting_node(self, proposal: Proposal) -> set[Incarnation]:
         """Return the incarnation on which the user named the devices, as a set of at most one."""
         if proposal.origin in (None, self._env.me.node):
             return {self._env.me} if proposal.origin else set()
-        incarnation = self._membership.incarnations.get(proposal.origin)
+        incarnation = self._detector.incarnations.get(proposal.origin)
         return set() if incarnation is None else {incarnation}
 
     def _problem(self, round_: Round) -> str:
@@ -311,9 +286,9 @@ class RoundPlanner:
     def _erase(self, pipeline: Pipeline, proposal: Proposal, change: EraseDevice) -> None:
         def done(round_: Round, why: str) -> None:
             if why:
-                self.commits.round_failed(pipeline, "refused", why)
+                self._commits.round_failed(pipeline, "refused", why)
             else:
-                self.commits.round_done(pipeline, ())
+                self._commits.round_done(pipeline, ())
 
         self._rounds.erase(change, proposal.force, self._env.me, done)
 
@@ -321,7 +296,7 @@ class RoundPlanner:
         self, pipeline: Pipeline, change: ForgetArray, incarnations: set[Incarnation]
     ) -> None:
         """Let `--forget` proceed only if no node can find any member of the array."""
-        about = self.commits.pipelines.get(change.array)
+        about = self._commits.pipelines.get(change.array)
         state = about.committed.state if about is not None and about.committed else None
         assert isinstance(state, ArrayState)
 
@@ -337,11 +312,11 @@ class RoundPlanner:
                 cause = f"node {self._env.name_of(incarnation.node)} still sees member {device}"
                 problem = Hint(cause, "; ", destroy_hint(state.name))
             if problem:
-                self.commits.round_failed(pipeline, "refused", prefixed(state.name, problem))
-            elif busy := self.commits.evaluation.retry_reason(pipeline, change):
-                self.commits.round_failed(pipeline, "waiting", busy)
+                self._commits.round_failed(pipeline, "refused", prefixed(state.name, problem))
+            elif busy := self._commits.evaluation.retry_reason(pipeline, change):
+                self._commits.round_failed(pipeline, "waiting", busy)
             else:
-                self.commits.round_done(pipeline, ())
+                self._commits.round_done(pipeline, ())
 
         self._rounds.open(state.uuid, _openable(state), incarnations, done, scan_only=True)
 
@@ -363,13 +338,13 @@ class RoundPlanner:
             found = self._open_result(proposal.change, state, round_, why, proposal.force)
             if isinstance(found, OpenResult) and (waits := self._wait_for_members(proposal, found)):
                 self._rounds.abandon(round_)
-                self.commits.round_failed(pipeline, "waiting", f"{state.name}: {waits}")
+                self._commits.round_failed(pipeline, "waiting", f"{state.name}: {waits}")
             elif isinstance(found, OpenResult):
                 proposal.old_copies = self._old_copies(round_) if proposal.force else ()
-                self.commits.round_done(pipeline, found.nodes, found.failures)
+                self._commits.round_done(pipeline, found.nodes, found.failures)
             else:
                 self._rounds.abandon(round_)
-                self.commits.round_failed(pipeline, "refused", found)
+                self._commits.round_failed(pipeline, "refused", found)
 
         self._rounds.open(state.uuid, _openable(state), incarnations, done)
 
@@ -407,7 +382,7 @@ class RoundPlanner:
             done(self._open_result(change, state, round_, why, force))
 
         self._rounds.open(
-            state.uuid, _openable(state), _on_node(self.candidates(), change.node), tried
+            state.uuid, _openable(state), _on_node(self._detector.candidates(), change.node), tried
         )
 
     def _open_result(
@@ -421,7 +396,7 @@ class RoundPlanner:
         }
         able = tuple(sorted(incarnation for incarnation, missing in found.items() if not missing))
         if able and isinstance(change, StartArray) and state.running and not state.exclusive:
-            return OpenResult((), ())  # `Reconciler` adds the node later, between two sync windows
+            return OpenResult((), ())  # `Joins` adds the node later, between two sync windows
         if able:
             return OpenResult(able, self._outdated_failures(state, round_) if force else ())
         gone = _missing_everywhere(list(found.values())) if found else {}
@@ -530,10 +505,10 @@ class RoundPlanner:
             problem = why or self._problem(round_)
             if problem:
                 self._rounds.abandon(round_)
-                self.commits.round_failed(
+                self._commits.round_failed(
                     pipeline, "refused", f"cannot {verb} {state.name}: {problem}"
                 )
-            elif not self.commits.round_done(pipeline, ()):
+            elif not self._commits.round_done(pipeline, ()):
                 self._rounds.abandon(round_)  # the change was refused, so the nodes undo the round
 
         ask(state.uuid, incarnations, done)
@@ -545,7 +520,7 @@ class RoundPlanner:
         member = state.member(change.device)
         if change.seen_by is None or member is None or member.state is MemberState.FAULTY:
             return set()
-        answering = self._running(state) - self._membership.fencing.keys()
+        answering = self._running(state) - self._detector.fencing.keys()
         return {x for x in answering if x.node != change.seen_by}
 
     def _probe(
@@ -571,7 +546,7 @@ class RoundPlanner:
 
         def decide(fine: bool, stranded: StrandedNodes) -> None:
             referee = self._ties.writer_site_node(
-                self._running(state) - self._membership.fencing.keys()
+                self._running(state) - self._detector.fencing.keys()
             )
             if referee in stranded:
                 self._keep_for_writer_site(pipeline, state, referee, stranded[referee])
@@ -579,12 +554,12 @@ class RoundPlanner:
             self._ties.note_no_tie(state.uuid)
             if stranded and self._stable_state.cluster.level >= SITES_LEVEL:
                 proposal.change = replace(change, site_loss=True)
-            if fine and not stranded and (last or self._local_fault == "leave"):
+            if fine and not stranded and (last or self._env.config.local_fault == "leave"):
                 reason = "it is the last good member" if last else "policy local_fault = leave"
                 text = f"the other nodes can use {change.device}, and {reason}"
-                self.commits.round_failed(pipeline, "refused", Reason(Code.LEAVE_ARRAY, text))
+                self._commits.round_failed(pipeline, "refused", Reason(Code.LEAVE_ARRAY, text))
             else:
-                self.commits.round_done(pipeline, ())
+                self._commits.round_done(pipeline, ())
 
         self._rounds.probe(state.uuid, change.device, others, probed)
 
@@ -599,11 +574,11 @@ class RoundPlanner:
         if self._ties.note_tie(state.uuid) >= (self._env.config.path_retry_ms or 0):
             for device in sorted(lost):
                 why = f"{name} cannot reach it"
-                self.commits.propose_internal(
+                self._commits.propose_internal(
                     FailMember(state.uuid, device, why, referee.node, False, True, unreachable=True)
                 )
         text = f"{name}, on the writer's side, can reach no other copy"
-        self.commits.round_failed(pipeline, "refused", Reason(Code.BUSY, text))
+        self._commits.round_failed(pipeline, "refused", Reason(Code.BUSY, text))
 
 
 def _on_node(incarnations: set[Incarnation], node: NodeId | None) -> set[Incarnation]:

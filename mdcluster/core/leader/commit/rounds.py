@@ -89,33 +89,29 @@ OnRoundDone = Callable[[Round, str], None]
 class Rounds:
     """The writer's rounds in progress, indexed by operation number (`op`)."""
 
-    def __init__(self, env: Env) -> None:
+    def __init__(
+        self,
+        env: Env,
+        term: int,
+        ended: dict[int, ArrayId | None],
+        version_on_members: Callable[[ArrayId], CommitVersion],
+        missed_stop: Callable[[ArrayId, Incarnation], bool],
+        awaits_readonly: Callable[[ArrayId, Incarnation], bool],
+    ) -> None:
         self._env = env
-        self.version_on_members: Callable[[ArrayId], CommitVersion] = lambda _array: ZERO_VERSION
-        self._term = 0
-        self._op = 0
-        self.rounds: dict[int, Round] = {}
-        self.missed_stop: Callable[[ArrayId, Incarnation], bool] = lambda _array, _incarnation: (
-            False
-        )
-        self.awaits_readonly: Callable[[ArrayId, Incarnation], bool] = lambda _array, _incarnation: (
-            False
-        )
-        # Abandoned rounds map to None, and ended read-only rounds to their array, oldest first.
-        self._abandoned: dict[int, ArrayId | None] = {}
-
-    def begin_term(self, term: int) -> None:
-        """Put `term` into the high bits of operation numbers, so that no two writers share one."""
         self._term = term
-        self._op = term << 32
-        self._abandoned = {}
+        self._op = term << 32  # no two writers share an operation number
+        self._abandoned = ended  # see `WriterMemory.ended_rounds`
+        self.version_on_members = version_on_members
+        self.missed_stop = missed_stop
+        self.awaits_readonly = awaits_readonly
+        self.rounds: dict[int, Round] = {}
 
-    def end_term(self) -> None:
-        """Drop all rounds and remove their nonces, since this writer will commit nothing more."""
+    def close(self) -> None:
+        """Remove the nonces of all rounds, since this writer will commit nothing more."""
         for round_ in self.rounds.values():
             if round_.kind is RoundKind.CLAIM:
                 self._env.emit(DropNonces(round_.op))
-        self.rounds = {}
         self._env.timers.cancel_all(TIMER)
 
     # --- starting a round ----------------------------------------------------------------

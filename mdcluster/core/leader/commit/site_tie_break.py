@@ -5,7 +5,6 @@ hosts are partitioned. I/O at the other site waits until the link returns.
 """
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.rounds import Round, Rounds
@@ -17,17 +16,11 @@ StrandedNodes = dict[Incarnation, frozenset[DeviceId]]
 """Maps each node that needs a member as its last copy to the mirrors that it cannot reach."""
 
 
-@dataclass(slots=True)
-class _Outage:
-    since_ms: int
-    seen_ms: int
-
-
 class SiteTieBreaker:
-    def __init__(self, env: Env, rounds: Rounds) -> None:
+    def __init__(self, env: Env, rounds: Rounds, outages: dict[ArrayId, tuple[int, int]]) -> None:
         self._env = env
         self._rounds = rounds
-        self._outages: dict[ArrayId, _Outage] = {}
+        self._outages = outages
 
     def writer_site_node(self, incarnations: Collection[Incarnation]) -> Incarnation | None:
         """Return the incarnation in `incarnations` that represents the writer's site, if any."""
@@ -74,10 +67,11 @@ class SiteTieBreaker:
         """Record that the writer's site is stranded, and return for how many ms it has been."""
         now_ms, timing = self._env.now_ms, self._env.timing
         gap_ms = 2 * timing.retry_max_ms
-        self._outages = {a: o for a, o in self._outages.items() if now_ms - o.seen_ms <= gap_ms}
-        outage = self._outages.setdefault(array, _Outage(now_ms, now_ms))
-        outage.seen_ms = now_ms
-        return now_ms - outage.since_ms
+        for over in [a for a, (_, seen_ms) in self._outages.items() if now_ms - seen_ms > gap_ms]:
+            del self._outages[over]
+        since_ms, _ = self._outages.get(array, (now_ms, now_ms))
+        self._outages[array] = since_ms, now_ms
+        return now_ms - since_ms
 
     def note_no_tie(self, array: ArrayId) -> None:
         self._outages.pop(array, None)

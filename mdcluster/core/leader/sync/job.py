@@ -228,7 +228,7 @@ class SyncJob:
             return "nodes did not suspend writes in time"
         return "other programs need the CPU" if self._pace.yields_cpu else "speed limit"
 
-    # --- control by `Reconciler`, timers and retries ---------------------------------------
+    # --- control by `SyncRunner`, timers and retries ---------------------------------------
 
     def begin(self) -> None:
         self._apply(SyncEvent.BEGIN)

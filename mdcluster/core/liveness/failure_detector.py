@@ -1,4 +1,4 @@
-"""Heartbeats, I/O leases, failure detection and fencing.
+"""The writer's heartbeats, failure detection and fencing.
 
 The guarantee is that an incarnation counts as fenced only when it can no longer write. Silence
 never proves that. A silent node becomes suspect and is then evicted, but everything that depends on
@@ -27,20 +27,20 @@ A node counts as having answered in a term once it has sent a `NodeReport`. It r
 own copying has ended and it has caught up on inherited arrays. A restarted daemon reports again.
 """
 
-from mdcluster.core.effects import NEVER, Fence, SuspendAllWrites
+from typing import Protocol
+
+from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.env import Env
-from mdcluster.core.events import Fenced, FencePending, FenceStarted, Preempted
-from mdcluster.core.leader.writer import Writer
+from mdcluster.core.events import Fenced, FencePending, FenceStarted
+from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.messages import Heartbeat, HeartbeatAck, NodeReport, ReportRequest
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
-from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.quorum.stable_state import StableState, may_vote
 
-CLEAN_CLOSE_WINDOW_MS = 1_000
-"""A connection that ends this soon after the last message was closed by the peer's kernel.
-A connection that only falls silent lasts three times as long (`link_timeout_ms` in `mesh/options.py`)."""
-LEASE_REQUESTS_MAX = 64
 FENCED_MAX = 256
 WRITABLE = "the state directory is writable again"
 
@@ -52,9 +52,7 @@ class PeerState:
         self.since_ms = now_ms
         self.last_ack_ms = now_ms
         self.silent_since_ms = now_ms  # the time from which silence counts towards eviction
-        self.silence_before_term_ms = (
-            0  # how long the former writer was already silent when this term began
-        )
+        self.silence_before_term_ms = 0  # the former writer's silence when this term began
         self.acked = False  # the node has acknowledged a heartbeat in this term
         self.lease_request = 0
         self.clusterips_digest = ""
@@ -64,80 +62,54 @@ class PeerState:
         self.next_query_ms = 0
 
 
-class Membership:
-    """One node's I/O lease and, while the node is the writer, its failure detector."""
+class DetectorHooks(Protocol):
+    """The writer's reactions to the findings of its failure detector."""
+
+    def check_behind(self, node: NodeId) -> None: ...
+    def on_first_report(self, incarnation: Incarnation) -> None: ...
+    def on_restarted(self, incarnation: Incarnation) -> None: ...
+    def on_incarnation_fenced(self, incarnation: Incarnation) -> None: ...
+    def on_fence_confirmed(self, incarnation: Incarnation) -> None: ...
+
+
+class FailureDetector:
+    """The writer's view of the other nodes, for one term."""
 
     def __init__(
         self,
         env: Env,
         stable_state: StableState,
         election: Election,
-        writer: Writer,
-        *,
-        arrays_outlive_daemon: bool,
+        connections: Connections,
+        writer: DetectorHooks,
     ) -> None:
-        """`arrays_outlive_daemon` means that arrays keep running after their daemon exits (kernel driver)."""
         self._env = env
         self._stable_state = stable_state
         self._election = election
+        self._connections = connections
         self._writer = writer
-        self._arrays_outlive_daemon = arrays_outlive_daemon
-        self._start_numbers: dict[NodeId, int] = {}  # the start number of each node's latest daemon
-        self.incarnations: dict[
-            NodeId, Incarnation
-        ] = {}  # the incarnation that each node last connected with
-        self._first_seen_ms = {
-            env.me.node: env.now_ms
-        }  # when each current incarnation was first seen
-        self.up: set[NodeId] = set()
-        # Nodes whose daemon has exited on a running host, or has connected but not answered yet.
-        self._daemon_exited: set[NodeId] = set()
-        # The next fields are used only while this node is the writer.
+        self._term_began_ms = env.now_ms
+        self.up, self.incarnations = connections.up, connections.incarnations  # shared, not copied
         self.peers: dict[NodeId, PeerState] = {}
         self.reports: dict[Incarnation, NodeReport] = {}
         self.fencing: dict[Incarnation, str] = {}
-        self.fenced: dict[Incarnation, str] = {}
-        self._marked_for_fencing: dict[
-            Incarnation, int
-        ] = {}  # the frozen `last_request_ms` of nodes marked for fencing
-        self._locked_out: set[Incarnation] = (
-            set()
-        )  # preempted incarnations whose writes may still land
-        self._term_began_ms = 0  # when this node's term as writer began
-        # The remaining fields are used in every role.
-        self._fence_actions: dict[
-            Incarnation, str
-        ] = {}  # running fence actions, which may outlast the term
-        self.suspects: frozenset[NodeId] = frozenset()
-        self._lease_request = 0
-        self._request_sent_ms: dict[int, int] = {}
-        self._granted_until_ms = 0
-        self.all_suspended = False
-        self.storage_error = ""  # why this node cannot write its state directory
-        self.reboot_reason = (
-            ""  # why this node needs a reboot; if set, it requests no more I/O leases
-        )
+        self.fenced: dict[Incarnation, str] = {}  # the next writer may readmit one that reappears
+        self._marked_for_fencing: dict[Incarnation, int] = {}  # with the frozen `last_request_ms`
+        self._locked_out: set[Incarnation] = set()  # preempted, but their writes may still land
 
     # --- connections ---------------------------------------------------------------------
 
     def peer_up(self, incarnation: Incarnation, name: str, start: int) -> None:
-        same_incarnation = self.incarnations.get(incarnation.node) == incarnation
-        restarted = same_incarnation and self._start_numbers.get(incarnation.node) != start
+        node, connections = incarnation.node, self._connections
+        same_incarnation = self.incarnations.get(node) == incarnation
+        restarted = same_incarnation and connections.start_numbers.get(node) != start
         if not same_incarnation:
-            self._first_seen_ms[incarnation.node] = self._env.now_ms
-            self.peers.pop(incarnation.node, None)  # drop the previous incarnation's lease request
-        self.incarnations[incarnation.node] = incarnation
-        self._start_numbers[incarnation.node] = start
-        self.up.add(incarnation.node)
-        self._env.names[incarnation.node] = name
-        self._env.notify("node_up", node=incarnation.node, name=name)
-        if self._election.is_writer:
-            self._daemon_exited.add(incarnation.node)
-            self.peers.setdefault(incarnation.node, PeerState(self._env.now_ms))
-            if restarted:
-                self._forget_process(incarnation)
-        else:
-            self._daemon_exited.discard(incarnation.node)
+            self.peers.pop(node, None)  # drop the previous incarnation's lease request
+        connections.peer_up(incarnation, name, start)
+        connections.daemon_exited.add(node)
+        self.peers.setdefault(node, PeerState(self._env.now_ms))
+        if restarted:
+            self._forget_process(incarnation)
 
     def _forget_process(self, incarnation: Incarnation) -> None:
         """Discard the lease request and report of a daemon that restarted under running arrays."""
@@ -150,30 +122,23 @@ class Membership:
         self._writer.on_restarted(incarnation)
 
     def peer_down(self, node: NodeId) -> None:
-        if node in self.up:
-            self.up.discard(node)
-            if self._env.now_ms - self._last_heard_ms(node) < CLEAN_CLOSE_WINDOW_MS:
-                self._daemon_exited.add(node)
-            self._env.notify("node_down", node=node, name=self._env.name_of(node))
+        self._connections.peer_down(node, self._last_heard_ms(node))
 
     def _last_heard_ms(self, node: NodeId) -> int:
-        """Return when `node` was last heard, or `NEVER` unless it or this node is the writer."""
-        if node == self._election.writer and self._election.writer_heard_ms is not None:
-            return self._election.writer_heard_ms
         peer = self.peers.get(node)
         if peer is None or not (peer.acked or peer.silence_before_term_ms):
             return NEVER
         return peer.last_ack_ms if peer.acked else peer.last_ack_ms - peer.silence_before_term_ms
 
-    # --- heartbeats on the writer ---------------------------------------------------------
+    # --- heartbeats -----------------------------------------------------------------------
 
-    def begin_term(self) -> None:
+    def start(self) -> None:
         """Start to track the other nodes after winning an election. Silence counts from now.
 
         The former writer's silence counts from its last message, since the election has already
         waited for it. It still gets at least `suspect_ms` to answer.
         """
-        now = self._term_began_ms = self._env.now_ms
+        now = self._env.now_ms
         incarnations = self.running_incarnations().union(self._stable_state.cluster.writers)
         known = set(self.up) | {incarnation.node for incarnation in incarnations}
         known.discard(self._env.me.node)
@@ -188,24 +153,14 @@ class Membership:
             # Count at most one election timeout, since this node may itself have been cut off.
             timeout_ms = 2 * timing.election_max_ms - timing.election_min_ms
             self.peers[node].silence_before_term_ms = min(now - heard_ms, timeout_ms)
-        self.reports = {}
-        self.fencing = {}
         self.send_heartbeats()
 
-    def end_term(self) -> None:
-        self.peers = {}
-        self.reports = {}
-        self.fencing = {}
-        self.fenced = {}  # the next writer may readmit a fenced incarnation that reappears
-        self._marked_for_fencing = {}
-        self._locked_out = set()
+    def close(self) -> None:
         self._env.timers.cancel(("beat",))
         self._env.timers.cancel_all("fence")
 
     def send_heartbeats(self) -> None:
         """Check for silent nodes, and send a heartbeat to every connected node."""
-        if not self._election.is_writer:
-            return
         self._detect_silence()
         round_ = self._election.new_round()
         grants = self._election.ready and self._election.has_lease
@@ -219,28 +174,29 @@ class Membership:
 
     def _grantable_request(self, node: NodeId) -> int:
         """Return the number of the node's I/O lease request if it may be granted, or else 0."""
-        peer = None if self.has_fence_action(node) else self.peers.get(node)
+        peer = None if self._connections.has_fence_action(node) else self.peers.get(node)
         if peer is None or self.incarnations[node] in self._marked_for_fencing:
             return 0
         if self.is_fenced_or_preempted(self.incarnations[node]):
             return 0
-        return 0 if self.has_deferred_fence(self.incarnations[node]) else peer.lease_request
-
-    def has_deferred_fence(self, incarnation: Incarnation) -> bool:
-        return incarnation in self._stable_state.unfenced
+        return (
+            0
+            if self._stable_state.has_deferred_fence(self.incarnations[node])
+            else peer.lease_request
+        )
 
     def on_heartbeat_ack(self, sender: Incarnation, msg: HeartbeatAck) -> None:
         if self.is_fenced_or_preempted(sender):
             return  # without a lease, the sender keeps its writes suspended
         peer = self.peers.setdefault(sender.node, PeerState(self._env.now_ms))
-        self._daemon_exited.discard(sender.node)
+        self._connections.daemon_exited.discard(sender.node)
         peer.last_ack_ms = peer.silent_since_ms = self._env.now_ms
         peer.acked = True
         peer.lease_request = msg.lease_request
         peer.clusterips_digest = msg.clusterips_digest
         peer.digest = msg.digest
         peer.storage_error = msg.storage_error
-        if self.has_fence_action(sender.node):
+        if self._connections.has_fence_action(sender.node):
             self._election.on_round_ack(sender.node, msg.round)
             return
         if sender not in self._marked_for_fencing:
@@ -274,7 +230,39 @@ class Membership:
         peer = self.peers.get(node)
         return bool(peer and peer.acked) and node not in self.suspects
 
-    # --- failure detection and fencing on the writer ---------------------------------------
+    def candidates(self) -> set[Incarnation]:
+        """Return the incarnations that could run an array: connected, live, unfenced voters."""
+        incarnations = {self._env.me}
+        for node, incarnation in self.incarnations.items():
+            heard = node in self.up and self.alive(node)
+            if heard and may_vote(self._stable_state.cluster, node, None):
+                incarnations.add(incarnation)
+        return {x for x in incarnations if x not in self.fenced}
+
+    def successor(self, cluster: ClusterState, among: set[NodeId] | None = None) -> NodeId | None:
+        """Return the other live voter with the highest priority, optionally from `among`."""
+        others = [
+            v
+            for v in cluster.voters
+            if v.node not in (None, self._env.me.node)
+            and self.alive(v.node)
+            and v.name not in self._env.config.revoked
+            and (among is None or v.node in among)
+        ]
+        best = max(others, key=lambda v: (v.priority, v.name), default=None)
+        return best.node if best else None
+
+    def needs_serial_suspend(self, incarnation: Incarnation) -> bool:
+        """Return whether a node must move suspended ranges in turn. Assume so until it reports."""
+        if incarnation == self._env.me:
+            return self._env.config.serial_suspend
+        report = self.reports.get(incarnation)
+        return report is None or report.serial_suspend
+
+    def all_reported(self, state: ArrayState) -> bool:
+        return all(map(self.has_reported, state.running))
+
+    # --- failure detection and fencing -----------------------------------------------------
 
     def running_incarnations(self) -> frozenset[Incarnation]:
         """Return every incarnation that may write to some array."""
@@ -285,23 +273,25 @@ class Membership:
         suspects = {
             node for node, peer in self.peers.items() if now - peer.last_ack_ms > t.suspect_ms
         }
-        suspects |= {incarnation.node for incarnation in self._fence_actions}
+        suspects |= {incarnation.node for incarnation in self._connections.fence_actions}
         for node in sorted(suspects - self.suspects):
             self._env.notify("node_suspect", node=node, name=self._env.name_of(node))
-        self.suspects = frozenset(suspects)
+        self._connections.suspects = frozenset(suspects)
         for incarnation in sorted(self.running_incarnations()):
             if self._must_be_fenced(incarnation):
                 self.evict(incarnation)
 
     @property
+    def suspects(self) -> frozenset[NodeId]:
+        return self._connections.suspects
+
+    @property
     def possibly_dead(self) -> frozenset[NodeId]:
         """The nodes that may have died with writes that reached only some members.
 
-        On the writer, these are the suspects plus every node that runs an array and has not
+        These are the suspects plus every node that runs an array and has not
         reported in this term. A report from a later incarnation of the node does not count.
         """
-        if not self._election.is_writer:
-            return self.suspects
         silent = {
             incarnation.node
             for incarnation in self.running_incarnations()
@@ -309,22 +299,9 @@ class Membership:
         }
         return self.suspects | silent
 
-    def silent(self) -> frozenset[Incarnation]:
-        """Return the incarnations that should be running arrays, but may not be serving I/O."""
-        return frozenset(filter(self.is_silent, self.running_incarnations() - {self._env.me}))
-
     def is_silent(self, incarnation: Incarnation) -> bool:
-        connected = (
-            incarnation.node in self.up and self.incarnations[incarnation.node] == incarnation
-        )
-        if self._election.is_writer:
-            return not connected or incarnation.node in self.suspects or incarnation in self.fenced
-        # Two followers may have lost only their mutual link, so the writer's view counts too.
-        heard = self._election.writer not in (None, incarnation.node) and not self.all_suspended
-        replaced = incarnation.node == self._env.me.node or (
-            incarnation.node in self.up and not connected
-        )
-        return replaced or not (connected or (heard and incarnation.node not in self.suspects))
+        connected = self._connections.is_connected(incarnation)
+        return not connected or incarnation.node in self.suspects or incarnation in self.fenced
 
     def died_after_leaving(self, incarnation: Incarnation) -> bool:
         """Return whether `incarnation` fell silent after leaving all arrays. A commit may wait for it."""
@@ -334,18 +311,18 @@ class Membership:
         """Return whether `incarnation` must be fenced, because it was replaced or was silent too long."""
         if incarnation == self._env.me:
             return False
-        if self._has_successor(incarnation):
+        if self.has_successor(incarnation):
             return True
         peer = self.peers.get(incarnation.node)
         if peer is None:
             return True
         silent_ms = self._env.now_ms - peer.silent_since_ms
         limit_ms = self._env.timing.evict_ms
-        if incarnation.node not in self.up and not self._arrays_outlive_daemon:
+        if incarnation.node not in self.up and not self._env.config.arrays_outlive_daemon:
             limit_ms = self._env.timing.suspect_ms  # the process has probably died, so evict sooner
         return silent_ms > limit_ms
 
-    def _has_successor(self, incarnation: Incarnation) -> bool:
+    def has_successor(self, incarnation: Incarnation) -> bool:
         """Return whether a later incarnation of the same node has replaced `incarnation`.
 
         The other incarnation must have answered in this term. If it was only seen earlier, it may
@@ -417,7 +394,7 @@ class Membership:
         voter = self._stable_state.cluster.voter(incarnation.node)
         name = voter.name if voter is not None else self._env.name_of(incarnation.node)
         succeeded_ms = self.successor_seen_ms(incarnation)
-        closed = incarnation.node in self._daemon_exited
+        closed = incarnation.node in self._connections.daemon_exited
         delay_ms = self._delay_left_ms(incarnation)
         restart = self._stable_state.cluster.restart_of(incarnation)
         heard_ms, restart_ms = (
@@ -430,7 +407,11 @@ class Membership:
 
     def successor_seen_ms(self, incarnation: Incarnation) -> int:
         """Return when a later incarnation of the node was first seen, or `NEVER` if none is up."""
-        return self._first_seen_ms[incarnation.node] if self._has_successor(incarnation) else NEVER
+        return (
+            self._connections.first_seen_ms[incarnation.node]
+            if self.has_successor(incarnation)
+            else NEVER
+        )
 
     def retry_fence_in(self, incarnation: Incarnation, delay_ms: int) -> None:
         self._env.set_timer_in(("fence", incarnation.node, incarnation.boot_id), delay_ms)
@@ -438,7 +419,7 @@ class Membership:
     def has_daemon_exited(self, incarnation: Incarnation) -> bool:
         """Return whether the daemon of `incarnation` has exited while its host kept running."""
         return (
-            incarnation.node in self._daemon_exited
+            incarnation.node in self._connections.daemon_exited
             and self.incarnations.get(incarnation.node) == incarnation
         )
 
@@ -450,30 +431,16 @@ class Membership:
         return max(self._env.timing.fence_delay_ms - silent_ms, 0)
 
     def on_fence_started(self, ev: FenceStarted) -> None:
-        self._fence_actions[ev.incarnation] = ev.what
+        self._connections.on_fence_started(ev)
         if ev.incarnation in self.fencing:
             self.fencing[ev.incarnation] = ev.what
-        self._env.notify("fence_started", node=ev.incarnation.node, what=ev.what)
-
-    def has_fence_action(self, node: NodeId) -> bool:
-        """Return whether a provider is acting on the host, which would hit any incarnation."""
-        return any(incarnation.node == node for incarnation in self._fence_actions)
 
     def is_fenced_or_preempted(self, incarnation: Incarnation) -> bool:
         """Return whether `incarnation` is fenced or preempted. Answering heartbeats does not undo that."""
         return incarnation in self.fenced or incarnation in self._locked_out
 
-    def on_preempted(self, ev: Preempted) -> None:
-        """Suspend all writes and leave the cluster until a reboot, as this node is locked out."""
-        why = f"{self._env.name} is fenced: a reservation locks it out of {ev.path}; reboot it"
-        if not self.reboot_reason:
-            self._env.notify("preempted", why=why)
-        self.reboot_reason = self._election.ineligible_reason = why
-        if self._election.is_writer:
-            self._election.step_down(why)
-
     def on_fence_pending(self, ev: FencePending) -> None:
-        self._fence_actions.pop(ev.incarnation, None)
+        self._connections.on_fence_ended(ev)
         if ev.incarnation in self.fencing:
             self.fencing[ev.incarnation] = ev.why
             if ev.locked_out:
@@ -483,19 +450,17 @@ class Membership:
             self.retry_fence_in(ev.incarnation, retry_ms)
 
     def on_fence_timer(self, incarnation: Incarnation) -> None:
-        if self._election.is_writer and incarnation in self.fencing:
+        if incarnation in self.fencing:
             self._request_fence(incarnation)
 
     def on_confirmed(self, ev: Fenced) -> None:
-        self._fence_actions.pop(ev.incarnation, None)
+        self._connections.on_fence_ended(ev)
         if ev.deferred or ev.incarnation not in self.fencing:
             return  # the fence is no longer wanted, or `deferred_fences.py` handles it
         if ev.last_request_ms == self.last_request_ms(ev.incarnation):
             self._record_fenced(ev.incarnation, ev.how)
         else:
-            self._request_fence(
-                ev.incarnation
-            )  # the node answered in between, so the result is void
+            self._request_fence(ev.incarnation)  # the node has answered, so the result is void
 
     def _record_fenced(self, incarnation: Incarnation, how: str) -> None:
         """Record that `incarnation` is certainly fenced."""
@@ -507,17 +472,7 @@ class Membership:
         self.fenced[incarnation] = how
         self.reports.pop(incarnation, None)
         self._env.notify("node_fenced", node=incarnation.node, how=how)
-        if self._election.is_writer:
-            self._writer.on_incarnation_fenced(incarnation)
-
-    def incarnations_of(self, node: NodeId) -> set[Incarnation]:
-        """Return the node's last connected incarnation, and all that the stored entries list."""
-        listed = self.running_incarnations().union(
-            self._stable_state.unfenced, self._stable_state.cluster.writers
-        )
-        incarnations = {incarnation for incarnation in listed if incarnation.node == node}
-        seen = self.incarnations.get(node)
-        return incarnations | {seen} if seen is not None else incarnations
+        self._writer.on_incarnation_fenced(incarnation)
 
     def confirm_fence(self, incarnation: Incarnation) -> None:
         """Accept an administrator's confirmation that `incarnation` is dead, unless it still answers."""
@@ -538,16 +493,15 @@ class Membership:
             for node in sorted(self.peers)
             if (why := self.storage_error_of(node))
         ]
-        ends = "its host is restarted" if self._arrays_outlive_daemon else "its daemon is restarted"
-        for incarnation, what in sorted(self._fence_actions.items()):
-            name = self._env.name_of(incarnation.node)
-            text = f"{name} is kept out even if it answers: {what}"
-            out.append(
-                Wait(incarnation.node, WaitCause.FENCING, text, (name,), "the fencing attempt ends")
-            )
+        ends = (
+            "its host is restarted"
+            if self._env.config.arrays_outlive_daemon
+            else "its daemon is restarted"
+        )
+        out.extend(self._connections.waiting())
         preempted = dict.fromkeys(self._locked_out, "its reservation key is preempted")
         for incarnation, how in sorted((preempted | self.fenced).items()):
-            if incarnation.node in self.up and self.incarnations[incarnation.node] == incarnation:
+            if self._connections.is_connected(incarnation):
                 name = self._env.name_of(incarnation.node)
                 text = (
                     f"{name}: is still connected but was declared fenced ({how}); its writes are "
@@ -555,62 +509,3 @@ class Membership:
                 )
                 out.append(Wait(incarnation.node, WaitCause.LEASE, text, (name,), ends))
         return out
-
-    # --- heartbeats on followers ------------------------------------------------------------
-
-    def on_heartbeat(
-        self,
-        sender: Incarnation,
-        msg: Heartbeat,
-        digest: int,
-        clusterips_digest: str,
-        *,
-        writing: bool = False,
-    ) -> None:
-        self.suspects = frozenset(msg.suspects)
-        if self.reboot_reason:
-            return  # staying silent makes the writer fence this node
-        sent_ms = self._request_sent_ms.get(msg.granted_request)
-        if sent_ms is not None:
-            until_ms = sent_ms + self._env.timing.io_lease_usable_ms
-            self._granted_until_ms = max(self._granted_until_ms, until_ms)
-        self._lease_request += 1
-        self._request_sent_ms[self._lease_request] = self._env.now_ms
-        self._request_sent_ms.pop(self._lease_request - LEASE_REQUESTS_MAX, None)
-        ack = HeartbeatAck(
-            msg.term,
-            msg.round,
-            self._lease_request,
-            digest,
-            clusterips_digest,
-            self.storage_error,
-            writing,
-        )
-        self._env.send(sender.node, ack, urgent=True)
-        self.check_io_lease()
-
-    def new_writer(self) -> None:
-        """Forget the I/O lease requests sent to the previous writer."""
-        self._request_sent_ms = {}
-
-    # --- the I/O lease ----------------------------------------------------------------------
-
-    @property
-    def io_lease_until_ms(self) -> int:
-        """The end of this node's I/O lease. The writer's lease also serves as its I/O lease."""
-        own = self._election.lease_until_ms if self._election.ready else 0
-        return max(self._granted_until_ms, own)
-
-    def check_io_lease(self) -> None:
-        """Suspend all writes if this node has no I/O lease, and resume them when it has one."""
-        until_ms = self.io_lease_until_ms
-        out = bool(self.reboot_reason) or self._env.now_ms >= until_ms
-        out = out or self.has_deferred_fence(self._env.me)
-        if out != self.all_suspended:
-            self.all_suspended = out
-            self._env.emit(SuspendAllWrites(out))
-            self._env.notify("io_held" if out else "io_resumed", node=self._env.me.node)
-        if out:
-            self._env.timers.cancel(("io",))
-        else:
-            self._env.timers.set(("io",), until_ms)

@@ -1,0 +1,25 @@
+"""The writer's state that outlives a term, because the same node may be elected again."""
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader.auto_re_add import ReAdder
+from mdcluster.core.leader.sync.repair_schedule import RepairScheduler
+from mdcluster.core.leader.sync.unowned_schedule import UnownedSyncs
+from mdcluster.core.model.ids import ArrayId
+
+
+class WriterMemory:
+    def __init__(self, env: Env) -> None:
+        self.re_adder = ReAdder(env)
+        self.repairs = RepairScheduler(env)
+        self.unowned = UnownedSyncs(env)
+        self.proposal_serial = 0  # numbers the writer's own proposals
+        self.refused: dict[str, str] = {}  # proposal ID -> reason, oldest first
+        self.last_refreshed = ""  # the array whose superblocks were refreshed last
+        self.next_compaction_ms = 0  # earliest time to retry `CompactRoles`, which nodes may refuse
+        self.next_site_check_ms = 0
+        # For each start that waits for members: its proposal ID, and when the wait began.
+        self.member_waits: dict[ArrayId, tuple[str, int]] = {}
+        # For each array that the writer's site cannot reach: when that was first and last seen.
+        self.site_outages: dict[ArrayId, tuple[int, int]] = {}
+        # The latest term's abandoned rounds map to None, and its read-only rounds to their array.
+        self.ended_rounds: dict[int, ArrayId | None] = {}

@@ -1,0 +1,261 @@
+"""The writer's running syncs, and the suspended ranges that no sync owns."""
+
+from collections.abc import Callable, Iterable
+
+from mdcluster.core.env import Env, TimerKey
+from mdcluster.core.leader.commit.commits import Commits
+from mdcluster.core.leader.sync.job import SyncJob
+from mdcluster.core.leader.sync.suspend_coordinator import SuspendCoordinator
+from mdcluster.core.leader.sync.windows import resume_point
+from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.local.replica import Replica
+from mdcluster.core.local.suspensions import Suspensions
+from mdcluster.core.messages import SuspendedRangeReport, SuspendRangeAck
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import (
+    Checkpoint,
+)
+from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules.geometry import sync_end_sectors
+
+FAILING = "a member failure is being committed"
+QUIESCING = "the array is being paused"
+ENDING = "a committed change has cancelled it"
+
+
+class SyncRunner:
+    """Starts, pauses and stops the sync jobs of one term."""
+
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        detector: FailureDetector,
+        commits: Commits,
+        replica: Replica,
+        suspensions: Suspensions,
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._detector = detector
+        self._commits = commits
+        self._replica = replica
+        self._suspensions = suspensions
+        self.jobs: dict[ArrayId, SyncJob] = {}
+        self.begun: set[tuple[ArrayId, int]] = set()  # the syncs that were begun in this term
+        self.orphaned_ranges: dict[ArrayId, SuspendCoordinator] = {}  # these lift unowned ranges
+        self._abandoned: dict[ArrayId, SuspendCoordinator] = {}  # of abruptly stopped syncs
+        self._quiesce_callbacks: dict[ArrayId, Callable[[], None]] = {}
+        self.stopping = False  # no sync starts, because the writer role is being transferred
+
+    def is_steady(self, array: ArrayId) -> bool:
+        """Return whether the array has neither a sync nor a suspended range."""
+        left = self.orphaned_ranges.get(array)
+        busy = array in self.jobs or array in self._quiesce_callbacks
+        return left is not None and left.all_answered and not busy
+
+    def resume(self, array: ArrayId) -> None:
+        """Resume the array's sync, now that no change is pending."""
+        if sync := self.jobs.get(array):
+            if not self._replica.failures_pending(array):
+                sync.resume(FAILING)
+            sync.resume(QUIESCING)  # the change that paused the sync was refused
+
+    def stop_all(self) -> None:
+        """Stop all syncs. A `SyncStopped` event follows when a sync's last write has returned."""
+        self.stopping = True
+        for sync in self.jobs.values():
+            sync.stop()
+        self.jobs = {}
+        for left in self.orphaned_ranges.values():
+            self._env.timers.cancel(left.timer_key)
+        self.orphaned_ranges, self._abandoned = {}, {}
+        self._quiesce_callbacks = {}
+
+    def quiesce(self, array: ArrayId, then: Callable[[], None], *, idle: bool = False) -> bool:
+        """Quiesce the array's sync, and return whether the caller must wait for the call of `then`.
+
+        The current window is completed. With `idle`, the caller also waits for an ending sync.
+        """
+        sync = self.jobs.get(array)
+        if sync is None or sync.done:
+            return False
+        sync.pause(QUIESCING)
+        if sync.idle if idle else sync.is_quiesced:
+            return False
+        self._quiesce_callbacks[array] = then
+        return True
+
+    def is_idle(self, array: ArrayId) -> bool:
+        return array not in self.jobs or self.jobs[array].idle
+
+    def is_quiesced(self, array: ArrayId) -> bool:
+        return array not in self.jobs or self.jobs[array].is_quiesced
+
+    def check_quiesced(self, array: ArrayId, *, now: bool = False) -> None:
+        """Run the callback of `quiesce` if the sync has quiesced.
+
+        `now` runs it regardless, because the copy may be blocked by a queued member failure.
+        """
+        sync = self.jobs.get(array)
+        if array in self._quiesce_callbacks and (now or sync is None or sync.is_quiesced):
+            self._quiesce_callbacks.pop(array)()
+
+    def pending_checkpoint(self, state: ArrayState) -> Checkpoint | None:
+        """Return a checkpoint for the sync, or None if it is not past the committed position."""
+        if state.sync is None:
+            return None
+        sync = self.jobs.get(state.uuid)
+        if sync is not None and not sync.done and sync.serial == state.sync.serial:
+            found = sync.checkpoint()
+        else:
+            known = resume_point(state, self._reports())
+            found = Checkpoint(state.uuid, state.sync.serial, known)
+        return found if found.position_sectors > state.sync.position_sectors else None
+
+    def failure_proposed(self, array: ArrayId) -> None:
+        """Pause the array's sync until every node has applied the proposed member failure."""
+        sync = self.jobs.get(array)
+        if sync is not None:
+            sync.pause(FAILING)
+        self.check_quiesced(array, now=True)
+
+    def drop(self, array: ArrayId) -> None:
+        """Stop the sync of a released array, for which `on_applied_everywhere` is never called."""
+        if sync := self.jobs.pop(array, None):
+            sync.stop()
+
+    def start(self, state: ArrayState) -> None:
+        assert state.sync is not None
+        start = resume_point(state, self._reports())
+        resumed = (state.uuid, state.sync.serial) not in self.begun
+        sync = SyncJob(
+            self._env,
+            self._env.config.limits,
+            state,
+            frozenset(self._others(state)),
+            start,
+            merge_all=resumed,
+            term=self._stable_state.term,
+            propose=self._commits.propose_internal,
+            serial_suspend=self._detector.needs_serial_suspend,
+        )
+        self.jobs[state.uuid] = sync
+        sync.begin()
+
+    def lift_orphaned_ranges(self, state: ArrayState) -> bool:
+        """Lift suspended ranges that no sync owns. Return True while nodes have yet to confirm."""
+        sync = self.jobs.get(state.uuid)
+        if sync is not None and sync.done:
+            del self.jobs[state.uuid]
+        # If the writer does not run the array, it cannot resume the sync. The ranges are then
+        # lifted, so that writes do not wait for a transfer of the writer role.
+        resumes = state.sync is not None and self._env.me in state.running
+        if state.uuid in self.jobs or (resumes and state.uuid not in self.orphaned_ranges):
+            return False
+        if state.uuid not in self.orphaned_ranges:
+            others = frozenset(self._others(state))
+            left = SuspendCoordinator(
+                self._env,
+                self._stable_state.term,
+                state,
+                state.last_sync_serial,
+                others,
+                self._detector.needs_serial_suspend,
+            )
+            self.orphaned_ranges[state.uuid] = left
+            if state.uuid in self._abandoned:
+                left.continue_from(self._abandoned[state.uuid])
+            if self._any_suspended(state.uuid) or state.uuid in self._abandoned:
+                left.lift_everywhere(_known_complete(state))
+        return not self.orphaned_ranges[state.uuid].all_answered
+
+    def _any_suspended(self, array: ArrayId) -> bool:
+        return any(h.array == array and h.lo_sectors < h.hi_sectors for h in self._reports())
+
+    def forward(self, array: ArrayId, hear: Callable[[SyncJob], None]) -> None:
+        if sync := self.jobs.get(array):
+            hear(sync)
+
+    def on_suspend_ack(self, sender: Incarnation, msg: SuspendRangeAck) -> None:
+        sync, left = self.jobs.get(msg.array), self.orphaned_ranges.get(msg.array)
+        if sync is not None:
+            sync.on_suspend_ack(sender, msg)
+        elif left is not None:
+            left.on_ack(sender, msg)
+
+    def on_timer(self, key: TimerKey) -> None:
+        """Dispatch a timer whose key is `("resync", array, purpose)`."""
+        sync, left = self.jobs.get(ArrayId(key[1])), self.orphaned_ranges.get(ArrayId(key[1]))
+        if sync is not None:
+            sync.on_timer(key)
+        elif left is not None:
+            left.resend()
+
+    def _reports(self) -> Iterable[SuspendedRangeReport]:
+        """Yield the suspended ranges of this node and of every node that has reported."""
+        yield from self._suspensions.reports()
+        for report in self._detector.reports.values():
+            yield from report.suspended_ranges
+
+    def _others(self, state: ArrayState) -> set[Incarnation]:
+        gone = {*self._detector.fenced, self._env.me}
+        return {incarnation for incarnation in state.running if incarnation not in gone}
+
+    def may_unblock(self, state: ArrayState) -> bool:
+        """Return whether `UnblockWrites` may be sent for this state.
+
+        A member change can end a sync in mid-window. `UnblockWrites` then lifts all suspended
+        ranges, so the copying has to stop first.
+        """
+        sync = self.jobs.get(state.uuid)
+        if sync is None or (state.sync is not None and state.sync.serial == sync.serial):
+            return True
+        sync.pause(ENDING)
+        if self._replica.failures_pending(state.uuid):
+            sync.abort_window()
+        return not sync.copying
+
+    def on_applied_everywhere(self, state: ArrayState) -> None:
+        """Update the array's sync after every node has applied `state`."""
+        others = self._others(state)
+        if left := self.orphaned_ranges.get(state.uuid):
+            # Once the writer has stopped the array, it no longer answers its own requests.
+            stopped_here = {self._env.me} - set(state.running)
+            for incarnation in sorted((left.others - others) | stopped_here):
+                left.remove_node(incarnation)
+        sync = self.jobs.get(state.uuid)
+        if sync is None:
+            return
+        for incarnation in sorted(sync.others - others):
+            sync.on_node_left(incarnation)
+        for incarnation in sorted(others):
+            sync.on_joined(incarnation)
+        sync.on_state(state)
+        if not state.active or self._env.me not in state.running:
+            sync.stop()
+            self.orphaned_ranges.pop(state.uuid, None)  # so the other nodes' ranges are lifted
+            self._abandoned[state.uuid] = sync.coordinator
+        if sync.done:
+            del self.jobs[state.uuid]
+
+    def on_report(self, incarnation: Incarnation) -> None:
+        """Handle a daemon's first report. A restarted daemon needs the current windows again."""
+        for sync in self.jobs.values():
+            sync.on_restarted(incarnation)
+        for held in self._detector.reports[incarnation].suspended_ranges:
+            left = self.orphaned_ranges.pop(held.array, None)  # so the range is lifted again
+            if left is not None and held.array not in self.jobs:  # a sync shares this timer key
+                self._env.timers.cancel(left.timer_key)
+
+    def on_fenced(self, incarnation: Incarnation) -> None:
+        for sync in self.jobs.values():
+            sync.on_node_left(incarnation)
+        for left in self.orphaned_ranges.values():
+            left.remove_node(incarnation)
+
+
+def _known_complete(state: ArrayState) -> int:
+    """Return the position to announce when lifting ranges. The next writer resumes from there."""
+    return sync_end_sectors(state) if state.sync is None else state.sync.position_sectors

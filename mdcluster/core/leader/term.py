@@ -1,0 +1,469 @@
+"""One term of this node as the writer: its parts, their events, and the transfer of the role.
+
+`Node` creates a `WriterTerm` when it is elected and drops it when it steps down. The modules in
+`leader/` make the decisions, and this module passes events and results between them.
+"""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from mdcluster.core import events, messages
+from mdcluster.core.env import Env, TimerKey
+from mdcluster.core.leader.commit.commits import SUPERBLOCK_TIMER, Commits
+from mdcluster.core.leader.commit.dry_run import DryRunner
+from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal
+from mdcluster.core.leader.commit.round_planner import RoundPlanner
+from mdcluster.core.leader.commit.rounds import TIMER as ROUND_TIMER
+from mdcluster.core.leader.commit.rounds import Rounds
+from mdcluster.core.leader.deferred_fences import DeferredFences
+from mdcluster.core.leader.former_writers import FormerWriters
+from mdcluster.core.leader.joins import Joins
+from mdcluster.core.leader.leave_records import LeaveRecords
+from mdcluster.core.leader.memory import WriterMemory
+from mdcluster.core.leader.reconciler import Reconciler
+from mdcluster.core.leader.site_reconciler import SiteReconciler
+from mdcluster.core.leader.sync.runner import SyncRunner
+from mdcluster.core.leader.upgrade_reconciler import UpgradeReconciler
+from mdcluster.core.leader.voter_reconciler import VoterReconciler
+from mdcluster.core.leader.waits import WriterWaits
+from mdcluster.core.leader.write_paths import WritePathFinder
+from mdcluster.core.liveness.connections import Connections
+from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.local.departures import Departures
+from mdcluster.core.local.proposer import Proposer
+from mdcluster.core.local.replica import Replica
+from mdcluster.core.local.suspensions import Suspensions
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import (
+    ArrayChange,
+    Checkpoint,
+    FailMember,
+    FailureKind,
+    ForgetArray,
+    StartArray,
+    StopArray,
+    TransferWriter,
+)
+from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.ids import (
+    CLUSTER_KEY,
+    SMALL_ARRAYS_MAX,
+    ArrayId,
+    CommitVersion,
+    DeviceId,
+    Incarnation,
+    NodeId,
+)
+from mdcluster.core.model.waits import Wait
+from mdcluster.core.quorum.election import Election
+from mdcluster.core.quorum.reconfigure import WitnessSetup
+from mdcluster.core.quorum.stable_state import StableState, without_released
+from mdcluster.core.rules.cluster.voters import bootstrap_entry, with_writer
+from mdcluster.core.rules.exclusive import is_activation, nodes_to_stop
+from mdcluster.core.rules.policy import Policy, policy_of
+from mdcluster.core.rules.sync.unowned import needs_stopped
+from mdcluster.core.upgrade import Upgrade
+
+REFRESH_INTERVAL_MS = 60_000
+"""How often the writer refreshes each array's superblocks, which a late write may have undone.
+A copy of a member can be mistaken for the member only if it was made since the last refresh."""
+
+
+class WriterTerm:
+    """All state of a writer, except `WriterMemory`."""
+
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        election: Election,
+        connections: Connections,
+        memory: WriterMemory,
+        *,
+        upgrade: Upgrade,
+        witness_setup: WitnessSetup,
+        replica: Replica,
+        suspensions: Suspensions,
+        departures: Departures,
+        proposer: Proposer,
+    ) -> None:
+        self._env, self._stable_state, self._election = env, stable_state, election
+        self._connections, self._memory, self._witness_setup = connections, memory, witness_setup
+        self._replica, self._suspensions = replica, suspensions
+        self._departures, self._proposer = departures, proposer
+        self._bootstrap = upgrade.bootstrap
+        self.detector = detector = FailureDetector(env, stable_state, election, connections, self)
+        self.former_writers = FormerWriters(env, stable_state, detector)
+        self.upgrade = UpgradeReconciler(
+            env,
+            stable_state,
+            upgrade,
+            detector,
+            lambda: self.commits.pipelines[CLUSTER_KEY],
+            lambda node: self.commits.catch_up(node),  # noqa: PLW0108
+        )
+        self.commits: Commits = Commits(env, stable_state, election, detector, self, memory)
+        commits, base = self.commits, (env, stable_state, detector, self.commits)
+        self.rounds = rounds = Rounds(
+            env,
+            stable_state.term,
+            memory.ended_rounds,
+            stable_state.version_on_members,
+            commits.missed_stop,
+            commits.awaits_readonly,
+        )
+        self.planner = RoundPlanner(*base, rounds, self.former_writers, self.note_missing, memory)
+        self.dry_runner = DryRunner(env, commits, self.planner, detector, self.waiting)
+        self.write_paths = WritePathFinder(env, rounds, self.transfer_to)
+        self.deferred_fences = DeferredFences(*base, rounds, replica)
+        self.leave_records = LeaveRecords(*base, election)
+        self.sites = SiteReconciler(*base, memory)
+        self.voters = VoterReconciler(*base)
+        self.syncs = SyncRunner(*base, replica, suspensions)
+        self.joins = Joins(env, detector, commits, self.syncs)
+        self.reconciler = Reconciler(*base, replica, self.joins, self.syncs, memory)
+        self._waits = WriterWaits(*base, rounds, self.reconciler, self.joins, self.syncs)
+        self.handlers = self._handlers()
+
+    def _handlers(self) -> dict[type | str, Callable[..., None]]:
+        """Return the handlers that take precedence over those of `Node` during this term."""
+        detector, commits, rounds, syncs = self.detector, self.commits, self.rounds, self.syncs
+        return {
+            events.FenceStarted: detector.on_fence_started,
+            events.FencePending: self.on_fence_pending,
+            events.Fenced: self.on_fenced,
+            events.SuperblocksWritten: commits.on_superblocks,
+            events.NoncesWritten: rounds.on_nonces,
+            events.Erased: rounds.on_erased,
+            events.LeaveRecordsRead: self.leave_records.on_read,
+            events.BitsSet: lambda e: syncs.forward(e.array, lambda job: job.on_bits_set(e)),
+            events.SlotZeroed: lambda e: syncs.forward(e.array, lambda job: job.on_slot_zeroed(e)),
+            events.SyncReached: self.on_sync_reached,
+            events.SyncStopped: self.on_sync_stopped,
+            messages.HeartbeatAck: self.on_heartbeat_ack,
+            messages.NodeReport: detector.on_report,
+            messages.ConfirmFence: lambda _, m: detector.confirm_fence(m.incarnation),
+            messages.Propose: self.on_propose,
+            messages.DryRun: self.on_dry_run,
+            messages.ReplicateAck: lambda s, m: commits.on_replicate_ack(s.node, m),
+            messages.ApplyAck: commits.on_apply_ack,
+            messages.PrepareReply: rounds.on_prepare_reply,
+            messages.ProbeReply: rounds.on_probe_reply,
+            messages.SuspendRangeAck: syncs.on_suspend_ack,
+            "beat": self.on_heartbeat_timer,
+            "fence": lambda k: detector.on_fence_timer(Incarnation(NodeId(k[1]), k[2])),
+            "commit": lambda k: commits.on_timer(k[1]),
+            SUPERBLOCK_TIMER: lambda k: commits.on_superblock_timer(k[1]),
+            ROUND_TIMER: lambda k: rounds.on_timer(int(k[1])),
+            "resync": syncs.on_timer,
+            "patrol": self.on_refresh_timer,
+            "handover": self.on_transfer_timer,
+        }
+
+    # --- the term --------------------------------------------------------------------------
+
+    def begin(self, newest: dict[str, Entry], on_members: dict[str, CommitVersion]) -> None:
+        for key, version in on_members.items():
+            self._stable_state.note_on_members(key, version)
+        if CLUSTER_KEY not in newest:
+            names = self._env.names
+            seed = f"{self._env.me.node}/{self._env.me.boot_id}/{self._stable_state.term}"
+            first = self._bootstrap(bootstrap_entry(self._stable_state.cluster, names, seed))
+            newest = {**newest, CLUSTER_KEY: first}
+        cluster = newest[CLUSTER_KEY].state
+        assert isinstance(cluster, ClusterState)
+        predecessor, term = self._election.transferred or (None, 0)
+        finished = predecessor if term == self._stable_state.term else None
+        cluster = with_writer(cluster, self._env.me, finished)
+        newest = without_released(newest, cluster)
+        newest[CLUSTER_KEY] = replace(newest[CLUSTER_KEY], state=cluster)
+        self._memory.ended_rounds.clear()
+        self.commits.recommit(newest[k] for k in sorted(newest))
+        self.detector.start()
+        self._schedule_refresh()
+
+    def close(self) -> None:
+        """Stop all syncs, rounds and timers. Nothing may use this term afterwards."""
+        for sync in self.syncs.jobs.values():
+            self._suspensions.note_own_progress(sync.report())
+        self.syncs.stop_all()
+        self.commits.close()
+        self.rounds.close()
+        self.detector.close()
+        self._env.timers.cancel(("patrol",))
+
+    def on_ready(self) -> None:
+        self.commits.on_gate_opened()
+        self._proposer.new_writer()
+        self.reconcile()
+
+    def reconcile(self, key: str = CLUSTER_KEY) -> None:
+        """Propose any automatic changes that are due. `key` names the changed array, if known."""
+        if not self._election.ready:
+            return
+        self.reconciler.reconcile(key)
+        self.voters.reconcile()
+        self.leave_records.reconcile()
+        self.deferred_fences.reconcile()
+        self.sites.reconcile()
+        if change := self.upgrade.next_step():
+            self.commits.propose_internal(change)
+        self._witness_setup.reconcile(self.commits)
+        if step := self.former_writers.next_step():
+            self.commits.propose_internal(step)
+
+    def waiting(self) -> list[Wait]:
+        return [*self._waits.waits(), *self.deferred_fences.waiting()]
+
+    def forget(self, array: ArrayId) -> None:
+        self.syncs.drop(array)
+        self.joins.forget(array)
+        self.reconciler.recheck(array)
+
+    def on_heartbeat_timer(self, _: TimerKey) -> None:
+        self.detector.send_heartbeats()
+        self.reconcile()
+
+    def on_refresh_timer(self, _: TimerKey) -> None:
+        self.commits.refresh_superblocks(self._refresh_batch_size())
+        self._schedule_refresh()
+
+    def _schedule_refresh(self) -> None:
+        """Schedule the next refresh. Arrays take turns, because the replies for all arrays at once
+        could delay the heartbeat acknowledgements that renew the writer's lease."""
+        arrays = len(self.commits.pipelines) - 1
+        self._env.set_timer_in(
+            ("patrol",), REFRESH_INTERVAL_MS * self._refresh_batch_size() // max(arrays, 1)
+        )
+
+    def _refresh_batch_size(self) -> int:
+        """Return how many arrays to refresh at once. In a large cluster, several share an fsync."""
+        arrays = len(self.commits.pipelines) - 1
+        return 1 if arrays <= SMALL_ARRAYS_MAX else arrays // 16
+
+    # --- heartbeats, reports and fencing ---------------------------------------------------
+
+    def on_heartbeat_ack(self, sender: Incarnation, msg: messages.HeartbeatAck) -> None:
+        was_open = self._election.has_lease
+        self.former_writers.on_heartbeat(sender, writing=msg.writing)
+        self.detector.on_heartbeat_ack(sender, msg)
+        if not was_open and self._election.has_lease:
+            self.commits.on_gate_opened()
+
+    def check_behind(self, node: NodeId) -> None:
+        """Resend commits and `UnblockWrites` to `node` if its digest shows that it lacks any."""
+        commits, peer = self.commits, self.detector.peers[node]
+        commits.on_digest(node, peer.digest)
+        peer.caught_up = peer.caught_up or commits.has_caught_up(peer.digest)
+
+    def on_first_report(self, incarnation: Incarnation) -> None:
+        """Rewrite all superblocks, as the report proves that the node has no late write left."""
+        self.reconciler.recheck()
+        self.syncs.on_report(incarnation)
+        self.joins.on_report(incarnation)
+        self.commits.rewrite_all_superblocks()
+        self.reconcile()
+
+    def on_restarted(self, incarnation: Incarnation) -> None:
+        self.commits.on_restarted(incarnation)
+
+    def on_incarnation_fenced(self, incarnation: Incarnation) -> None:
+        self.rounds.on_fenced(incarnation)
+        self.syncs.on_fenced(incarnation)
+        self.commits.on_fenced()
+        self.reconcile()
+
+    def on_fence_confirmed(self, incarnation: Incarnation) -> None:
+        self.deferred_fences.confirm(incarnation)
+        if incarnation != self._env.me:
+            self.former_writers.on_confirmed_dead(incarnation)
+
+    def on_fence_pending(self, ev: events.FencePending) -> None:
+        self.detector.on_fence_pending(ev)
+        self.deferred_fences.on_fence_pending(ev)
+
+    def on_fenced(self, ev: events.Fenced) -> None:
+        self.detector.on_confirmed(ev)
+        self.deferred_fences.on_confirmed(ev)
+
+    # --- syncs -----------------------------------------------------------------------------
+
+    def on_sync_reached(self, ev: events.SyncReached) -> None:
+        self.syncs.forward(ev.array, lambda job: job.on_sync_reached(ev))
+        self.syncs.check_quiesced(ev.array)
+        self.commits.on_sync_quiesced(ev.array)
+
+    def on_sync_stopped(self, ev: events.SyncStopped) -> None:
+        self.syncs.forward(ev.array, lambda job: job.on_sync_stopped(ev))
+        self.syncs.check_quiesced(ev.array)
+        self.commits.on_sync_quiesced(ev.array)
+        self.reconcile(ev.array)
+
+    # --- proposals and commits -------------------------------------------------------------
+
+    def seek_write_path(self, state: ArrayState, version: CommitVersion) -> bool:
+        """Return whether the commit must wait while a node is sought that can write superblocks."""
+        others = self.detector.candidates().intersection(state.running) - {self._env.me}
+        return self.write_paths.find_better_writer(
+            state, version, others, self.commits.on_gate_opened
+        )
+
+    def is_harmless(self, state: ArrayState, incarnation: Incarnation) -> bool:
+        return self.deferred_fences.is_unable_to_write(state, incarnation)
+
+    def on_propose(self, sender: Incarnation, msg: messages.Propose) -> None:
+        change, fenced = msg.change, self.detector.is_fenced_or_preempted(sender)
+        cut_off = fenced or self._connections.has_fence_action(sender.node)
+        if cut_off and isinstance(change, FailMember):
+            return  # the fence itself may have caused the sender's I/O errors
+        if msg.term != self._stable_state.term:
+            return  # another writer may have refused this delayed proposal since
+        proposal = Proposal(msg.proposal, change, msg.force, sender.node)
+        if self.is_failure_from_fenced_node(sender, msg):
+            self.commits.answer(proposal, "refused", "this node no longer runs the array")
+            return
+        if isinstance(change, ArrayChange) and Policy.NEEDS_IDLE in policy_of(change):
+            self._memory.repairs.defer(change.array)
+        self.commits.propose(proposal)  # only an adoption can end the term here
+        if isinstance(change, FailMember):
+            self.rounds.interrupt_for_failure(change.array)
+            self.syncs.failure_proposed(change.array)
+        elif isinstance(change, StartArray):
+            self.joins.reset_backoff(change.array)
+
+    def is_failure_from_fenced_node(self, sender: Incarnation, msg: messages.Propose) -> bool:
+        """Return whether `msg` is an I/O error of a node that an earlier writer may have fenced.
+
+        Such a node may have lost its storage session too, and then sees no reservation conflict.
+        """
+        if not (self._env.config.uses_reservations and isinstance(msg.change, FailMember)):
+            return False
+        state = self._stable_state.array(msg.change.array)
+        automatic = msg.proposal.startswith(f"{sender.boot_id}:")  # `Proposer.propose_internal`
+        return automatic and state is not None and sender not in state.running
+
+    def on_dry_run(self, sender: Incarnation, msg: messages.DryRun) -> None:
+        if self._election.ready and msg.changes:
+            self.dry_runner.on_dry_run(sender, msg)
+
+    def stop_unowned_sync(self, proposal: Proposal) -> str:
+        """Stop an unowned array's sync if `proposal` needs that. Return why it must wait, or ''."""
+        commits = self.commits
+        pipeline = commits.pipelines.get(getattr(proposal.change, "array", ""))
+        state = pipeline.committed.state if pipeline and pipeline.committed else None
+        if not (pipeline and isinstance(state, ArrayState) and state.exclusive):
+            return ""
+        if not needs_stopped(proposal.change):
+            return ""
+        self._memory.unowned.stop_for_command(state.uuid)
+        if state.sync_only:
+            name = self._env.name_of(state.running[0].node)
+            return f"{state.name}: waiting for {name} to interrupt its sync and stop the array"
+        if isinstance(proposal.change, ForgetArray) and commits.has_own_start_or_stop(pipeline):
+            return f"{state.name}: waiting for the array to stop"
+        return ""
+
+    def start_round(self, pipeline: Pipeline, proposal: Proposal) -> bool:
+        """Start the round that the proposal needs, and return False if it needs none.
+
+        The round ends by calling `Commits.round_done` or `Commits.round_failed`.
+        """
+        if isinstance(proposal.change, TransferWriter):
+            return self._begin_transfer(proposal.change)
+        state = pipeline.committed.state if pipeline.committed else None
+        stops_here = (
+            isinstance(proposal.change, StopArray) and proposal.change.node == self._env.me.node
+        )
+        stops_here |= self._env.me in nodes_to_stop(state, proposal.change)
+        if is_activation(proposal.change, state):
+            return self._begin_activation(pipeline, proposal)
+        if stops_here or Policy.STOPS_SYNC in policy_of(proposal.change):
+            array = ArrayId(pipeline.key)
+            if self.syncs.quiesce(array, lambda: self._on_quiesced(pipeline, proposal)):
+                return True
+        return self.planner.start(pipeline, proposal)
+
+    def _begin_activation(self, pipeline: Pipeline, proposal: Proposal) -> bool:
+        """Quiesce any sync first, since a second owner writes as soon as the commit is made."""
+        syncs, array = self.syncs, ArrayId(pipeline.key)
+
+        def rested() -> None:
+            if syncs.is_idle(array):
+                self._on_quiesced(pipeline, proposal)
+            elif pipeline.proposal is proposal:
+                self.commits.round_failed(pipeline, "waiting", "a sync is being paused")
+
+        return syncs.quiesce(array, rested, idle=True) or self.planner.start(pipeline, proposal)
+
+    def _on_quiesced(self, pipeline: Pipeline, proposal: Proposal) -> None:
+        """Continue the proposal if the sync has quiesced. A member failure may have cut in."""
+        if pipeline.proposal is not proposal:
+            return
+        if not self.syncs.is_quiesced(ArrayId(pipeline.key)):
+            self.commits.round_failed(pipeline, "waiting", "a sync is being paused")
+        elif not self.planner.start(pipeline, proposal):
+            self.commits.round_done(pipeline, ())
+
+    def on_committed(self, before: ArrayState, entry: Entry) -> None:
+        assert isinstance(entry.state, ArrayState)
+        if not set(entry.state.deferred_fences) <= set(before.deferred_fences):
+            self.syncs.failure_proposed(before.uuid)
+            self.deferred_fences.on_deferred(entry.state)
+
+    def on_applied_everywhere(self, entry: Entry) -> None:
+        if isinstance(entry.state, ArrayState):
+            self.joins.clear_missing(entry.state)
+            self.syncs.on_applied_everywhere(entry.state)
+        self.reconcile(entry.key)
+
+    def note_missing(
+        self, array: str, incarnation: Incarnation, missing: dict[DeviceId, str], problem: str
+    ) -> None:
+        self.reconciler.recheck(array)
+        self.joins.note_missing(array, incarnation, missing, problem)
+
+    def keeps_quorum(self, voters: ClusterState) -> bool:
+        return self._witness_setup.keeps_quorum(voters)
+
+    def may_unblock(self, state: ArrayState) -> bool:
+        return self.syncs.may_unblock(state)
+
+    def progress(self, state: ArrayState) -> Checkpoint | None:
+        return self.syncs.pending_checkpoint(state)
+
+    def superblock_failed(
+        self, state: ArrayState, device: DeviceId, why: str, kind: FailureKind | None
+    ) -> None:
+        """Report a failed superblock write, and propose to fail the member.
+
+        Nothing is proposed if this node does not run the array, since the fault may be its own.
+        A `kind` of None also proposes nothing, and means that the outage may be short.
+        """
+        self._env.notify("superblock_failed", array=state.name, device=device, why=why)
+        if kind is not None and self._replica.runs(state):
+            self._departures.propose_failure(state.uuid, device, why, kind)
+
+    def on_cannot_apply(self, entry: Entry, why: str) -> None:
+        """Leave an array whose commit the writer's own md cannot apply, so that others continue."""
+        if isinstance(entry.state, ArrayState):
+            self._departures.leave(entry.state.uuid, f"cannot apply a change on this node: {why}")
+
+    # --- transferring the writer role ------------------------------------------------------
+
+    def transfer_to(self, node: NodeId) -> None:
+        self.commits.propose_internal(TransferWriter(node))
+
+    def _begin_transfer(self, change: TransferWriter) -> bool:
+        """Close the write gate and stop all syncs. `Transfer` is sent after the last write ends."""
+        if change.target == self._env.me.node:
+            return False
+        self._election.begin_transfer(change.target)
+        self.syncs.stop_all()
+        self.reconciler.recheck()
+        self._env.set_timer_in(("handover",), self._env.timing.apply_deadline_ms)
+        return True
+
+    def on_transfer_timer(self, _: TimerKey) -> None:
+        """Step down with the write gate closed, because a gated write has not returned in time."""
+        if self._election.transfer_target is not None:
+            self._election.step_down("the transfer of the writer role timed out")

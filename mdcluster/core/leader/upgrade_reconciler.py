@@ -1,0 +1,77 @@
+"""The writer's side of upgrades and of changes of timings. `upgrade.py` lists the rules."""
+
+from collections.abc import Callable
+
+from mdcluster.core.env import Env
+from mdcluster.core.joint_timing import JointTiming, values_of
+from mdcluster.core.leader.commit.pipeline import Pipeline, Stage
+from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.model.changes import Reconfigure
+from mdcluster.core.model.features import LEVEL
+from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, NodeId
+from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.upgrade import Upgrade
+
+
+class UpgradeReconciler:
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        upgrade: Upgrade,
+        detector: FailureDetector,
+        cluster_pipeline: Callable[[], Pipeline],
+        catch_up: Callable[[NodeId], None],
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._upgrade = upgrade
+        self._detector = detector
+        self._cluster_pipeline = cluster_pipeline
+        self._catch_up = catch_up
+        self.refusal = upgrade.refusal
+        self._stored: tuple[object, ...] = ()  # the timings of the newest cluster entry
+        self._changed_at = ZERO_VERSION  # the first cluster entry of this term with these timings
+        self._old_leases_end_ms: int | None = None  # when leases from before the joint timings end
+
+    def on_cluster(self) -> None:
+        cluster, version = self._stable_state.cluster, self._stable_state.version(CLUSTER_KEY)
+        if (stored := (cluster.timing, cluster.next_timing)) != self._stored:
+            self._stored, self._changed_at, self._old_leases_end_ms = stored, version, None
+
+    def next_step(self) -> Reconfigure | None:
+        pipeline, cluster = self._cluster_pipeline(), self._stable_state.cluster
+        busy = pipeline.queue or pipeline.proposal or pipeline.unapplied
+        if busy or pipeline.stage is not Stage.IDLE:
+            return None
+        if cluster.next_timing:
+            return Reconfigure(cluster.level, cluster.next_timing) if self._may_finish() else None
+        if cluster.level < LEVEL and not self._upgrade.nodes_below_level(LEVEL):
+            return Reconfigure(LEVEL, values_of(self._upgrade.base_timing))
+        if cluster.timing in ((), self._upgrade.configured) or self._upgrade.disagreeing():
+            return None
+        change = Reconfigure(cluster.level, cluster.timing, self._upgrade.configured)
+        return change if self._stored_everywhere() else None
+
+    def _may_finish(self) -> bool:
+        if not self._stored_everywhere():
+            return False
+        if self._old_leases_end_ms is None:
+            timing = self._upgrade.committed_timing
+            assert isinstance(timing, JointTiming)
+            self._old_leases_end_ms = self._env.now_ms + timing.expiry_ms
+        return self._env.now_ms >= self._old_leases_end_ms
+
+    def _stored_everywhere(self) -> bool:
+        return all(self.has_stored(node) for node in sorted(self._upgrade.participants()))
+
+    def has_stored(self, node: NodeId) -> bool:
+        """Return whether `node` has acknowledged the committed timings, and resend them if not."""
+        pipeline = self._cluster_pipeline()
+        stored = node in pipeline.stored_by or any(
+            incarnation.node == node and version >= self._changed_at
+            for incarnation, version in pipeline.applied_by.items()
+        )
+        if not stored and self._detector.alive(node):
+            self._catch_up(node)
+        return stored

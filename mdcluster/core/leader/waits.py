@@ -1,0 +1,250 @@
+"""The waits of commits, arrays and syncs, which only the writer knows. See `why.py`."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader.commit.commits import Commits
+from mdcluster.core.leader.commit.evaluation import committed_state
+from mdcluster.core.leader.commit.pipeline import Pipeline, Stage
+from mdcluster.core.leader.commit.round_planner import MissingDevices
+from mdcluster.core.leader.commit.rounds import Rounds
+from mdcluster.core.leader.joins import Joins
+from mdcluster.core.leader.reconciler import Reconciler
+from mdcluster.core.leader.sync.runner import SyncRunner
+from mdcluster.core.leader.sync.writer_choice import due_sync
+from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.model.array import ArrayState, MemberState
+from mdcluster.core.model.cures import DEVICE, NODE, Hint, mdcadm
+from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.core.model.waits import Wait, WaitCause
+from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules.arrays import free_slots, last_copy_lost_hint
+from mdcluster.core.rules.geometry import survives_without
+from mdcluster.core.rules.hints import forget_command
+from mdcluster.core.rules.site_placement import site_conflict
+from mdcluster.core.rules.snapshots import free_roles
+from mdcluster.core.rules.sync.unowned import is_sync_due
+
+WHEN_FIXED = "this problem is fixed"
+
+
+class WriterWaits:
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        detector: FailureDetector,
+        commits: Commits,
+        rounds: Rounds,
+        reconciler: Reconciler,
+        joins: Joins,
+        syncs: SyncRunner,
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._detector = detector
+        self._commits = commits
+        self._rounds = rounds
+        self._reconciler = reconciler
+        self._joins = joins
+        self._syncs = syncs
+
+    def waits(self) -> list[Wait]:
+        pipelines = self._reconciler.unsettled_pipelines()
+        syncs = (sync.waiting() for sync in self._syncs.jobs.values())
+        return [
+            *(wait for pipeline in pipelines for wait in self._change_waits(pipeline)),
+            *(
+                wait
+                for pipeline in pipelines
+                for wait in self._array_waits(committed_state(pipeline))
+            ),
+            *(wait for wait in syncs if wait is not None),
+        ]
+
+    def _change_waits(self, pipeline: Pipeline) -> Iterator[Wait]:
+        state = committed_state(pipeline)
+        if pipeline.stage is not Stage.IDLE:
+            yield self._stage_wait(pipeline)
+        for device, why in (
+            pipeline.superblock_errors if isinstance(state, ArrayState) and state.running else ()
+        ):
+            text = f"the writer {self._env.name} cannot write the superblock of {device}: {why}"
+            transfer = mdcadm("--transfer", NODE)
+            ends = Hint("the writer can access the member, or you move the role: ", transfer)
+            if reason_of(why).code == Code.UNAVAILABLE:
+                yield Wait(
+                    pipeline.key, WaitCause.SUPERBLOCKS, text, (self._env.name, device), ends
+                )
+        if isinstance(state, ArrayState) and state.released:
+            yield _release_wait(state)
+        for commit in pipeline.unapplied[:1]:
+            yield from self._commits.applied.waits(pipeline, commit)
+
+    def _stage_wait(self, pipeline: Pipeline) -> Wait:
+        me = (self._env.name,)
+        if pipeline.stage is Stage.REPLICATING:
+            have = {self._env.name_of(voter) for voter in pipeline.acks}
+            voters = self._commits.previous_voters(pipeline).voters
+            without = tuple(
+                v.name for v in voters if v.name not in have and v.node not in pipeline.acks
+            )
+            text = f"{pipeline.stage}: stored by {len(pipeline.acks)}"
+            return Wait(
+                pipeline.key, WaitCause.QUORUM, text, without, "a quorum has stored the change"
+            )
+        if pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+            if pipeline.stall_reason:
+                text = f"{pipeline.stage}: {pipeline.stall_reason}"
+                return Wait(pipeline.key, WaitCause.SUPERBLOCKS, text, me, WHEN_FIXED)
+            ends = "the superblocks are written, or the unwritable members are set faulty"
+            return Wait(pipeline.key, WaitCause.SUPERBLOCKS, str(pipeline.stage), me, ends)
+        by = tuple(self._rounds.awaited(pipeline.key)) or me
+        ends = "the nodes answer; after a timeout the change is refused or retried"
+        return Wait(pipeline.key, WaitCause.PREPARE, str(pipeline.stage), by, ends)
+
+    def _array_waits(self, state: object) -> Iterator[Wait]:
+        if not isinstance(state, ArrayState):
+            return
+        for incarnation in state.running:
+            if not self._detector.has_reported(incarnation):
+                yield self._silent(state.uuid, incarnation)
+        members, there = self._joins.missing_members.get(state.uuid), self._detector.candidates()
+        there = {
+            incarnation
+            for incarnation in there
+            if state.is_started_on(incarnation.node) or not state.active
+        }
+        for incarnation, missing in sorted(members.by_incarnation.items()) if members else ():
+            if incarnation in there:  # a node's current incarnation may find the members
+                yield from _missing_members(state, self._env.name_of(incarnation.node), missing)
+        for incarnation, why in sorted(self._joins.errors.get(state.uuid, {}).items()):
+            if incarnation in there:
+                name = self._env.name_of(incarnation.node)
+                yield Wait(
+                    state.uuid,
+                    WaitCause.NOT_RUNNING,
+                    f"{name} cannot run the array: {why}",
+                    (name,),
+                    WHEN_FIXED,
+                )
+        yield from self._sync_elsewhere(state)
+        yield from _idle_spares(state)
+        if state.running and not free_slots(state):
+            yield from self._no_free_slot(state)
+        if state.active and not state.running:
+            ends = "a node can access enough members to start it"
+            yield Wait(state.uuid, WaitCause.NOT_RUNNING, "is not running on any node", (), ends)
+
+    def _sync_elsewhere(self, state: ArrayState) -> Iterator[Wait]:
+        """Yield a wait for a due sync that the writer cannot run, as the array is stopped here."""
+        if state.is_started_on(self._env.me.node) or not (kind := due_sync(state)):
+            return
+        if names := tuple(
+            sorted(self._env.name_of(incarnation.node) for incarnation in state.running)
+        ):
+            text = f"a sync ({kind}) is queued: the writer {self._env.name} does not run this array"
+            ends = f"the writer role has moved to {' or '.join(names)}, which is automatic"
+            yield Wait(state.uuid, WaitCause.SYNC, text, names, ends)
+        elif is_sync_due(state, self._stable_state.cluster.level):
+            text = f"a sync ({kind}) is due, and no node has activated this exclusive array"
+            ends = f"the writer {self._env.name} has started it for the sync, which is automatic"
+            yield Wait(state.uuid, WaitCause.SYNC, text, (self._env.name,), ends)
+        elif state.exclusive:
+            text = f"a sync ({kind}) is due, but no node has activated this exclusive array"
+            activate = Hint("you run ", mdcadm("--activate", state.name))
+            yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (), activate)
+
+    def _no_free_slot(self, state: ArrayState) -> Iterator[Wait]:
+        """Yield a wait for the nodes that cannot join because no bitmap slot is free."""
+        listed = {incarnation.node for incarnation in state.running}
+        there = (x.node for x in self._detector.candidates() if state.is_started_on(x.node))
+        out = tuple(sorted(self._env.name_of(x) for x in there if x not in listed))
+        if not out:
+            return
+        text = f"no bitmap slot is free for {', '.join(out)}"
+        ends = "another node leaves the array"
+        if any(slot.dirty for slot in state.slots):
+            ends = "the bitmaps of failed nodes are resynced"
+            if state.sync_blocked:
+                option = "--resume" if state.paused_since_s else "--readwrite"
+                ends = Hint(ends, ", which needs ", mdcadm(option, state.name))
+        elif state.reserved_slots:
+            ends = "the re-added member is in sync"
+        yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, out, ends)
+
+    def _silent(self, array: ArrayId, incarnation: Incarnation) -> Wait:
+        name = self._env.name_of(incarnation.node)
+        why = self._detector.fencing.get(incarnation)
+        if why is None:
+            gone = self._detector.is_silent(incarnation)
+            ends = fencing_hint(name) if gone else "the node answers or is fenced"
+            return Wait(
+                array,
+                WaitCause.ANSWER,
+                f"{name}: has not answered the current writer",
+                (name,),
+                ends,
+            )
+        return Wait(array, WaitCause.FENCING, f"{name}: {why}", (name,), fencing_hint(name))
+
+
+def fencing_hint(name: str) -> str:
+    return Hint(
+        "the node answers or is fenced; only if its host is powered off (or data may be "
+        "corrupted): ",
+        mdcadm("--fence-ack", name, risky=True),
+    )
+
+
+def _release_wait(state: ArrayState) -> Wait:
+    """Return the wait of a released array whose superblocks are not all plain md yet."""
+    devices = tuple(m.device for m in state.writable)
+    return Wait(
+        state.uuid,
+        WaitCause.RELEASE,
+        "is being released: converting its superblocks to plain md",
+        devices,
+        Hint(
+            "all superblocks are written; if a member is lost for good, ",
+            mdcadm(state.name, "--fail", "detached"),
+            "; if all are, ",
+            mdcadm("--forget", state.name, risky=True),
+        ),
+    )
+
+
+def _idle_spares(state: ArrayState) -> Iterator[Wait]:
+    spares = [m for m in state.members if m.state is MemberState.SPARE and m.site]
+    for role in free_roles(state) if spares else ():
+        if why := site_conflict(state, replace(spares[0], role=role)):
+            ends = Hint(
+                "that site's member returns, or you add a disk there: ",
+                mdcadm(state.name, "--add", DEVICE),
+                "; to give up the site, run ",
+                mdcadm(state.name, "--remove", "failed"),
+            )
+            yield Wait(state.uuid, WaitCause.MEMBER, f"spare {why}", (spares[0].device,), ends)
+
+
+def _missing_members(state: ArrayState, name: str, missing: MissingDevices) -> Iterator[Wait]:
+    found = sorted({m.device for m in state.writable} & set(missing))
+    for device in found:
+        fail = mdcadm(state.name, "--fail", device)
+        ends: str = Hint("the node can access the member, or you set it faulty: ", fail)
+        if state.running:  # other nodes use the member, so the fault lies with this one node
+            ends = "the node can access the member; other nodes can, so check its path to the disk"
+        elif not survives_without(state, device):
+            ends = Hint(
+                "the node can access the member, which has the last copy of some data; ",
+                last_copy_lost_hint(state.name),
+            )
+        elif not survives_without(state, *found):
+            ends = Hint(
+                "the node can access enough members; if they are permanently lost, run ",
+                forget_command(state.name),
+            )
+        text = f"{name} is missing {device}: {missing[device]}"
+        yield Wait(state.uuid, WaitCause.MEMBER, text, (name, device), ends)

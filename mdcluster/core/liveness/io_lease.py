@@ -1,0 +1,85 @@
+"""This node's I/O lease, without which it suspends all writes.
+
+Each heartbeat acknowledgement requests a lease, which the *next* heartbeat grants. The lease counts
+from when this node sent the request. `failure_detector.py` explains how fencing relies on that.
+"""
+
+from mdcluster.core.effects import SuspendAllWrites
+from mdcluster.core.env import Env
+from mdcluster.core.events import Preempted
+from mdcluster.core.messages import Heartbeat, HeartbeatAck
+from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.quorum.election import Election
+from mdcluster.core.quorum.stable_state import StableState
+
+LEASE_REQUESTS_MAX = 64
+
+
+class IoLease:
+    def __init__(self, env: Env, stable_state: StableState, election: Election) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._election = election
+        self._lease_request = 0
+        self._request_sent_ms: dict[int, int] = {}
+        self._granted_until_ms = 0
+        self.all_suspended = False
+        self.storage_error = ""  # why this node cannot write its state directory
+        self.reboot_reason = ""  # why this node needs a reboot; if set, it requests no more leases
+
+    def on_heartbeat(
+        self, sender: Incarnation, msg: Heartbeat, digest: int, *, writing: bool
+    ) -> None:
+        if self.reboot_reason:
+            return  # staying silent makes the writer fence this node
+        sent_ms = self._request_sent_ms.get(msg.granted_request)
+        if sent_ms is not None:
+            until_ms = sent_ms + self._env.timing.io_lease_usable_ms
+            self._granted_until_ms = max(self._granted_until_ms, until_ms)
+        self._lease_request += 1
+        self._request_sent_ms[self._lease_request] = self._env.now_ms
+        self._request_sent_ms.pop(self._lease_request - LEASE_REQUESTS_MAX, None)
+        ack = HeartbeatAck(
+            msg.term,
+            msg.round,
+            self._lease_request,
+            digest,
+            self._env.config.clusterips_digest,
+            self.storage_error,
+            writing,
+        )
+        self._env.send(sender.node, ack, urgent=True)
+        self.check()
+
+    def new_writer(self) -> None:
+        """Forget the I/O lease requests sent to the previous writer."""
+        self._request_sent_ms = {}
+
+    @property
+    def until_ms(self) -> int:
+        """The end of this node's I/O lease. The writer's lease also serves as its I/O lease."""
+        own = self._election.lease_until_ms if self._election.ready else 0
+        return max(self._granted_until_ms, own)
+
+    def check(self) -> None:
+        """Suspend all writes if this node has no I/O lease, and resume them when it has one."""
+        until_ms = self.until_ms
+        out = bool(self.reboot_reason) or self._env.now_ms >= until_ms
+        out = out or self._stable_state.has_deferred_fence(self._env.me)
+        if out != self.all_suspended:
+            self.all_suspended = out
+            self._env.emit(SuspendAllWrites(out))
+            self._env.notify("io_held" if out else "io_resumed", node=self._env.me.node)
+        if out:
+            self._env.timers.cancel(("io",))
+        else:
+            self._env.timers.set(("io",), until_ms)
+
+    def on_preempted(self, ev: Preempted) -> None:
+        """Suspend all writes and leave the cluster until a reboot, as this node is locked out."""
+        why = f"{self._env.name} is fenced: a reservation locks it out of {ev.path}; reboot it"
+        if not self.reboot_reason:
+            self._env.notify("preempted", why=why)
+        self.reboot_reason = self._election.ineligible_reason = why
+        if self._election.is_writer:
+            self._election.step_down(why)
