@@ -6,6 +6,8 @@ from pathlib import Path
 
 SYS = Path("/sys")
 ERROR_GATE_PREFIX = "mdcluster-gate-"
+DiskIdentity = tuple[int, int]
+"""Identifies a disk under any path: (st_dev, st_ino) for a file, (0, st_rdev) for a device."""
 
 
 def sysfs_dir(path: str) -> Path | None:

@@ -1,12 +1,23 @@
-"""File helpers: reading untrusted paths with size and time limits, and syncing directories."""
+"""File helpers: reading untrusted paths with size and time limits, and writing durably."""
 
 import errno
 import os
 import select
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 READ_TIMEOUT_S: Final = 5.0
+
+
+@contextmanager
+def open_fd(path: Path | str, flags: int) -> Iterator[int]:
+    fd = os.open(path, flags | os.O_CLOEXEC)
+    try:
+        yield fd
+    finally:
+        os.close(fd)
 
 
 def read_bounded(path: Path | str, bytes_max: int, *, follow: bool = True) -> bytes:
@@ -15,12 +26,8 @@ def read_bounded(path: Path | str, bytes_max: int, *, follow: bool = True) -> by
     A pipe, such as a shell's `<(...)`, times out after `READ_TIMEOUT_S` without data. A symbolic
     link is refused unless `follow`. Raise OSError, or ValueError if `path` is malformed.
     """
-    flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | (0 if follow else os.O_NOFOLLOW)
-    fd = os.open(path, flags)
-    try:
+    with open_fd(path, os.O_RDONLY | os.O_NONBLOCK | (0 if follow else os.O_NOFOLLOW)) as fd:
         return _read(fd, bytes_max + 1)
-    finally:
-        os.close(fd)
 
 
 def _read(fd: int, most: int) -> bytes:
@@ -37,9 +44,14 @@ def _read(fd: int, most: int) -> bytes:
     return bytes(data)
 
 
+def write_synced(target: Path | int, data: bytes) -> None:
+    """Write and fsync a file, given by path or descriptor, and close it."""
+    with open(target, "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+
+
 def sync_dir(path: Path) -> None:
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
+    with open_fd(path, os.O_RDONLY | os.O_DIRECTORY) as fd:
         os.fsync(fd)
-    finally:
-        os.close(fd)

@@ -223,3 +223,7 @@ def reporting_thread_crashes(on_crash: Callable[[BaseException], None]) -> Itera
         yield
     finally:
         threading.excepthook = before
+
+
+def monotonic_ms() -> int:
+    return time.monotonic_ns() // 1_000_000

@@ -14,6 +14,9 @@ from collections.abc import Callable
 
 from mdcluster.errors import MdclusterError
 
+GateCheck = Callable[[], None]
+"""A write gate check, called right before a write. It raises WriteGateClosedError to forbid it."""
+
 
 class WriteGateClosedError(MdclusterError):
     """A write was refused: this node is not the writer, or its lease has run out."""

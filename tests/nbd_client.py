@@ -33,6 +33,7 @@ from mdcluster.md.nbd.protocol import (
     Request,
 )
 from mdcluster.md.nbd.socket import StreamSocket
+from tests import nbd_codec
 
 _INFO_REPLIES_MAX: Final = 64
 _COOKIE_MASK: Final = (1 << 64) - 1
@@ -202,7 +203,7 @@ class NbdClient:
         self._pending.clear()
 
     async def _read_reply(self) -> None:
-        reply = proto.decode_reply(await self._stream.receive(proto.REPLY_BYTES))
+        reply = nbd_codec.decode_reply(await self._stream.receive(nbd_codec.REPLY_BYTES))
         pending = self._pending.get(reply.cookie)
         if pending is None:
             raise NbdProtocolError(f"a reply to a request never made (cookie {reply.cookie})")
@@ -220,13 +221,15 @@ class NbdClient:
 
 async def _negotiate(stream: StreamSocket, name: str) -> Export:
     """Run the handshake with NBD_OPT_GO, and return the export's size and flags."""
-    offered = proto.decode_greeting(await stream.receive(proto.GREETING_BYTES))
+    offered = nbd_codec.decode_greeting(await stream.receive(nbd_codec.GREETING_BYTES))
     wanted = HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES
-    await stream.send(proto.encode_client_flags(offered & wanted))
-    await stream.send(proto.encode_option(Option.GO, InfoRequest(name).pack()))
+    await stream.send(nbd_codec.encode_client_flags(offered & wanted))
+    await stream.send(nbd_codec.encode_option(Option.GO, InfoRequest(name).pack()))
     export: Export | None = None
     for _ in range(_INFO_REPLIES_MAX):
-        header = proto.decode_option_reply(await stream.receive(proto.OPTION_REPLY_HEADER_BYTES))
+        header = nbd_codec.decode_option_reply(
+            await stream.receive(nbd_codec.OPTION_REPLY_HEADER_BYTES)
+        )
         data = await stream.receive(header.length_bytes)
         if header.option != Option.GO:
             raise NbdProtocolError(f"a reply to option {header.option}, which was not sent")
@@ -236,5 +239,5 @@ async def _negotiate(stream: StreamSocket, name: str) -> Export:
             text = data.decode(errors="replace")
             raise NbdConnectError(f"export {name!r} refused ({header.reply:#x}): {text}")
         if data[:2] == proto.encode_info(Info.EXPORT, b""):
-            export = proto.decode_export(data[2:])
+            export = nbd_codec.decode_export(data[2:])
     raise NbdProtocolError("the server never ended its information")

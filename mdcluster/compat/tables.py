@@ -356,7 +356,7 @@ NAMES = {
         CONNECT_MAX_S=CONNECT_TIMEOUT_S PATIENCE_S=RECONNECT_TIMEOUT_S
         PERHAPS_BEFORE=OUTCOME_UNKNOWN_ADVICE WAIT_PATIENCE=WAIT_RECONNECT_FACTOR
         Client.__init__(silence_s=silence_timeout_s,patience_s=reconnect_timeout_s) Client.ask=query
-        Client.take=read_messages
+        Client.take=read_messages NOTHING_CHANGED=core.model.refusal_texts:
     """,
     "control.dry_run": "PlanData=DryRunData",
     "control.errors": "LostError=ConnectionLostError SilentError=DaemonSilentError",
@@ -919,7 +919,7 @@ NAMES = {
         Identity=DiskIdentity UNREADABLE_SLOT=UNREADABLE_SLOT_WARNING
         DriverEvents.member_failed(doubt=kind) MdDriver.set_size(shown_sectors=visible_sectors)
         ArrayStatus.bitmap=has_bitmap ArrayStatus.shown_sectors=visible_sectors
-        ArrayStatus.shut=read_only
+        ArrayStatus.shut=read_only GateCheck=write_gate:
     """,
     "md.embedded": """
         DRAIN_S=md.embedded.driver: EmbeddedDriver=md.embedded.driver:
@@ -967,7 +967,7 @@ NAMES = {
     "md.error_gate_driver": "GATES_LEVEL=ERROR_GATES_LEVEL GatedDriver=ErrorGateDriver",
     "md.faults": """
         Faults=FaultInjector FaultInjector.before=add_hook FaultInjector.lift=remove_rule
-        FaultInjector.visit=run_rules
+        FaultInjector.visit=run_rules Freeze=compat.unused:
     """,
     "md.io_queue": """
         LateError=RequestTimeoutError THREADS=THREADS_MAX IoQueue.give_up=shut_down
@@ -1050,6 +1050,13 @@ NAMES = {
         GatePhase.PASSING=PASSING_ERRORS Reachability.lasted=has_answered_for
     """,
     "md.kernel.linux.dm": "DmStatus.words=fields",
+    "md.kernel.linux.ioctl": """
+        +md_ioctl RAID_VERSION=compat.md_ioctl: GET_ARRAY_INFO=compat.md_ioctl:
+        GET_DISK_INFO=compat.md_ioctl: STOP_ARRAY=compat.md_ioctl: STOP_ARRAY_RO=compat.md_ioctl:
+        RESTART_ARRAY_RW=compat.md_ioctl: DISK_FAULTY=compat.md_ioctl: DISK_ACTIVE=compat.md_ioctl:
+        DISK_SYNC=compat.md_ioctl: DISK_REMOVED=compat.md_ioctl: ArrayInfo=compat.md_ioctl:
+        DiskInfo=compat.md_ioctl:
+    """,
     "md.kernel.linux.openers": "Opener.lasting=is_persistent",
     "md.kernel.linux.page_cache": "DROP_MS=DROP_DEADLINE_MS PageCaches.applied=drop_if_due",
     "md.kernel.linux.sysfs": """
@@ -1127,7 +1134,7 @@ NAMES = {
     """,
     "md.kernel.parts.userspace_copy": """
         RefusedError=MemberIoError complete=copy_missed_writes refused_ranges=failed_write_ranges
-        copy_range(listed=known_unreadable)
+        copy_range(listed=known_unreadable) copy=compat.unused:
     """,
     "md.kernel.poll_thread": "LOOK_MS=POLL_MS Sentinel=PollThread",
     "md.kernel.selftest": """
@@ -1150,9 +1157,17 @@ NAMES = {
         IoSettings.alone=is_only_daemon IoSettings.late=timed_out_writes
         MemberIo.copies_returned=wait_for_sync_writes MemberIo.give_up=shut_down
         MemberIo.refuse_if_late=check_no_timed_out_writes MemberIo.writes_returned=wait_for_writes
-        +member_io
+        +member_io SECTOR_BYTES=SECTOR
     """,
     "md.nbd": "NbdLimits=md.nbd.server: NbdServer=md.nbd.server: NbdServerError=md.nbd.server:",
+    "md.nbd.protocol": """
+        REPLY_BYTES=compat.nbd_codec: OPTION_REPLY_HEADER_BYTES=compat.nbd_codec:
+        GREETING_BYTES=compat.nbd_codec: EXPORT_INFO_BYTES=compat.nbd_codec: Reply=compat.nbd_codec:
+        OptionReplyHeader=compat.nbd_codec: decode_reply=compat.nbd_codec:
+        decode_greeting=compat.nbd_codec: encode_client_flags=compat.nbd_codec:
+        encode_option=compat.nbd_codec: decode_option_reply=compat.nbd_codec:
+        decode_export=compat.nbd_codec:
+    """,
     "md.nbd.socket": "StreamSocket.take=take_buffered",
     "md.open": """
         Md=OpenedDriver open_md=open_driver may_lose_bits(life=incarnation)
@@ -1165,9 +1180,9 @@ NAMES = {
     """,
     "md.raid": """
         Geometry.array_range=range_to_suspend Geometry.copy_range=range_to_copy
-        Geometry.groups=mirror_sets
+        Geometry.groups=mirror_sets RAID10_NEAR2=metadata.layout:
     """,
-    "md.salvage": "Salvage=SalvageResult",
+    "md.salvage": "Salvage=SalvageResult SECTOR_BYTES=SECTOR",
     "members": """
         Look=members.discovery.device_scan:DeviceScan Members=members.members:MemberDisks
         MembersError=members.errors: NewerFoundError=members.errors:NewerCommitError
@@ -1185,11 +1200,12 @@ NAMES = {
         node_table(writing=write) release_member(writing=write)
         write_member(writing=write,memo=cache,held=locked) AreaCache.nonce=has_nonce
         AreaCache.said=last_contents AreaCache.spare=duplicate_index
-        CommitWrite.projected=on_members
+        CommitWrite.projected=on_members Check=GateCheck
     """,
     "members.claims": """
         Marked=ClaimedDisk mark=claim_disk objection=claim_problem unmark=undo_claim
         undo_claim(marked=disk) ClaimedDisk.before=original_block ClaimedDisk.hold=lock
+        Check=GateCheck
     """,
     "members.discovery.device_scan": """
         Hold=ExclusiveLock Identity=DiskIdentity Look=DeviceScan candidates=candidate_paths
@@ -1254,6 +1270,7 @@ NAMES = {
     "mesh.options": """
         HEAD_BYTES=FRAME_TYPE_BYTES Limits=MeshLimits PATH_PINGS=SILENT_PINGS_MAX
         MeshLimits.answer_ms=link_failover_ms MeshLimits.path_ms=link_timeout_ms
+        endpoint=compat.unused:
     """,
     "mesh.pump": """
         Owner=PumpHandler Pump=SocketPump TURN_MAX=BATCH_MAX SocketPump.__init__(owner=handler)
@@ -1272,12 +1289,16 @@ NAMES = {
         Peer.is_at=has_address Peer.line=spec Peer.live=first_session Peer.unresolved=host_names
         Roster.duplicate=check_duplicate Roster.learn=record_uuid Roster.outdated=has_outdated_keys
         Roster.owner=committed_name Roster.readmit=recheck_admission SessionKeys.listed=are_listed
+        Address=mesh.tcp:Endpoint
     """,
     "mesh.tcp": """
         End=Endpoint NO_END=NO_ENDPOINT absent_of=missing_address_warnings ends_of=endpoints_of
         is_here=is_local_address listen_early=listen_freebind shown=format_endpoint
     """,
-    "metadata.bitmap": "HEAD_BYTES=BITMAP_HEADER_BYTES chunks_of=chunks_covering",
+    "metadata.bitmap": """
+        HEAD_BYTES=BITMAP_HEADER_BYTES chunks_of=chunks_covering
+        PAGE_CHUNK_MAX_SECTORS=compat.unused:
+    """,
     "metadata.bitmap_slot": """
         MARK=HEADER_MARKER bits_of=strip_header has_head=has_header head=encode_slot_header
         laid_out=conversion_writes conversion_writes(wanted_head=wanted_header)

@@ -19,11 +19,10 @@ import uuid
 import zlib
 from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
 from mdcluster.config.errors import IdentityError, StateInUseError
-from mdcluster.files import read_bounded, sync_dir
+from mdcluster.files import read_bounded, sync_dir, write_synced
 
 NODE_FILE = "node"
 PROVISIONAL_NODE_FILE = "node.begun"
@@ -86,12 +85,7 @@ class StateLock:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.release()
 
 
@@ -180,10 +174,7 @@ def _require_no_state(state_dir: Path) -> None:
 def _write_atomically(path: Path, data: bytes) -> None:
     fd, temp = tempfile.mkstemp(prefix=_TEMP_PREFIX, dir=path.parent)
     try:
-        with open(fd, "wb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
+        write_synced(fd, data)
         os.rename(temp, path)
     except OSError:
         os.unlink(temp)

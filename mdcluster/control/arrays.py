@@ -255,3 +255,7 @@ class StartResult(NamedTuple):
     rebuilding_disks: int = 0
     nbd_uri: str = ""  # set only for an embedded array that runs on this node
     pending: tuple[str, ...] = ()  # nodes that should run the array but have not started it yet
+
+
+def count_in_sync(array: MdstatArray) -> int:
+    return len({m.role for m in array.members if m.state is MemberStateName.IN_SYNC})

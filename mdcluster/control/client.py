@@ -9,7 +9,6 @@ import errno
 import os
 import time
 from collections.abc import Callable, Iterator
-from types import TracebackType
 from typing import Final, TypeVar
 
 from mdcluster.control.errors import (
@@ -33,7 +32,6 @@ from mdcluster.control.protocol import (
     encode,
 )
 from mdcluster.control.verbs import Args, ChangeArgs, EventsArgs, Verb, build_request
-from mdcluster.core.model import refusal_texts
 from mdcluster.core.model.reasons import Code, Reason
 
 CONNECT_TIMEOUT_S = 2.0
@@ -52,7 +50,6 @@ def socket_path(option: str | None = None) -> str:
     return option or os.environ.get(SOCKET_ENV) or SOCKET_PATH
 
 
-NOTHING_CHANGED: Final = refusal_texts.NOTHING_CHANGED
 _NOT_FORWARDED: Final = (Code.NO_WRITER, Code.UNAVAILABLE)
 """Refusals that the local daemon gives on its own. An earlier try may still have succeeded."""
 OUTCOME_UNKNOWN_ADVICE: Final = (
@@ -93,12 +90,7 @@ class Client:
     def __enter__(self) -> "Client":
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:

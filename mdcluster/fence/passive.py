@@ -19,29 +19,27 @@ from mdcluster.write_gate import boottime_ms
 DEADLINE_S = 1.0
 
 
-class WatchdogFence:
-    """Confirms the fence of an incarnation that has been silent for `watchdog_fence_ms`."""
-
-    name = "watchdog"
+class _PassiveFence:
     deadline_s = DEADLINE_S
 
     def __init__(self, timing: Timing, clock_ms: Callable[[], int] = boottime_ms) -> None:
         self._timing = timing
         self._clock_ms = clock_ms
+
+
+class WatchdogFence(_PassiveFence):
+    """Confirms the fence of an incarnation that has been silent for `watchdog_fence_ms`."""
+
+    name = "watchdog"
 
     async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
         return confirm_by_watchdog(self._timing, ask, self._clock_ms())
 
 
-class RebootFence:
+class RebootFence(_PassiveFence):
     """Confirms the fence of an incarnation `write_settle_ms` after its host is seen rebooted."""
 
     name = "reboot"
-    deadline_s = DEADLINE_S
-
-    def __init__(self, timing: Timing, clock_ms: Callable[[], int] = boottime_ms) -> None:
-        self._timing = timing
-        self._clock_ms = clock_ms
 
     async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
         return confirm_by_reboot(self._timing, ask, self._clock_ms())

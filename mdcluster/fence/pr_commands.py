@@ -30,6 +30,7 @@ from mdcluster.fence.pr_status import (
     scsi_lacks_all_registrants,
     scsi_status,
 )
+from mdcluster.files import open_fd
 
 IOC_PR_REGISTER = 0x401870C8
 IOC_PR_RESERVE = 0x401070C9
@@ -211,11 +212,8 @@ class Lun:
     @contextmanager
     def _open(self, flags: int = 0) -> Iterator[int]:
         try:
-            fd = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | flags)
-            try:
+            with open_fd(self.path, os.O_RDONLY | os.O_NONBLOCK | flags) as fd:
                 yield fd
-            finally:
-                os.close(fd)
         except OSError as error:
             unsupported = error.errno in (errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
             why = UNSUPPORTED if unsupported else error.strerror

@@ -24,14 +24,13 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.errors import MdclusterError
 
-DiskIdentity = tuple[int, int]
-"""Identifies a disk under any path: (st_dev, st_ino) for a file, (0, st_rdev) for a device."""
 UNREADABLE_SLOT_WARNING = (
     "array %s: %s: cannot read the bitmap slot at sector %d, so the whole array will be "
     "resynced; check that disk"
@@ -383,10 +382,6 @@ class MdDriver(Protocol):
 
     async def close(self) -> None:
         """Force-stop all arrays, or leave them running if the driver `outlives_daemon`."""
-
-
-GateCheck = Callable[[], None]
-"""A write gate check, called right before a write. It raises WriteGateClosedError to forbid it."""
 
 
 SourceCheck = Callable[[ArrayId, Collection[DeviceId]], Awaitable[str]]

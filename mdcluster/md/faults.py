@@ -115,18 +115,3 @@ class FaultInjector:
     def clear(self) -> None:
         with self._lock:
             self._rules.clear()
-
-
-class Freeze:
-    """A fault that blocks I/O until `thaw`. `reached` is set when the first request blocks."""
-
-    def __init__(self) -> None:
-        self.reached = threading.Event()
-        self._thawed = threading.Event()
-
-    def __call__(self, access: Access) -> None:
-        self.reached.set()
-        self._thawed.wait()
-
-    def thaw(self) -> None:
-        self._thawed.set()

@@ -21,14 +21,15 @@ from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import Any, Final
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.md.aio import Transfer
 from mdcluster.md.buffers import aligned_buffer
-from mdcluster.md.driver import DiskIdentity, DriverError
+from mdcluster.md.driver import DriverError
 from mdcluster.md.faults import Access, Direction, FaultInjector, Purpose
 from mdcluster.md.io_counters import IoCounters
 from mdcluster.md.io_queue import IoQueue, IoRequest
+from mdcluster.metadata.superblock import SECTOR
 
-SECTOR_BYTES: Final = 512
 ALIGN_MAX_BYTES: Final = 4096
 CLOSE_TIMEOUT_S: Final = 1.0
 _BLKGETSIZE64: Final = 0x80081272
@@ -158,7 +159,7 @@ class MemberIo:
     ) -> IoRequest:
         request = IoRequest(self._read, offset_sectors, into, purpose)
         if self._may_batch(into, purpose):
-            request.transfer = Transfer(self._fd, False, offset_sectors * SECTOR_BYTES, into)
+            request.transfer = Transfer(self._fd, False, offset_sectors * SECTOR, into)
         return self._queue.submit(request)
 
     def _may_batch(self, buffer: memoryview, purpose: Purpose) -> bool:
@@ -173,7 +174,7 @@ class MemberIo:
 
     def _read(self, offset_sectors: int, into: memoryview, purpose: Purpose) -> None:
         self._before_access(Direction.READ, purpose, offset_sectors, len(into))
-        _read_all(self._fd, into, offset_sectors * SECTOR_BYTES, self.path)
+        _read_all(self._fd, into, offset_sectors * SECTOR, self.path)
 
     async def write(
         self,
@@ -203,7 +204,7 @@ class MemberIo:
         request = IoRequest(self._write, offset_sectors, data, purpose, durable, check)
         request.is_write, request.is_sync_write = True, purpose is Purpose.COPY
         if not durable and check is None and self._may_batch(data, purpose):
-            request.transfer = Transfer(self._fd, True, offset_sectors * SECTOR_BYTES, data)
+            request.transfer = Transfer(self._fd, True, offset_sectors * SECTOR, data)
         return self._queue.submit(request)
 
     def _write(
@@ -218,18 +219,18 @@ class MemberIo:
         if check is not None:
             check()
         self._before_access(Direction.WRITE, purpose, offset_sectors, len(data))
-        _write_all(self._fd, data, offset_sectors * SECTOR_BYTES, durable, self.path)
+        _write_all(self._fd, data, offset_sectors * SECTOR, durable, self.path)
 
     def start_punch(self, offset_sectors: int, length_sectors: int) -> IoRequest:
         """Submit a request that zeroes the range, by punching a hole if the device supports it."""
-        request = IoRequest(self._punch, offset_sectors, length_sectors * SECTOR_BYTES)
+        request = IoRequest(self._punch, offset_sectors, length_sectors * SECTOR)
         request.is_write = True
         return self._queue.submit(request)
 
     def _punch(self, offset_sectors: int, length_bytes: int) -> None:
         self._check_owner()
         self._before_access(Direction.WRITE, Purpose.DATA, offset_sectors, length_bytes)
-        offset_bytes = offset_sectors * SECTOR_BYTES
+        offset_bytes = offset_sectors * SECTOR
         error = _punch_hole(self._fd, offset_bytes, length_bytes)
         if error in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
             self.can_punch = False
@@ -284,7 +285,7 @@ class MemberIo:
         self, direction: Direction, purpose: Purpose, offset_sectors: int, length_bytes: int
     ) -> None:
         if self._settings.faults is not None:
-            self._inject_faults(direction, purpose, offset_sectors, length_bytes // SECTOR_BYTES)
+            self._inject_faults(direction, purpose, offset_sectors, length_bytes // SECTOR)
         if self.identity[0]:  # The member is an image file, not a block device.
             _check_image_file(self._fd, self.size_bytes, self.path)
 
@@ -357,7 +358,7 @@ def _open_unlocked(path: str, read_only: bool) -> _Opened:
             raise
         try:
             size_bytes, identity = _size_and_identity(fd, path)
-            align_bytes = _probe_align(fd) if direct else SECTOR_BYTES
+            align_bytes = _probe_align(fd) if direct else SECTOR
             if not align_bytes and identity[0] == 0:  # Only files may fall back to buffered I/O.
                 text = f"has blocks of more than {ALIGN_MAX_BYTES} bytes"
                 raise OSError(errno.EINVAL, text, path)
@@ -397,7 +398,7 @@ def _check_image_file(fd: int, size_bytes: int, path: str) -> None:
 def _probe_align(fd: int) -> int:
     """Return the smallest alignment at which an O_DIRECT read succeeds, or 0 if none does."""
     buffer = aligned_buffer(2 * ALIGN_MAX_BYTES)
-    for align_bytes in (SECTOR_BYTES, ALIGN_MAX_BYTES):
+    for align_bytes in (SECTOR, ALIGN_MAX_BYTES):
         try:
             os.preadv(fd, [buffer[align_bytes : 2 * align_bytes]], align_bytes)
         except OSError as error:

@@ -5,14 +5,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.md.driver import DiskIdentity, DriverError, GateCheck, MdDriver
+from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.kernel.driver import KernelDriver
 from mdcluster.md.kernel.error_gates.gates import ErrorGates, has_multipath
 from mdcluster.md.kernel.error_gates.state import GatePolicy
+from mdcluster.write_gate import GateCheck
 
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
 """A UUID that the kernel generates at each boot; see random(4)."""

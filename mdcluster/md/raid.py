@@ -16,7 +16,6 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.rules.geometry import NEAR_LAYOUT_BASE, copies_of
 from mdcluster.errors import MdclusterError
 
-RAID10_NEAR2 = 0x102
 _SECTOR_BYTES = 512
 _COMPARED_BYTES = 64 * 1024  # data is compared as `bytes` of this size, as memoryviews are slow
 

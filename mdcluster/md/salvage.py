@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.metadata.superblock import SECTOR
 
-SECTOR_BYTES: Final = 512
 PAGE_SECTORS: Final = 8
 MEDIUM_ERRORS: Final = (errno.EIO, errno.ENODATA, errno.EILSEQ)
 """The errors that a read of a bad sector returns while the rest of the disk still works."""
@@ -51,7 +51,7 @@ class SalvageResult(NamedTuple):
 def poison(lo_sectors: int, hi_sectors: int) -> bytes:
     """Return the poison for these array sectors, in the format of docs/internals/FORMAT.md."""
     lines = (b"mdcluster: lost sector %020d\n" % n for n in range(lo_sectors, hi_sectors))
-    return b"".join(line.ljust(SECTOR_BYTES, b"\xde") for line in lines)
+    return b"".join(line.ljust(SECTOR, b"\xde") for line in lines)
 
 
 def has_poison(lo_sectors: int, data: bytes | memoryview, unreadable: Ranges = _ALL) -> bool:
@@ -104,7 +104,7 @@ def ranges_for_recovering_member(
     lo_sectors: int, found: SalvageResult, kind: SyncKind, unit_sectors: int
 ) -> Ranges:
     """Return the ranges to write to a recovering member. A check or repair writes no poison."""
-    whole = ((lo_sectors, lo_sectors + len(found.data) // SECTOR_BYTES),)
+    whole = ((lo_sectors, lo_sectors + len(found.data) // SECTOR),)
     if kind not in SCRUB_KINDS:
         return whole
     return ranges.difference(whole, _whole_units(found.unreadable, lo_sectors, unit_sectors))
@@ -119,4 +119,4 @@ def _failed(copy: bytes) -> Ranges:
 
 
 def _sectors(data: bytes | memoryview) -> list[bytes]:
-    return [bytes(data[at : at + SECTOR_BYTES]) for at in range(0, len(data), SECTOR_BYTES)]
+    return [bytes(data[at : at + SECTOR]) for at in range(0, len(data), SECTOR)]

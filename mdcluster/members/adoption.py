@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from uuid import UUID
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import AdoptArray
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -18,12 +19,7 @@ from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.adoption import IMPORTED_SLOT
 from mdcluster.core.rules.geometry import array_size_sectors, copies_of, mirror_sets
 from mdcluster.core.rules.statecheck import level_problem, name_problem
-from mdcluster.members.discovery.device_scan import (
-    DeviceScan,
-    DiskIdentity,
-    identity_of,
-    lock_exclusive,
-)
+from mdcluster.members.discovery.device_scan import DeviceScan, identity_of, lock_exclusive
 from mdcluster.members.errors import MembersError
 from mdcluster.members.records import last_commit
 from mdcluster.metadata import bitmap

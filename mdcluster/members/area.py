@@ -15,21 +15,17 @@ Each member's header assigns its rings to nodes. A node keeps its ring while it 
 adopted member has fewer rings than there are voters, the writer always gets a ring.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from uuid import UUID
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, NodeId
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.core.rules.old_copies import min_version
-from mdcluster.members.discovery.device_scan import (
-    DiskIdentity,
-    ExclusiveLock,
-    identity_of,
-    lock_exclusive,
-)
+from mdcluster.members.discovery.device_scan import ExclusiveLock, identity_of, lock_exclusive
 from mdcluster.members.errors import (
     AdoptedError,
     MembersError,
@@ -56,8 +52,8 @@ from mdcluster.metadata.superblock import (
     Superblock,
     encode,
 )
+from mdcluster.write_gate import GateCheck
 
-Check = Callable[[], None]
 _LANE: rings.Lane = "array"
 
 
@@ -109,7 +105,7 @@ def write_member(
     member: Member,
     write: CommitWrite,
     cache: AreaCache | None,
-    check: Check,
+    check: GateCheck,
     *,
     locked: bool = False,
 ) -> AreaCache:
@@ -141,7 +137,7 @@ def _write(
     write: CommitWrite,
     known: AreaCache | MemberProof | None,
     identity: DiskIdentity,
-    check: Check,
+    check: GateCheck,
 ) -> AreaCache:
     if isinstance(known, MemberProof):
         is_settled_member = known.guarded and not known.has_nonce
@@ -169,7 +165,7 @@ def _write(
     return cache
 
 
-def release_member(path: str, member: Member, write: CommitWrite, check: Check) -> None:
+def release_member(path: str, member: Member, write: CommitWrite, check: GateCheck) -> None:
     """Durably give a member a plain md superblock, then erase the cluster area's headers.
 
     mdadm may be using a member that is already plain, so its superblock is left alone. This raises

@@ -4,9 +4,10 @@ Every node must read the nonce back before the disk is used. A clone shows the n
 wrong path does not show it at all. Abandoning a claim restores the block that the nonce replaced.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import NewMember
 from mdcluster.core.model.cures import Hint, mdcadm
@@ -17,7 +18,6 @@ from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.rules.hints import already_member, free_member_hint
 from mdcluster.members.discovery.device_scan import (
     DeviceScan,
-    DiskIdentity,
     ExclusiveLock,
     lock_exclusive,
     scan_device,
@@ -42,8 +42,7 @@ from mdcluster.metadata.superblock import (
     SECTOR,
     md_uuid,
 )
-
-Check = Callable[[], None]
+from mdcluster.write_gate import GateCheck
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,7 +200,7 @@ def _has_newer_data(seen: DeviceScan, state: ArrayState | None) -> bool:
 
 
 def claim_disk(
-    seen: DeviceScan, array: ArrayId, member: NewMember, check: Check, *, exclusive: bool = True
+    seen: DeviceScan, array: ArrayId, member: NewMember, check: GateCheck, *, exclusive: bool = True
 ) -> ClaimedDisk:
     """Write a nonce to the disk and read it back, or raise MembersError or MetadataError.
 
@@ -232,7 +231,7 @@ def claim_disk(
     return ClaimedDisk(path, seen.identity, nonce, before, held)
 
 
-def undo_claim(disk: ClaimedDisk, check: Check) -> None:
+def undo_claim(disk: ClaimedDisk, check: GateCheck) -> None:
     """Restore the block that our nonce replaced, if the nonce is still there. Unlock the disk."""
     try:
         with DeviceReader(disk.path) as reader:

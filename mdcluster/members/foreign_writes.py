@@ -7,10 +7,11 @@ unreadable block is not evidence, because a power cut can cause it.
 
 from typing import NamedTuple
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.rules.old_copies import min_version
-from mdcluster.members.discovery.device_scan import DeviceScan, DiskIdentity, scan_device
+from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
 from mdcluster.metadata.cluster_area import may_have_header_of
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DeviceLocation, MetadataError

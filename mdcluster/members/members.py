@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from mdcluster.blockdev import duplicate_advice
+from mdcluster.blockdev import DiskIdentity, duplicate_advice
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, NewMember
 from mdcluster.core.model.cluster import ClusterState, Entry
@@ -50,12 +50,7 @@ from mdcluster.members.area import (
     write_member,
 )
 from mdcluster.members.claims import ClaimedDisk, claim_disk, claim_problem, undo_claim
-from mdcluster.members.discovery.device_scan import (
-    DeviceScan,
-    DiskIdentity,
-    identity_of,
-    lock_exclusive,
-)
+from mdcluster.members.discovery.device_scan import DeviceScan, identity_of, lock_exclusive
 from mdcluster.members.discovery.disks import stable_name
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.erasing import erase

@@ -5,7 +5,6 @@ member was away. The old data may still be the only copy, which only an administ
 """
 
 import logging
-import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -17,11 +16,12 @@ from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges, intersection
 from mdcluster.core.rules.data_loss import sectors_to_salvage
-from mdcluster.files import sync_dir
+from mdcluster.files import sync_dir, write_synced
 from mdcluster.md.raid import geometry_of
-from mdcluster.md.salvage import PAGE_SECTORS, SECTOR_BYTES, poison
+from mdcluster.md.salvage import PAGE_SECTORS, poison
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DeviceError, MetadataError
+from mdcluster.metadata.superblock import SECTOR
 from mdcluster.workers import IoTimeoutError, Workers
 
 log = logging.getLogger(__name__)
@@ -66,10 +66,7 @@ class SectorBackups:
         names = (self._folder / (f"{name}.{n}" if n > 1 else name) for n in count(1))
         target = next(one for one in names if not one.exists() or one.read_bytes() == data)
         unfinished = target.with_name(f".{target.name}")
-        with unfinished.open("wb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
+        write_synced(unfinished, data)
         unfinished.rename(target)
         # The backup must be durable before the recovery overwrites the member's data.
         for folder in (self._folder, self._folder.parent):
@@ -91,6 +88,6 @@ def _sectors(
             for lo in range(piece.lo_sectors, piece.hi_sectors, PAGE_SECTORS):
                 length = min(PAGE_SECTORS, piece.hi_sectors - lo)
                 with suppress(DeviceError):
-                    page = reader.read((lo + shift) * SECTOR_BYTES, length * SECTOR_BYTES)
+                    page = reader.read((lo + shift) * SECTOR, length * SECTOR)
                     for n in range(length):
-                        yield lo + n, page[n * SECTOR_BYTES : (n + 1) * SECTOR_BYTES]
+                        yield lo + n, page[n * SECTOR : (n + 1) * SECTOR]

@@ -18,12 +18,12 @@ import zmq
 from mdcluster.mesh import handshake
 from mdcluster.mesh import hello as frames
 from mdcluster.mesh.hello import Greeting
-from mdcluster.mesh.options import MeshLimits, dialling_socket, endpoint, is_ipv6
+from mdcluster.mesh.options import MeshLimits, dialling_socket, is_ipv6
 from mdcluster.mesh.pump import SocketPump
 from mdcluster.mesh.refusals import MeshRefusal, RefusalReason
 from mdcluster.mesh.resolve import resolve
 from mdcluster.mesh.roster import Link, Roster, Session, SessionKeys
-from mdcluster.mesh.tcp import NO_ENDPOINT, Endpoint, endpoints_of
+from mdcluster.mesh.tcp import NO_ENDPOINT, Endpoint, endpoints_of, format_endpoint
 
 FAST_RECONNECT_S = 60.0
 """How long reconnects stay frequent after a connection is lost, as the peer may soon be fenced."""
@@ -101,9 +101,10 @@ class OutgoingConnection:
             self._on_handshake_timeout,
         )
         # Bind to the local address `source`, or routing could put redundant links on one network.
-        via = f"{endpoint(source, 0)};" if source and is_ipv6(source) == is_ipv6(host) else ""
+        binds = source and is_ipv6(source) == is_ipv6(host)
+        via = f"{format_endpoint((source, 0))};" if binds else ""
         try:
-            sock.connect(f"tcp://{via}{endpoint(host, link.address[1])}")
+            sock.connect(f"tcp://{via}{format_endpoint((host, link.address[1]))}")
         except zmq.ZMQError:
             self.close()
             raise

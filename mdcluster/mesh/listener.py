@@ -23,11 +23,11 @@ from mdcluster.mesh import handshake
 from mdcluster.mesh import hello as frames
 from mdcluster.mesh.dial import MeshCallbacks
 from mdcluster.mesh.hello import Greeting
-from mdcluster.mesh.options import endpoint, listening_socket
+from mdcluster.mesh.options import listening_socket
 from mdcluster.mesh.pump import SocketPump
 from mdcluster.mesh.refusals import MeshRefusal, RefusalReason
 from mdcluster.mesh.roster import Link, SessionKeys
-from mdcluster.mesh.tcp import Endpoint, endpoints_of, hang_up, listen_freebind
+from mdcluster.mesh.tcp import Endpoint, endpoints_of, format_endpoint, hang_up, listen_freebind
 
 _EVENTS = zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | handshake.FAILURE_EVENTS
 
@@ -116,7 +116,7 @@ class Listener:
         try:
             fd = listen_freebind(host, port, mesh.limits.connections_max, share=share)
             sock.setsockopt(zmq.USE_FD, fd)
-            sock.bind(f"tcp://{endpoint(host, port)}")
+            sock.bind(f"tcp://{format_endpoint((host, port))}")
         except (zmq.ZMQError, OSError) as bad:
             self._pump.close()
             raise zmq.ZMQError(bad.errno, bad.strerror) from None

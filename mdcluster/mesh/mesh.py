@@ -28,7 +28,6 @@ from mdcluster.mesh.options import SILENT_PINGS_MAX, MeshLimits
 from mdcluster.mesh.refusals import MeshRefusal, RefusalLog, RefusalReason
 from mdcluster.mesh.resolve import listen_address, resolve
 from mdcluster.mesh.roster import (
-    Address,
     Link,
     LinkStatus,
     Peer,
@@ -37,7 +36,7 @@ from mdcluster.mesh.roster import (
     Session,
     unknown_key,
 )
-from mdcluster.mesh.tcp import format_endpoint, missing_address_warnings
+from mdcluster.mesh.tcp import Endpoint, format_endpoint, missing_address_warnings
 from mdcluster.mesh.zap import ZapHandler
 
 OnMessage = Callable[[str, bytes], None]
@@ -292,7 +291,7 @@ class Mesh:
         return [link.status() for peer in self.roster.peers.values() for link in peer.links]
 
     @property
-    def addresses(self) -> tuple[Address, ...]:
+    def addresses(self) -> tuple[Endpoint, ...]:
         """The IP addresses and actual ports on which this node listens."""
         return tuple(listener.address for listener in self._listeners)
 

@@ -42,10 +42,6 @@ def is_ipv6(host: str) -> bool:
     return ipaddress.ip_address(host).version == 6
 
 
-def endpoint(host: str, port: int | str) -> str:
-    return f"[{host}]:{port}" if is_ipv6(host) else f"{host}:{port}"
-
-
 def _set_common_options(sock: zmq.Socket[bytes], limits: MeshLimits, host: str) -> None:
     sock.setsockopt(zmq.LINGER, 0)
     sock.setsockopt(zmq.SNDHWM, limits.queue_max)

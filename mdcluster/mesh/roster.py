@@ -24,8 +24,6 @@ from mdcluster.mesh.refusals import MeshRefusal, RefusalReason
 from mdcluster.mesh.resolve import canonical_ip
 from mdcluster.mesh.tcp import NO_ENDPOINT, Endpoint, format_endpoint
 
-Address = tuple[str, int]
-
 REFUSAL_SHOWN_S = 60.0
 """How long `LinkStatus` shows a refused connection. A refused peer retries every few seconds."""
 
@@ -35,7 +33,7 @@ class PeerSpec:
     """A node's line in clusterips: its name, its (host, port) addresses, and its public keys."""
 
     name: str
-    addresses: tuple[Address, ...]
+    addresses: tuple[Endpoint, ...]
     keys: tuple[str, ...] = ()
     revoked: bool = False
 
@@ -137,7 +135,7 @@ class Link:
         self._since_s = time.monotonic()
 
     @property
-    def address(self) -> Address:
+    def address(self) -> Endpoint:
         return self.peer.spec.addresses[self.index]
 
     def record_refusal(self, refusal: MeshRefusal) -> None:

@@ -14,7 +14,6 @@ from typing import Final
 from mdcluster.metadata.superblock import BLOCK
 
 MIN_CHUNK_SECTORS: Final = 128  # 64 KiB
-PAGE_CHUNK_MAX_SECTORS: Final = 4096  # unused; kept for programs that import it
 DEFAULT_CHUNK_SECTORS: Final = 64 * 2048  # 64 MiB, as in mdadm
 CHUNKS_MIN: Final = 256
 SLOT_BYTES_MAX: Final = 1024 * 1024
@@ -86,18 +85,18 @@ def _byte_range_and_mask(bits: bytes | bytearray, first: int, end: int) -> tuple
     return lo, -(-end // 8), ((1 << (end - first)) - 1) << (first - 8 * lo)
 
 
-def count(bits: bytes | bytearray, limit: int | None = None) -> int:
+def _as_int(bits: bytes | bytearray, limit: int | None) -> int:
     word = int.from_bytes(bits, "little")
-    if limit is not None and limit < 8 * len(bits):
-        word &= (1 << limit) - 1
-    return word.bit_count()
+    return word if limit is None or limit >= 8 * len(bits) else word & (1 << limit) - 1
+
+
+def count(bits: bytes | bytearray, limit: int | None = None) -> int:
+    return _as_int(bits, limit).bit_count()
 
 
 def extent_count(bits: bytes | bytearray, limit: int | None = None) -> int:
     """Count the runs of set bits. This is faster than iterating over `extents`."""
-    word = int.from_bytes(bits, "little")
-    if limit is not None and limit < 8 * len(bits):
-        word &= (1 << limit) - 1
+    word = _as_int(bits, limit)
     return (word & ~(word << 1)).bit_count()
 
 

@@ -183,8 +183,7 @@ class Superblock:
 
     @property
     def checksum(self) -> int:
-        raw = encode(self)
-        return int.from_bytes(raw[_CHECKSUM_AT:_MAX_DEV_AT], "little")
+        return stored_checksum(encode(self))
 
     def with_guard_bit(self, owned: bool) -> Superblock:
         rest = self.feature_map & ~GUARD_BIT

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from mdcluster.control.errors import ProtocolError
-from mdcluster.control.event_kinds import format_fields
+from mdcluster.control.event_kinds import FREQUENT_KINDS, format_fields
 from mdcluster.control.history import NAME_MAX, PAGE_MAX, TEXT_MAX, HistoryData, HistoryEntry
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.files import read_bounded
@@ -29,8 +29,6 @@ FILE_MAX_BYTES: Final = 512 * 1024
 QUEUED_LINES_MAX: Final = 1024
 CLOSE_TIMEOUT_S: Final = 1.0
 NUMBER_MAX: Final = 1 << 53
-_UNRECORDED_KINDS: Final = frozenset({"sync_moved", "committed", "health_changed"})
-"""Events that are too frequent to record. Commits appear as `changed` events instead."""
 _REPEATING_KINDS: Final = frozenset({"apply_failed", "fence_started", "refused", "waiting"})
 """Events that repeat while a condition lasts. Uninterrupted repetitions are recorded once."""
 RECENT_EVENTS_MAX: Final = 32
@@ -61,7 +59,7 @@ class History:
         self._thread.join(CLOSE_TIMEOUT_S)
 
     def wanted(self, kind: str) -> bool:
-        return kind not in _UNRECORDED_KINDS
+        return kind not in FREQUENT_KINDS
 
     def publish(self, kind: str, **fields: Any) -> None:
         text = _text(fields)[:TEXT_MAX]

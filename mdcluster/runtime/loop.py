@@ -249,9 +249,9 @@ class Runtime:
     def _run_step(self, step: Callable[[], list[Effect]]) -> None:
         self.steps += 1
         try:
-            effects = step()
-            self.on_effects(effects)
-            self._effect_queue.submit(effects)
+            produced = step()
+            self.on_effects(produced)
+            self._effect_queue.submit(produced)
         except Exception as error:  # noqa: BLE001 - the node must stop after any error here
             self.broken(error)
 

@@ -19,6 +19,7 @@ from typing import Any, Protocol
 
 from blinker import Signal
 
+from mdcluster.control.event_kinds import FREQUENT_KINDS
 from mdcluster.core.model.ids import CLUSTER_KEY, NodeId
 from mdcluster.formatting import format_utc
 
@@ -32,7 +33,6 @@ CLOSE_TIMEOUT_S = 1.0
 notifications = Signal("something happened on this node")
 
 _LOG = logging.getLogger("mdcluster")
-_DEBUG_KINDS = frozenset({"sync_moved", "committed", "health_changed"})
 _WARNING_KINDS = frozenset(
     {
         "apply_failed",
@@ -80,7 +80,7 @@ class EventLogger:
         self._names[node] = name
 
     def receive(self, kind: str, facts: EventFields) -> None:
-        level = logging.DEBUG if kind in _DEBUG_KINDS else logging.INFO
+        level = logging.DEBUG if kind in FREQUENT_KINDS else logging.INFO
         if kind in _WARNING_KINDS:
             level = logging.WARNING
         if not _LOG.isEnabledFor(level):

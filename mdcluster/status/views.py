@@ -296,10 +296,8 @@ def why(
     )
     for link in refused_links:
         assert link.refusal is not None
-        text, since_ms = (
-            f"connection with {view.name} refused: {link.refusal.text}",
-            link.since_s * 1000,
-        )
+        text = f"connection with {view.name} refused: {link.refusal.text}"
+        since_ms = link.since_s * 1000
         by, ends = (link.name,), link.refusal.cure
         found = (
             *found,

@@ -25,6 +25,7 @@ from mdcluster.metadata.errors import DeviceLocation, MetadataError
 from mdcluster.runtime import store
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import WireError
+from tests import nbd_codec
 
 CODEC = Codec(MESSAGES)
 WHERE = DeviceLocation("fuzz")
@@ -183,7 +184,7 @@ def parse_nbd(data):
 
 def nbd_seeds():
     request, info = nbd.Request(nbd.Command.WRITE, 1, 512, 512), nbd.InfoRequest("a", (3,))
-    return [request.pack(), info.pack(), nbd.encode_option(nbd.Option.GO), bytes(4)]
+    return [request.pack(), info.pack(), nbd_codec.encode_option(nbd.Option.GO), bytes(4)]
 
 
 EMPTY_BATCH = store._codec(store.FORMAT).encode(store.Batch(()))

@@ -17,6 +17,7 @@ from mdcluster.control.arrays import (
     MemberInfo,
     MemberStateName,
     SyncState,
+    count_in_sync,
 )
 from mdcluster.control.status import ClusterStatus
 from mdcluster.tools.output import device_of
@@ -128,10 +129,10 @@ class AlertDetector:
                 alerts += self._initial_alerts(array)
             else:
                 alerts += self._array(old.get(array.uuid), array)
-        alerts += _forks(before, poll, new)
+        alerts += _new_waits(before, poll, new, "fork", "Forked")
         alerts += self._blocked(new, poll.status.node, now_ms, first=before is None)
         alerts += self._unhealthy(poll, new, now_ms, first=before is None)
-        alerts += _slow_members(before, poll, new)
+        alerts += _new_waits(before, poll, new, "slow", "SlowMember")
         gone = set(old) - {array.uuid for array in poll.arrays}
         for array in (old[uuid] for uuid in sorted(gone)):
             if self._options.watches(array) and _is_active(array):
@@ -256,8 +257,7 @@ class AlertDetector:
 
     def _redundancy_alerts(self, array: MdstatArray) -> Iterator[Alert]:
         device = device_of(array.name)
-        in_sync = {m.role for m in array.members if m.state is MemberStateName.IN_SYNC}
-        if len(in_sync) < array.raid_disks:
+        if count_in_sync(array) < array.raid_disks:
             yield Alert("DegradedArray", device)
         expected = self._options.spares.get(array.name, self._options.spares.get(array.uuid, 0))
         if sum(m.state is MemberStateName.SPARE for m in array.members) < expected:
@@ -296,32 +296,22 @@ class AlertDetector:
 def _causes_without_alert(array: MdstatArray) -> list[str]:
     """Return the reasons for the array's degraded health that no other alert reports."""
     out = (member for member in array.members if member.state is not MemberStateName.IN_SYNC)
-    in_sync = {member.role for member in array.members if member.state is MemberStateName.IN_SYNC}
-    lacks_member = len(in_sync) + sum(bool(member.snapshot) for member in out) < array.raid_disks
+    lacks_member = count_in_sync(array) + sum(bool(m.snapshot) for m in out) < array.raid_disks
     reported = _CAUSES_WITH_ALERT | {"degraded"} if lacks_member else _CAUSES_WITH_ALERT
     causes = array.causes if array.health is Health.DEGRADED else ()
     return [cause for cause in causes if cause not in reported]
 
 
-def _slow_members(
-    before: ClusterPoll | None, poll: ClusterPoll, arrays: list[MdstatArray]
+def _new_waits(
+    before: ClusterPoll | None, poll: ClusterPoll, arrays: list[MdstatArray], cause: str, event: str
 ) -> Iterator[Alert]:
+    """Yield `event` for each new wait with this cause. Every node sends its own split-brain alerts,
+    as the writer may see only one half."""
     told = {wait.key for wait in before.status.waiting} if before is not None else set()
     names = {array.name for array in arrays}
     for wait in poll.status.waiting:
-        if wait.cause == "slow" and wait.subject in names and wait.key not in told:
-            yield Alert("SlowMember", device_of(wait.subject), extra=wait.reason)
-
-
-def _forks(
-    before: ClusterPoll | None, poll: ClusterPoll, arrays: list[MdstatArray]
-) -> Iterator[Alert]:
-    """Yield split-brain alerts. Every node sends its own, as the writer may see only one half."""
-    told = {wait.key for wait in before.status.waiting} if before is not None else set()
-    names = {array.name for array in arrays}
-    for wait in poll.status.waiting:
-        if wait.cause == "fork" and wait.subject in names and wait.key not in told:
-            yield Alert("Forked", device_of(wait.subject), extra=wait.reason, local=True)
+        if wait.cause == cause and wait.subject in names and wait.key not in told:
+            yield Alert(event, device_of(wait.subject), extra=wait.reason, local=cause == "fork")
 
 
 def _members(before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:

@@ -9,7 +9,6 @@ import os
 import termios
 from collections.abc import Sequence
 from contextlib import suppress
-from types import TracebackType
 from typing import Any, Final, TextIO
 
 from rich.console import Console
@@ -47,12 +46,7 @@ class Screen:
         self._out.flush()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         with suppress(OSError):  # After a hangup there is no terminal to restore.
             self._console.show_cursor(True)
             self._console.set_alt_screen(False)

@@ -24,6 +24,7 @@ from mdcluster.control.arrays import (
     SyncInfo,
     SyncState,
     WaitInfo,
+    count_in_sync,
 )
 from mdcluster.control.event_kinds import format_fields
 from mdcluster.control.protocol import EventLine
@@ -243,10 +244,6 @@ def _array_sort_key(array: MdstatArray) -> tuple[int, str]:
     if array.health is not Health.HEALTHY:
         return (-2 if array.health is Health.BLOCKED else -1, array.name)
     return (2 if not running else 1 if good else 0, array.name)
-
-
-def count_in_sync(array: MdstatArray) -> int:
-    return len({m.role for m in array.members if m.state is MemberStateName.IN_SYNC})
 
 
 def _array(array: MdstatArray, state: WatchState) -> Iterator[Text]:

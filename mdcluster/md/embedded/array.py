@@ -35,11 +35,11 @@ from mdcluster.md.embedded.members import AttachedMember, BadSectorError, Member
 from mdcluster.md.embedded.writes import WriteTracker
 from mdcluster.md.faults import Purpose
 from mdcluster.md.io_queue import IoGroup, IoRequest
-from mdcluster.md.member_io import SECTOR_BYTES
 from mdcluster.md.raid import Copy, Geometry, Piece, geometry_of
 from mdcluster.md.salvage import has_poison, salvage
 from mdcluster.metadata.bitmap import union
 from mdcluster.metadata.bitmap_slot import has_header, strip_header
+from mdcluster.metadata.superblock import SECTOR
 from mdcluster.write_gate import boottime_ms
 
 _LOG = logging.getLogger(__name__)
@@ -109,7 +109,7 @@ class EmbeddedArray:
 
     @property
     def size_bytes(self) -> int:
-        return self.geometry.array_sectors_of(self.visible_sectors) * SECTOR_BYTES
+        return self.geometry.array_sectors_of(self.visible_sectors) * SECTOR
 
     @property
     def read_only(self) -> bool:
@@ -129,7 +129,7 @@ class EmbeddedArray:
         result = pooled_buffer(length_bytes)
 
         async def read_into(piece: Piece) -> None:
-            at = (piece.lo_sectors - lo) * SECTOR_BYTES
+            at = (piece.lo_sectors - lo) * SECTOR
             data = await self._read_piece(piece)
             result[at : at + len(data)] = data
 
@@ -151,7 +151,7 @@ class EmbeddedArray:
 
         def submit(member: AttachedMember, at: int, piece: Piece) -> IoRequest:
             first, end = piece.lo_sectors - lo, piece.hi_sectors - lo
-            part = buffer[first * SECTOR_BYTES : end * SECTOR_BYTES]
+            part = buffer[first * SECTOR : end * SECTOR]
             return member.io.start_write(at, part, durable=fua)
 
         await self._write(lo, hi, hi, submit, wanted)
@@ -186,7 +186,7 @@ class EmbeddedArray:
             raise OSError(errno.EINVAL, f"I/O must be aligned to {self.align_bytes} bytes")
         if offset_bytes < 0 or offset_bytes + length_bytes > self.size_bytes:
             raise OSError(errno.EINVAL, "beyond the end of the array")
-        return offset_bytes // SECTOR_BYTES, (offset_bytes + length_bytes) // SECTOR_BYTES
+        return offset_bytes // SECTOR, (offset_bytes + length_bytes) // SECTOR
 
     # --- write path ------------------------------------------------------------------------
 
@@ -199,7 +199,7 @@ class EmbeddedArray:
         write = await self.writes.admit(lo, hi)
         chunks, everywhere = None, False
         try:
-            if dirty_hi * SECTOR_BYTES > self.size_bytes:  # The array shrank while we waited.
+            if dirty_hi * SECTOR > self.size_bytes:  # The array shrank while we waited.
                 raise OSError(errno.EINVAL, "beyond the end of the array")
             if not wanted():  # A disconnected client's write could overwrite newer data.
                 raise OSError(errno.ECONNABORTED, "the client of this write has disconnected")
@@ -300,7 +300,7 @@ class EmbeddedArray:
         while (found := self.choose_source(piece, tried)) is not None:
             member, copy = found
             # Allocate outside the `try`, so that lack of memory is not taken for a member error.
-            buffer = pooled_buffer(piece.length_sectors * SECTOR_BYTES)
+            buffer = pooled_buffer(piece.length_sectors * SECTOR)
             self._retrying += bool(tried)
             listed = self.bad_sectors.unreadable
             listed = listed if listed and self.bad_sectors.may_have_poison(piece) else ()
@@ -320,7 +320,7 @@ class EmbeddedArray:
                 self._retrying -= bool(tried)
                 tried.add(member.entry.device)
         if damaged > 1:  # The copies may be damaged in different sectors, so try to merge them.
-            unit = self.align_bytes // SECTOR_BYTES
+            unit = self.align_bytes // SECTOR
             listed = self.bad_sectors.unreadable
             copies = [x for *_, x in await self.bad_sectors.read_copies(piece, unit, Purpose.DATA)]
             whole = salvage(piece.lo_sectors, copies, SyncKind.CHECK, unit, listed)
@@ -423,7 +423,7 @@ class EmbeddedArray:
 
     def _check_size(self, member: AttachedMember, shape: Geometry) -> None:
         entry, io = member.entry, member.io
-        need = (entry.data_offset_sectors + shape.size_sectors) * SECTOR_BYTES
+        need = (entry.data_offset_sectors + shape.size_sectors) * SECTOR
         if entry.data_offset_sectors < 0 or io.size_bytes < need:
             raise DriverError(
                 f"array {self.name}: {io.path} has {io.size_bytes} bytes, the array needs {need}"
@@ -438,14 +438,14 @@ class EmbeddedArray:
                 f"running array of {self.align_bytes}; stop the array and assemble it again"
             )
         offsets = [entry.data_offset_sectors, max(self.slot_offset_sectors, 0)]
-        if any(offset * SECTOR_BYTES % self.align_bytes for offset in offsets):
+        if any(offset * SECTOR % self.align_bytes for offset in offsets):
             raise DriverError(
                 f"array {self.name}: {io.path}: data and bitmap must start at a multiple of"
                 f" {self.align_bytes} bytes"
             )
         if not -1 <= entry.role < self.geometry.raid_disks:
             raise DriverError(f"array {self.name}: {io.path} has role {entry.role}")
-        slot_end = self.slot_offset_sectors + self.bitmap.size_bytes // SECTOR_BYTES
+        slot_end = self.slot_offset_sectors + self.bitmap.size_bytes // SECTOR
         if self.slot_offset_sectors >= 0 and slot_end > entry.data_offset_sectors:
             raise DriverError(
                 f"array {self.name}: the bitmap slot ends at sector {slot_end} of {io.path}, "
@@ -477,7 +477,7 @@ class EmbeddedArray:
 
     async def _write_slot(self, offset_bytes: int, content: bytes) -> None:
         data = as_aligned(content)
-        at = self.slot_offset_sectors + offset_bytes // SECTOR_BYTES
+        at = self.slot_offset_sectors + offset_bytes // SECTOR
         what = f"bitmap write of sector {at}"
         members = [m for m in self.members if m.role >= 0 and not m.failed]
         done = await asyncio.gather(

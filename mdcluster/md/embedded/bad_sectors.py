@@ -7,9 +7,9 @@ from mdcluster.core.model.ranges import Ranges
 from mdcluster.md.buffers import aligned_buffer
 from mdcluster.md.embedded.members import AttachedMember, BadSectorError, MemberSet
 from mdcluster.md.faults import Purpose
-from mdcluster.md.member_io import SECTOR_BYTES
 from mdcluster.md.raid import Piece
 from mdcluster.md.salvage import PAGE_SECTORS, PartialRead
+from mdcluster.metadata.superblock import SECTOR
 from mdcluster.write_gate import boottime_ms
 
 REPORT_AGAIN_MS = 60_000
@@ -71,7 +71,7 @@ class BadSectors:
     ) -> bytes:
         """Read `span`. Errors can take seconds, so narrow one down by page first, then by block."""
         lo, hi = span
-        buffer = aligned_buffer((hi - lo) * SECTOR_BYTES)
+        buffer = aligned_buffer((hi - lo) * SECTOR)
         try:
             await self._members.read(member, at, buffer, purpose)
         except BadSectorError:

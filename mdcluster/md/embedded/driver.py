@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
@@ -25,10 +26,8 @@ from mdcluster.md.driver import (
     ArrayBusyError,
     ArrayStatus,
     BadSectorEvents,
-    DiskIdentity,
     DriverError,
     DriverEvents,
-    GateCheck,
     SourceCheck,
     SyncStep,
 )
@@ -41,6 +40,7 @@ from mdcluster.md.member_io import IoSettings, MemberIo, TimedOutWrites
 from mdcluster.md.nbd.protocol import NbdError
 from mdcluster.md.nbd.server import NbdServer
 from mdcluster.md.raid import GeometryError, geometry_of
+from mdcluster.write_gate import GateCheck
 
 DRAIN_S: Final = 1.0
 """How long stopping an array waits for the reads and flushes in flight."""

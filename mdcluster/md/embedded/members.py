@@ -16,9 +16,10 @@ from mdcluster.md.driver import DriverError, MemberLostError, MemberStatus
 from mdcluster.md.embedded.writes import WriteTracker
 from mdcluster.md.faults import Purpose
 from mdcluster.md.io_queue import RequestTimeoutError
-from mdcluster.md.member_io import ALIGN_MAX_BYTES, SECTOR_BYTES, MemberIo
+from mdcluster.md.member_io import ALIGN_MAX_BYTES, MemberIo
 from mdcluster.md.raid import Copy, Geometry
 from mdcluster.md.salvage import MEDIUM_ERRORS
+from mdcluster.metadata.superblock import SECTOR
 from mdcluster.write_gate import boottime_ms
 
 _LOG = logging.getLogger(__name__)
@@ -115,7 +116,7 @@ class MemberSet:
     ) -> None:
         """Read from a member. A bad sector raises BadSectorError, and other errors fail it."""
         reading = member.io.start_read(at, into, purpose).future
-        span = at, at + len(into) // SECTOR_BYTES
+        span = at, at + len(into) // SECTOR
         await self.await_access(member, reading, f"read of sector {at}", (span, purpose))
 
     async def _has_bad_sector(self, member: AttachedMember, span: Range, purpose: Purpose) -> bool:

@@ -18,13 +18,15 @@ from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges, difference, union
 from mdcluster.md.buffers import aligned_buffer, as_aligned
-from mdcluster.md.driver import DriverError, GateCheck, SyncStep
+from mdcluster.md.driver import DriverError, SyncStep
 from mdcluster.md.embedded.array import EmbeddedArray
 from mdcluster.md.embedded.members import AttachedMember, BadSectorError
 from mdcluster.md.faults import Purpose
-from mdcluster.md.member_io import SECTOR_BYTES, MemberIo
+from mdcluster.md.member_io import MemberIo
 from mdcluster.md.raid import Piece, differing_sectors
 from mdcluster.md.salvage import ranges_for_recovering_member, salvage
+from mdcluster.metadata.superblock import SECTOR
+from mdcluster.write_gate import GateCheck
 
 BATCH_SECTORS: Final = 2048
 PARALLEL_BATCHES: Final = 2
@@ -150,7 +152,7 @@ class SyncCopier:
 
     async def _work(self, stretches: Iterator[list[Piece]]) -> None:
         """Copy batches until none is left or one fails, which makes the buffer unsafe to reuse."""
-        buffer = aligned_buffer(BATCH_SECTORS * SECTOR_BYTES)
+        buffer = aligned_buffer(BATCH_SECTORS * SECTOR)
         for stretch in stretches:
             if self._stopping or self._step_failed:
                 return
@@ -159,7 +161,7 @@ class SyncCopier:
                 async with self._array.writes.locked(lo, hi):
                     self._refuse_if_pending()
                     await _gather_all(
-                        self._sync(piece, buffer[(piece.lo_sectors - lo) * SECTOR_BYTES :])
+                        self._sync(piece, buffer[(piece.lo_sectors - lo) * SECTOR :])
                         for piece in stretch
                     )
             except BaseException:
@@ -179,7 +181,7 @@ class SyncCopier:
     async def _salvage(self, piece: Piece) -> None:
         """Sync a range with bad sectors, taking each sector from a mirror that can supply it."""
         array, lo = self._array, piece.lo_sectors
-        unit = array.align_bytes // SECTOR_BYTES
+        unit = array.align_bytes // SECTOR
         self._source(piece)  # raises DriverError if no member is in sync
         try:
             copies = await array.bad_sectors.read_copies(piece, unit, Purpose.COPY)
@@ -207,7 +209,7 @@ class SyncCopier:
         await self._check_sources()
         for member, at, spans in writes:
             for first, end in spans:
-                part = found.data[(first - lo) * SECTOR_BYTES : (end - lo) * SECTOR_BYTES]
+                part = found.data[(first - lo) * SECTOR : (end - lo) * SECTOR]
                 await self._write(member, at + first - lo, as_aligned(part))
 
     async def _copy(self, piece: Piece, buffer: memoryview) -> None:
@@ -267,7 +269,7 @@ class SyncCopier:
     async def _read(
         self, member: AttachedMember, at: int, piece: Piece, into: memoryview | None = None
     ) -> memoryview:
-        length_bytes = piece.length_sectors * SECTOR_BYTES
+        length_bytes = piece.length_sectors * SECTOR
         buffer = aligned_buffer(length_bytes) if into is None else into[:length_bytes]
         try:
             await self._array.members.read(member, at, buffer, Purpose.COPY)

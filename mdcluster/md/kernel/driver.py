@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from mdcluster.blockdev import attribute
+from mdcluster.blockdev import DiskIdentity, attribute
 from mdcluster.core.model.array import ArrayState, Member, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, DeviceId
@@ -30,10 +30,8 @@ from mdcluster.md.driver import (
     ArrayBusyError,
     ArrayStatus,
     BadSectorEvents,
-    DiskIdentity,
     DriverError,
     DriverEvents,
-    GateCheck,
     HungError,
     SyncStep,
 )
@@ -56,6 +54,7 @@ from mdcluster.md.kernel.poll_thread import PollThread
 from mdcluster.md.kernel.sync import KernelSync, next_dirty
 from mdcluster.md.raid import GeometryError
 from mdcluster.workers import IoTimeoutError, Workers
+from mdcluster.write_gate import GateCheck
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")

@@ -9,13 +9,13 @@ import os
 import select
 import socket
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Final, Protocol
 
 from mdcluster.md.kernel.parts.read_errors import KMSG
+from mdcluster.workers import monotonic_ms
 
 POLL_MS: Final = 200
 """The time between two checks of an array whose changes md may not signal."""
@@ -80,7 +80,7 @@ class PollThread:
             look_ms = round_ms = 0
             sweeps = 0
             while (watched := self._take_changes(notified)) is not None:
-                now_ms = _now_ms()
+                now_ms = monotonic_ms()
                 if now_ms >= look_ms and (restless or sweeps):
                     notified |= watched if sweeps else restless
                     look_ms, sweeps = now_ms + POLL_MS, max(sweeps - 1, 0)
@@ -92,7 +92,7 @@ class PollThread:
                 if not poller.has_kernel_events:
                     sweeps = 1
                 until_ms = min(look_ms, round_ms) if restless or sweeps else round_ms
-                notified, is_news = poller.wait(until_ms - _now_ms())
+                notified, is_news = poller.wait(until_ms - monotonic_ms())
                 if is_news:
                     sweeps = 2  # Check all twice: raid10 logs a rewrite before counting it.
 
@@ -167,7 +167,3 @@ def _has_matching_event(fd: int, text: bytes) -> bool:
         return False
     except OSError:  # The kernel's buffer overflowed, and a lost message may have matched.
         return True
-
-
-def _now_ms() -> int:
-    return time.monotonic_ns() // 1_000_000

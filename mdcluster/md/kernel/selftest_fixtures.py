@@ -18,10 +18,11 @@ from typing import Final
 
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.files import open_fd
 from mdcluster.md.driver import DriverError
-from mdcluster.md.raid import RAID10_NEAR2
+from mdcluster.metadata.layout import RAID10_NEAR2
+from mdcluster.metadata.superblock import SECTOR
 
-SECTOR: Final = 512
 BLOCK: Final = 4096
 DATA_OFFSET_SECTORS: Final = 2048
 SLOT_SECTORS: Final = 1024
@@ -216,21 +217,15 @@ def write(path: str, offset_bytes: int, data: bytes) -> None:
     """Write `data` in one request, bypassing the page cache."""
     with mmap.mmap(-1, len(data)) as buffer:
         buffer[:] = data
-        fd = os.open(path, os.O_WRONLY | os.O_DIRECT | os.O_CLOEXEC)
-        try:
+        with open_fd(path, os.O_WRONLY | os.O_DIRECT) as fd:
             os.pwrite(fd, buffer, offset_bytes)
-        finally:
-            os.close(fd)
 
 
 def read(path: str, offset_bytes: int, length_bytes: int) -> bytes:
     """Read in one request, bypassing the page cache."""
     with mmap.mmap(-1, length_bytes) as buffer:
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
-        try:
+        with open_fd(path, os.O_RDONLY | os.O_DIRECT) as fd:
             done = os.preadv(fd, [buffer], offset_bytes)
-        finally:
-            os.close(fd)
         return bytes(buffer[:done])
 
 

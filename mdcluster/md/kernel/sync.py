@@ -39,11 +39,12 @@ from typing import Final
 from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges, difference, union
-from mdcluster.md.driver import DriverError, GateCheck, SyncStep
+from mdcluster.md.driver import DriverError, SyncStep
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.linux.flush_all import flush_all
 from mdcluster.md.kernel.parts.userspace_copy import MemberIoError, copy_range, is_readable
+from mdcluster.write_gate import GateCheck
 
 POLL_MIN_MS: Final = 20
 """The first polling interval, in case md does not signal `sync_completed`. Later intervals grow to
@@ -476,10 +477,8 @@ class KernelSync:
     def _new_mismatched_sectors(self) -> int:
         if self.kind not in SCRUB_KINDS:
             return 0
-        before, self._mismatched_sectors = (
-            self._mismatched_sectors,
-            self._array.md.mismatched_sectors,
-        )
+        before = self._mismatched_sectors
+        self._mismatched_sectors = self._array.md.mismatched_sectors
         return self._mismatched_sectors - before
 
     def _io_sectors(self) -> int:

@@ -42,16 +42,13 @@ class BlockBackend(Protocol):
     @property
     def size_bytes(self) -> int:
         """The size of the array, which may change while the array is served."""
-        ...
 
     @property
     def read_only(self) -> bool:
         """Whether writes are refused. This may change while the array is served."""
-        ...
 
     async def read(self, offset_bytes: int, length_bytes: int) -> bytes | memoryview:
         """Return exactly `length_bytes`. The buffer must not change until the reply is sent."""
-        ...
 
     async def write(
         self,
@@ -65,15 +62,12 @@ class BlockBackend(Protocol):
 
         Call `wanted` just before the write starts. False means a lost client, so do not write.
         """
-        ...
 
     async def flush(self) -> None:
         """Make every write that returned before this call durable."""
-        ...
 
     async def trim(self, offset_bytes: int, length_bytes: int) -> None:
         """Hint that the data in the range, which may be the whole array, is no longer needed."""
-        ...
 
 
 @runtime_checkable
@@ -84,7 +78,6 @@ class DiscardingBackend(Protocol):
         self, offset_bytes: int, length_bytes: int, wanted: Callable[[], bool]
     ) -> None:
         """Trim the range while `wanted()` is true. The server calls this in place of `trim`."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)

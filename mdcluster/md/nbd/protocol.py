@@ -1,4 +1,4 @@
-"""The NBD wire format (fixed newstyle, simple replies), shared by the server and the test client.
+"""The server's half of the NBD wire format (fixed newstyle, simple replies).
 
 The constants are from https://github.com/NetworkBlockDevice/nbd/blob/master/doc/proto.md, and all
 numbers are big-endian. Input is untrusted, so each decoder checks lengths and magic numbers, and
@@ -14,12 +14,8 @@ from typing import Final
 from mdcluster.errors import MdclusterError
 
 REQUEST_BYTES: Final = 28
-REPLY_BYTES: Final = 16
 OPTION_HEADER_BYTES: Final = 16
-OPTION_REPLY_HEADER_BYTES: Final = 20
-GREETING_BYTES: Final = 18
 CLIENT_FLAGS_BYTES: Final = 4
-EXPORT_INFO_BYTES: Final = 10
 EXPORT_PADDING_BYTES: Final = 124  # zeros after the reply to EXPORT_NAME, omitted with NO_ZEROES
 
 PAYLOAD_MAX_BYTES: Final = 32 << 20  # NBD's default limit on the size of a read or write
@@ -143,30 +139,10 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True)
-class Reply:
-    """A simple reply header. For a successful READ, the data follows."""
-
-    cookie: int
-    error: int = 0
-
-    def pack(self) -> bytes:
-        return encode_reply(self.cookie, self.error)
-
-
-@dataclass(frozen=True, slots=True)
 class OptionHeader:
     """The header of a client's option. `length_bytes` of data follow."""
 
     option: int
-    length_bytes: int
-
-
-@dataclass(frozen=True, slots=True)
-class OptionReplyHeader:
-    """The header of the server's reply to an option. `length_bytes` of data follow."""
-
-    option: int
-    reply: int
     length_bytes: int
 
 
@@ -218,30 +194,9 @@ def encode_reply(cookie: int, error: int) -> bytes:
     return _REPLY.pack(_REPLY_MAGIC, error, cookie)
 
 
-def decode_reply(data: bytes | memoryview) -> Reply:
-    _check_length(data, REPLY_BYTES, "reply")
-    magic, error, cookie = _REPLY.unpack(data)
-    _check_magic(magic, _REPLY_MAGIC, "reply")
-    return Reply(cookie, error)
-
-
 def encode_greeting() -> bytes:
     flags = HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES
     return _GREETING.pack(_GREETING_MAGIC, _OPTION_MAGIC, flags)
-
-
-def decode_greeting(data: bytes | memoryview) -> HandshakeFlag:
-    _check_length(data, GREETING_BYTES, "greeting")
-    magic, style, flags = _GREETING.unpack(data)
-    _check_magic(magic, _GREETING_MAGIC, "greeting")
-    _check_magic(style, _OPTION_MAGIC, "newstyle greeting")
-    if not flags & HandshakeFlag.FIXED_NEWSTYLE:
-        raise NbdProtocolError("the server does not speak fixed newstyle")
-    return HandshakeFlag(flags)
-
-
-def encode_client_flags(flags: HandshakeFlag) -> bytes:
-    return _CLIENT_FLAGS.pack(flags)
 
 
 def decode_client_flags(data: bytes | memoryview) -> HandshakeFlag:
@@ -253,10 +208,6 @@ def decode_client_flags(data: bytes | memoryview) -> HandshakeFlag:
     return HandshakeFlag(flags)
 
 
-def encode_option(option: int, data: bytes = b"") -> bytes:
-    return _OPTION.pack(_OPTION_MAGIC, option, len(data)) + data
-
-
 def decode_option(data: bytes | memoryview) -> OptionHeader:
     _check_length(data, OPTION_HEADER_BYTES, "option")
     magic, option, length_bytes = _OPTION.unpack(data)
@@ -266,23 +217,6 @@ def decode_option(data: bytes | memoryview) -> OptionHeader:
 
 def encode_option_reply(option: int, reply: OptionReply, data: bytes = b"") -> bytes:
     return _OPTION_REPLY.pack(_OPTION_REPLY_MAGIC, option, reply, len(data)) + data
-
-
-def decode_option_reply(data: bytes | memoryview) -> OptionReplyHeader:
-    _check_length(data, OPTION_REPLY_HEADER_BYTES, "option reply")
-    magic, option, reply, length_bytes = _OPTION_REPLY.unpack(data)
-    _check_magic(magic, _OPTION_REPLY_MAGIC, "option reply")
-    if length_bytes > OPTION_MAX_BYTES:
-        raise NbdProtocolError(f"an option reply of {length_bytes} bytes")
-    return OptionReplyHeader(option, reply, length_bytes)
-
-
-def decode_export(data: bytes | memoryview) -> Export:
-    """Decode the size and transmission flags. The protocol requires ignoring unknown flags."""
-    _check_length(data, EXPORT_INFO_BYTES, "export")
-    size_bytes, flags = _EXPORT.unpack(data)
-    known = flags & sum(ExportFlag)
-    return Export(size_bytes, ExportFlag(known))
 
 
 def decode_name(data: bytes) -> str:

@@ -10,6 +10,7 @@ from glob import iglob
 from itertools import islice
 from uuid import UUID
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.config.settings import PARTITIONS
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
@@ -39,9 +40,6 @@ from mdcluster.metadata.errors import (
 )
 from mdcluster.metadata.scan import MAX_DEVICES, read_header_copies, read_member
 from mdcluster.metadata.superblock import Superblock
-
-DiskIdentity = tuple[int, int]
-"""Identifies a disk under any path: (st_dev, st_ino) for a file, (0, st_rdev) for a device."""
 
 _GLOB = re.compile(r"[*?\[]")
 _DAMAGED = "damaged md metadata"

@@ -5,13 +5,12 @@ Cached paths are scanned first but always verified, so a lost or wrong file cost
 
 import json
 import logging
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.files import read_bounded
+from mdcluster.files import read_bounded, write_synced
 
 log = logging.getLogger(__name__)
 
@@ -34,8 +33,6 @@ def load_path_cache(path: Path) -> dict[DeviceId, str]:
 
 def save_path_cache(path: Path, places: Mapping[DeviceId, str]) -> None:
     new = path.with_suffix(".new")
-    with new.open("w", encoding="utf-8") as file:
-        file.write(json.dumps(places, indent=1, sort_keys=True) + "\n")
-        file.flush()
-        os.fsync(file.fileno())  # Without this, a power cut can leave an empty file on xfs.
+    text = json.dumps(places, indent=1, sort_keys=True) + "\n"
+    write_synced(new, text.encode())  # Without fsync, a power cut can leave an empty file on xfs.
     new.replace(path)

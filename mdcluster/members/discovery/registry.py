@@ -14,13 +14,9 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.members.discovery.device_scan import (
-    DeviceScan,
-    DiskIdentity,
-    candidate_paths,
-    scan_device,
-)
+from mdcluster.members.discovery.device_scan import DeviceScan, candidate_paths, scan_device
 from mdcluster.members.discovery.path_cache import load_path_cache, save_path_cache
 from mdcluster.members.errors import MembersError
 from mdcluster.workers import IoTimeoutError, Workers

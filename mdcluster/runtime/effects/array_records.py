@@ -137,7 +137,7 @@ class ArrayRecords:
         stopping = any(_term_of(op) >= entry.version.term for op in one.stopped_by)
         if (stopping or not one.clean) and self._applier.wants(state):
             return  # The array stays stopped, and gets this state if it is restarted.
-        self._forget_stops(state.uuid)
+        self._forget(one.stopped_by)
         if state.readonly or not any(_term_of(op) >= entry.version.term for op in one.read_only_by):
             self._forget(one.read_only_by)
         await self._apply_recorded(one)
@@ -233,9 +233,6 @@ class ArrayRecords:
 
     async def discard_stops(self, array: ArrayId) -> None:
         """Forget the rounds that stopped the array. A new round shows that they have ended."""
-        self._forget_stops(array)
-
-    def _forget_stops(self, array: ArrayId) -> None:
         if one := self._records.get(array):
             self._forget(one.stopped_by)
 

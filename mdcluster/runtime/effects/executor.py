@@ -140,10 +140,8 @@ class Executor:
         self._adopted: set[ArrayId] = set()
         if ownership is not None:
             ownership.on_adopted = self._on_adopted
-            ownership.expected, ownership.on_overwritten = (
-                disks.expected_metadata,
-                self._on_overwritten,
-            )
+            ownership.on_overwritten = self._on_overwritten
+            ownership.expected = disks.expected_metadata
             self._queues.put(("ownership",), ownership.poll)
             if isinstance(driver, CheckedSync):
                 driver.check_sources_with(ownership.find_foreign_write)
@@ -218,7 +216,7 @@ class Executor:
             ResumeWrites: self._in_array_queue(self._activate),
             PinReads: self._in_array_queue(self._pin_reads),
             SetBits: self._in_array_queue(self._set_bits),
-            MergeBits: self._in_array_queue(self._merge_bits),
+            MergeBits: self._in_array_queue(self._set_bits),
             ZeroSlot: lambda e: self._queue_for_error_text(
                 e.array,
                 lambda e: disks.zero_slot(disks.state(e.array), e.index),
@@ -301,6 +299,10 @@ class Executor:
             return answer(await call(effect))
 
         self._queue_for_event(key, work, effect, answer)
+
+    def _queue_unless_busy(self, key: Hashable, work: Work) -> None:
+        if not self._queues.busy(key):
+            self._queues.put(key, work)
 
     def _start_in_array_order(self, array: ArrayId, key: Hashable, work: Work) -> None:
         """Put `work` into the queue `key` after all work now queued for `array` has finished."""
@@ -484,9 +486,7 @@ class Executor:
 
     def _begin_fail_early(self, effect: FailEarly) -> None:
         """Bypass the array's queue, since `FailEarly` must cut short the `Apply` running there."""
-        key = (effect.array, "hasten")
-        if not self._queues.busy(key):
-            self._queues.put(key, partial(self._fail_early, effect))
+        self._queue_unless_busy((effect.array, "hasten"), partial(self._fail_early, effect))
 
     async def _fail_early(self, effect: FailEarly) -> None:
         with self._logging_errors("hasten", effect.array):
@@ -569,21 +569,15 @@ class Executor:
         pin_reads = partial(self._arrays.pin_reads, effect.array, effect.on, effect.avoid)
         await self._retry_while_late("pin reads", effect.array, pin_reads)
 
-    async def _set_bits(self, effect: SetBits) -> None:
+    async def _set_bits(self, effect: SetBits | MergeBits) -> None:
         array, problem, dirty = effect.array, "", 0
         try:
-            await self._driver.set_bits(array, effect.lo_sectors, effect.hi_sectors)
-            dirty = self._driver.next_dirty(array, 0)
-        except EXPECTED_ERRORS as error:
-            problem = error_text(error)
-        self._feed(BitsSet(array, effect.serial, dirty, problem))
-
-    async def _merge_bits(self, effect: MergeBits) -> None:
-        array, problem, dirty = effect.array, "", 0
-        try:
-            state = self._members.state(array)
-            offsets = [slot_offset_sectors(state, index) for index in effect.slots]
-            await self._driver.merge_bits(array, tuple(offsets))
+            if isinstance(effect, SetBits):
+                await self._driver.set_bits(array, effect.lo_sectors, effect.hi_sectors)
+            else:
+                state = self._members.state(array)
+                offsets = [slot_offset_sectors(state, index) for index in effect.slots]
+                await self._driver.merge_bits(array, tuple(offsets))
             dirty = self._driver.next_dirty(array, 0)
         except EXPECTED_ERRORS as error:
             problem = error_text(error)
@@ -667,20 +661,15 @@ class Executor:
 
     def _begin_fence(self, effect: Fence) -> None:
         """Start fencing unless it is in progress. The core repeats `Fence` while it waits."""
-        key = ("fence", effect.incarnation)
-        if not self._queues.busy(key):
-            self._queues.put(key, partial(self._fence, effect))
+        self._queue_unless_busy(("fence", effect.incarnation), partial(self._fence, effect))
 
     def _begin_read_leave_records(self, effect: ReadLeaveRecords) -> None:
         async def read() -> None:
             disks = self._members
-            self._feed(
-                LeaveRecordsRead(await disks.leave_records.read(disks.arrays(), effect.incarnation))
-            )
+            records = await disks.leave_records.read(disks.arrays(), effect.incarnation)
+            self._feed(LeaveRecordsRead(records))
 
-        key = ("leave records", effect.incarnation)
-        if not self._queues.busy(key):
-            self._queues.put(key, read)
+        self._queue_unless_busy(("leave records", effect.incarnation), read)
 
     async def _fence(self, effect: Fence) -> None:
         """Fence a node. Report only after this call ends, or a retry would count as a duplicate."""

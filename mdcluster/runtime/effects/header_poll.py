@@ -13,9 +13,10 @@ from functools import partial
 from itertools import chain
 from typing import Final, NamedTuple
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.handlers.health_samples import HealthSampler
-from mdcluster.md.driver import DiskIdentity, MdDriver
+from mdcluster.md.driver import MdDriver
 from mdcluster.members.discovery.device_scan import identity_of
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.errors import AdoptedError, MembersError

@@ -1,6 +1,7 @@
 """The `Lab` of the embedded driver, with sparse image files and injected faults."""
 
 import asyncio
+import threading
 from collections.abc import Callable
 from pathlib import Path
 
@@ -8,7 +9,7 @@ import pytest
 
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Access, Direction, FaultInjector, Freeze, Purpose, Rule
+from mdcluster.md.faults import Access, Direction, FaultInjector, Purpose, Rule
 from tests.unit.md.driver_lab import DriverLab
 from tests.unit.md.driver_suite import (
     ARRAY,
@@ -25,6 +26,21 @@ DEADLINE_S = 600
 """The I/O deadline. It is so long that a request times out only when a test advances the clock."""
 IMAGE_COUNT = 9
 SLOT_BYTES = 4096
+
+
+class Freeze:
+    """A fault that blocks I/O until `thaw`. `reached` is set when the first request blocks."""
+
+    def __init__(self) -> None:
+        self.reached = threading.Event()
+        self._thawed = threading.Event()
+
+    def __call__(self, access: Access) -> None:
+        self.reached.set()
+        self._thawed.wait()
+
+    def thaw(self) -> None:
+        self._thawed.set()
 
 
 async def wait_until_frozen(freeze: Freeze) -> None:

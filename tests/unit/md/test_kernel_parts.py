@@ -38,11 +38,8 @@ ranges = st.one_of(
 
 
 def test_ioctl_numbers_are_those_of_md_u_h() -> None:
-    assert ioctl.RAID_VERSION == 0x800C0910
-    assert ioctl.GET_ARRAY_INFO == 0x80480911
-    assert ioctl.GET_DISK_INFO == 0x80140912
+    assert ioctl.SET_ARRAY_INFO == 0x40480923
     assert ioctl.SET_DISK_FAULTY == 0x929
-    assert (ioctl.STOP_ARRAY, ioctl.STOP_ARRAY_RO, ioctl.RESTART_ARRAY_RW) == (0x932, 0x933, 0x934)
 
 
 def sectors_in(lo: int, hi: int) -> set[int]:

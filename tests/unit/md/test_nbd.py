@@ -30,6 +30,7 @@ from mdcluster.md.nbd.protocol import (
     Request,
 )
 from mdcluster.md.nbd.server import NbdLimits, NbdServer, NbdServerError
+from tests import nbd_codec
 from tests.nbd_client import (
     NbdClient,
     NbdConnectError,
@@ -40,8 +41,8 @@ from tests.nbd_client import (
 MIB = 1 << 20
 BLOCK = 4096
 TIMEOUT_S = 20.0
-CLIENT_FLAGS = proto.encode_client_flags(HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES)
-GO = proto.encode_option(Option.GO, InfoRequest("").pack())
+CLIENT_FLAGS = nbd_codec.encode_client_flags(HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES)
+GO = nbd_codec.encode_option(Option.GO, InfoRequest("").pack())
 
 
 class MemoryBackend:
@@ -141,7 +142,7 @@ class RawClient:
     @classmethod
     async def connect(cls, path: Path, *first: bytes) -> "RawClient":
         client = cls(*await asyncio.open_unix_connection(path))
-        await client.reader.readexactly(proto.GREETING_BYTES)
+        await client.reader.readexactly(nbd_codec.GREETING_BYTES)
         client.writer.writelines(first)
         return client
 
@@ -153,12 +154,12 @@ class RawClient:
         return client
 
     async def option_reply(self) -> tuple[int, bytes]:
-        head = await self.reader.readexactly(proto.OPTION_REPLY_HEADER_BYTES)
-        header = proto.decode_option_reply(head)
+        head = await self.reader.readexactly(nbd_codec.OPTION_REPLY_HEADER_BYTES)
+        header = nbd_codec.decode_option_reply(head)
         return header.reply, await self.reader.readexactly(header.length_bytes)
 
-    async def reply(self) -> proto.Reply:
-        return proto.decode_reply(await self.reader.readexactly(proto.REPLY_BYTES))
+    async def reply(self) -> nbd_codec.Reply:
+        return nbd_codec.decode_reply(await self.reader.readexactly(nbd_codec.REPLY_BYTES))
 
     async def close(self) -> None:
         self.writer.close()
@@ -475,18 +476,18 @@ async def test_the_client_survives_strange_servers(tmp_path: Path, greeting: byt
 
 
 async def test_export_name_with_and_without_padding(server: NbdServer, path: Path) -> None:
-    name = proto.encode_option(Option.EXPORT_NAME, b"r1")
+    name = nbd_codec.encode_option(Option.EXPORT_NAME, b"r1")
     for flags, padding_bytes in ((3, 0), (1, proto.EXPORT_PADDING_BYTES)):
         client = await RawClient.connect(
-            path, proto.encode_client_flags(HandshakeFlag(flags)), name
+            path, nbd_codec.encode_client_flags(HandshakeFlag(flags)), name
         )
-        head = await client.reader.readexactly(proto.EXPORT_INFO_BYTES + padding_bytes)
-        assert proto.decode_export(head[: proto.EXPORT_INFO_BYTES]).size_bytes == 8 * MIB
-        assert not any(head[proto.EXPORT_INFO_BYTES :])
+        head = await client.reader.readexactly(nbd_codec.EXPORT_INFO_BYTES + padding_bytes)
+        assert nbd_codec.decode_export(head[: nbd_codec.EXPORT_INFO_BYTES]).size_bytes == 8 * MIB
+        assert not any(head[nbd_codec.EXPORT_INFO_BYTES :])
         client.writer.write(
             Request(Command.FLUSH, 5).pack() + Request(Command.DISCONNECT, 6).pack()
         )
-        assert await client.reply() == proto.Reply(5)
+        assert await client.reply() == nbd_codec.Reply(5)
         assert await client.read_until_closed() == b""
 
 
@@ -505,20 +506,20 @@ async def test_options_refused_do_not_end_the_handshake(server: NbdServer, path:
         (Option.GO, InfoRequest("r2").pack(), OptionReply.ERR_UNKNOWN),
     ]
     for option, data, expected in refused:
-        client.writer.write(proto.encode_option(option, data))
+        client.writer.write(nbd_codec.encode_option(option, data))
         assert (await client.option_reply())[0] == expected
     asked = InfoRequest("", (Info.NAME, Info.BLOCK_SIZE, 999))
-    client.writer.write(proto.encode_option(Option.GO, asked.pack()))
+    client.writer.write(nbd_codec.encode_option(Option.GO, asked.pack()))
     replies = [await client.option_reply() for _ in range(4)]
     assert [reply for reply, _ in replies] == [OptionReply.INFO] * 3 + [OptionReply.ACK]
     assert replies[1][1] == b"\0\1r1"
     client.writer.write(Request(Command.READ, 9, 0, 4).pack())
-    assert await client.reply() == proto.Reply(9)
+    assert await client.reply() == nbd_codec.Reply(9)
     await client.close()
 
 
 async def test_abort_is_acknowledged(server: NbdServer, path: Path) -> None:
-    client = await RawClient.connect(path, CLIENT_FLAGS, proto.encode_option(Option.ABORT))
+    client = await RawClient.connect(path, CLIENT_FLAGS, nbd_codec.encode_option(Option.ABORT))
     assert await client.option_reply() == (OptionReply.ACK, b"")
     assert await client.read_until_closed() == b""
 
@@ -526,10 +527,10 @@ async def test_abort_is_acknowledged(server: NbdServer, path: Path) -> None:
 BROKEN_HANDSHAKES = {
     "unknown client flags": b"\xff\xff\xff\xff",
     "bad magic": CLIENT_FLAGS + b"GET / HTTP/1.1\r\n",
-    "bytes of data": CLIENT_FLAGS + proto.encode_option(Option.GO, bytes(9000)),
-    "there is no export 'r2'": CLIENT_FLAGS + proto.encode_option(Option.EXPORT_NAME, b"r2"),
-    "not UTF-8": CLIENT_FLAGS + proto.encode_option(Option.EXPORT_NAME, b"\xff"),
-    "more than 256 options": CLIENT_FLAGS + proto.encode_option(99) * 300,
+    "bytes of data": CLIENT_FLAGS + nbd_codec.encode_option(Option.GO, bytes(9000)),
+    "there is no export 'r2'": CLIENT_FLAGS + nbd_codec.encode_option(Option.EXPORT_NAME, b"r2"),
+    "not UTF-8": CLIENT_FLAGS + nbd_codec.encode_option(Option.EXPORT_NAME, b"\xff"),
+    "more than 256 options": CLIENT_FLAGS + nbd_codec.encode_option(99) * 300,
 }
 
 
@@ -595,10 +596,10 @@ async def test_refused_requests_leave_the_stream_in_step(
     ]
     for request, payload, expected in refused:
         client.writer.write(request.pack() + payload)
-        assert await client.reply() == proto.Reply(request.cookie, expected)
+        assert await client.reply() == nbd_codec.Reply(request.cookie, expected)
     assert backend.calls == []
     client.writer.write(Request(Command.FLUSH, 8).pack())
-    assert await client.reply() == proto.Reply(8)
+    assert await client.reply() == nbd_codec.Reply(8)
     await client.close()
 
 

@@ -8,7 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mdcluster.md.nbd import protocol as proto
-from mdcluster.md.nbd.protocol import Command, CommandFlag, NbdProtocolError, Reply, Request
+from mdcluster.md.nbd.protocol import Command, CommandFlag, NbdProtocolError, Request
+from tests import nbd_codec
+from tests.nbd_codec import Reply
 
 U16 = st.integers(0, (1 << 16) - 1)
 U32 = st.integers(0, (1 << 32) - 1)
@@ -23,7 +25,7 @@ def test_requests_round_trip(request: Request) -> None:
 
 @given(st.builds(Reply, U64, U32))
 def test_replies_round_trip(reply: Reply) -> None:
-    assert proto.decode_reply(reply.pack()) == reply
+    assert nbd_codec.decode_reply(reply.pack()) == reply
 
 
 @given(st.text(max_size=200), st.lists(U16, max_size=20))
@@ -34,12 +36,12 @@ def test_information_requests_round_trip(name: str, infos: list[int]) -> None:
 
 DECODERS: tuple[Callable[[bytes], object], ...] = (
     proto.decode_request,
-    proto.decode_reply,
-    proto.decode_greeting,
+    nbd_codec.decode_reply,
+    nbd_codec.decode_greeting,
     proto.decode_client_flags,
     proto.decode_option,
-    proto.decode_option_reply,
-    proto.decode_export,
+    nbd_codec.decode_option_reply,
+    nbd_codec.decode_export,
     proto.decode_name,
     proto.decode_info_request,
 )

@@ -10,6 +10,7 @@ from uuid import UUID
 
 import pytest
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import ArrayChange, CreateArray, NewMember
 from mdcluster.core.model.cluster import ClusterState, Entry, Voter
@@ -24,7 +25,7 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.timing import Timing
 from mdcluster.members import MemberDisks
-from mdcluster.members.discovery.device_scan import DiskIdentity, identity_of
+from mdcluster.members.discovery.device_scan import identity_of
 from mdcluster.metadata import layout
 from mdcluster.metadata.scan import ScannedDevice as OnDisk
 from mdcluster.metadata.scan import read_member

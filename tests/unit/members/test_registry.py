@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from mdcluster.blockdev import DiskIdentity
 from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.members import DeviceRegistry, MembersError
 from mdcluster.members.discovery import registry as registry_module
 from mdcluster.members.discovery.device_scan import (
     DeviceScan,
-    DiskIdentity,
     candidate_paths,
     identity_of,
     scan_device,

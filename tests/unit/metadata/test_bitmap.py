@@ -87,7 +87,7 @@ def test_slots_are_bounded_for_any_array(covered_sectors: int) -> None:
     assert slot % 4096 == 0
     assert slot <= bitmap.SLOT_BYTES_MAX
     assert slot * 8 * chunk >= covered_sectors
-    if chunk <= bitmap.PAGE_CHUNK_MAX_SECTORS // 2:
+    if chunk <= 2048:
         assert slot == 4096
 
 

@@ -6,6 +6,7 @@ so that a different kernel is noticed. `MEASURE_ROUNDS=25` repeats the races mor
 
 import os
 import random
+import struct
 import subprocess
 import threading
 import time
@@ -18,7 +19,7 @@ from mdcluster.core.model.array import BitmapMode
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.array_watcher import ArrayWatcher
 from mdcluster.md.kernel.device.array_device import kernel_version
-from mdcluster.md.kernel.linux.ioctl import DISK_FAULTY, DISK_SYNC, MdDevice
+from mdcluster.md.kernel.linux.ioctl import MdDevice
 from mdcluster.md.kernel.parts.read_policy import READ_ERRORS_MAX
 from mdcluster.md.kernel.selftest import TrialArray, start, stop
 from mdcluster.md.kernel.selftest_fixtures import (
@@ -514,18 +515,25 @@ def test_a_discard_that_fails_on_one_member_is_no_failure(make: Make, level: int
 
 # --- mdadm --------------------------------------------------------------------------------------
 
+GET_ARRAY_INFO, GET_DISK_INFO = 0x80480911, 0x80140912  # md_u.h
+DISK_FAULTY, DISK_SYNC = 1 << 0, 1 << 2  # md_p.h
+
 
 def test_the_ioctls_agree_with_sysfs(make: Make) -> None:
     bench = make(10)
     members = list(bench.array.table.members.values())
     with MdDevice(bench.array.md.device_path) as opened:
-        info = opened.array_info()
-        disks = [opened.disk_info(number) for number in range(2)]
-    assert (info.level, info.raid_disks, info.active_disks, info.failed_disks) == (10, 2, 2, 0)
-    assert (info.layout, info.chunk_bytes) == (0x102, CHUNK)
-    assert info.size_kib == SIZE_SECTORS // 2
-    assert sorted(disk.device for disk in disks) == sorted(m.number for m in members)
-    assert all(disk.has(DISK_SYNC) and not disk.has(DISK_FAULTY) for disk in disks)
+        info = struct.unpack("=18i", opened._call(GET_ARRAY_INFO, bytes(72)))
+        asked = (struct.pack("=5i", number, 0, 0, 0, 0) for number in range(2))
+        disks = [struct.unpack("=5i", opened._call(GET_DISK_INFO, one)) for one in asked]
+    level, size_kib, _, raid_disks = info[4:8]  # mdu_array_info_t
+    active_disks, _, failed_disks, _, layout, chunk_bytes = info[12:]
+    assert (level, raid_disks, active_disks, failed_disks) == (10, 2, 2, 0)
+    assert (layout, chunk_bytes) == (0x102, CHUNK)
+    assert size_kib == SIZE_SECTORS // 2
+    devices = [(major, minor) for _, major, minor, _, _ in disks]  # mdu_disk_info_t
+    assert sorted(devices) == sorted(m.number for m in members)
+    assert all(state & DISK_SYNC and not state & DISK_FAULTY for *_, state in disks)
 
 
 def test_mdadm_cannot_change_a_running_array(make: Make) -> None:

@@ -20,8 +20,8 @@ from mdcluster.blockdev import attribute, sysfs_dir
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.device.array_device import OLD_MD, kernel_version
 from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir, SysfsError
+from mdcluster.metadata.superblock import SECTOR
 
-_SECTOR_BYTES: Final = 512
 _LOOP_CTL_GET_FREE: Final = 0x4C82
 _LOOP_CONFIGURE: Final = 0x4C0A
 _LO_FLAGS_AUTOCLEAR: Final = 4
@@ -45,7 +45,7 @@ def start_readonly(array: ArrayDir, block_bytes: int, deferred_paths: Iterable[s
     others = (_block_bytes(device) for device in map(sysfs_dir, deferred_paths) if device)
     wanted = max([block_bytes, *sizes.values(), *others])
     roles = {member.slot: size for member, size in sizes.items() if member.slot >= 0}
-    if wanted <= max([_SECTOR_BYTES, *roles.values()]) or _set_attribute(array, wanted):
+    if wanted <= max([SECTOR, *roles.values()]) or _set_attribute(array, wanted):
         array.write("array_state", "readonly")
     elif array.read("level") == "raid10" and kernel_version() < (6, 9):
         _set_limits_by_failed_start(array, wanted, min(roles))
@@ -55,7 +55,7 @@ def start_readonly(array: ArrayDir, block_bytes: int, deferred_paths: Iterable[s
     else:
         with _placeholder(array, wanted):
             array.write("array_state", "readonly")
-    if wanted > _SECTOR_BYTES and (found := block_bytes_of(array)) < wanted:
+    if wanted > SECTOR and (found := block_bytes_of(array)) < wanted:
         raise DriverError(f"{array.name} needs blocks of {wanted} bytes, but md gave it {found}")
 
 

@@ -120,12 +120,17 @@ class MemberTable:
         return frozenset(range(self.md.geometry.raid_disks)) - in_use
 
     @property
+    def with_role(self) -> list[AttachedMember]:
+        return [m for m in self.members.values() if m.entry.role >= 0 and not m.failed]
+
+    @property
+    def in_sync(self) -> list[AttachedMember]:
+        return [m for m in self.members.values() if m.committed_in_sync and not m.failed]
+
+    @property
     def recovering(self) -> list[AttachedMember]:
         """The members that have a role and get writes, but are not yet committed as in sync."""
-        members = self.members.values()
-        return [
-            m for m in members if m.entry.role >= 0 and not m.committed_in_sync and not m.failed
-        ]
+        return [m for m in self.with_role if not m.committed_in_sync]
 
     def add(self, member: AttachedMember) -> None:
         """Add a member. The mapping is replaced, because other threads read it without a lock."""
@@ -137,11 +142,7 @@ class MemberTable:
         self.members = {**self.members, member.device: member}
 
     def _mirrors(self, member: AttachedMember) -> list[list[Disk]]:
-        good = [
-            m
-            for m in self.members.values()
-            if m is not member and m.committed_in_sync and not m.failed
-        ]
+        good = [m for m in self.in_sync if m is not member]
         groups = (group for group in self.md.geometry.mirror_sets if member.entry.role in group)
         return [[m.disk for m in good if m.entry.role in group] for group in groups]
 
@@ -179,16 +180,11 @@ class MemberTable:
     def recently_failed(self) -> list[AttachedMember]:
         """Failed members that may have completed a write that is still blocked. md will report that
         write as successful (raid1.c, raid1_end_write_request: R1BIO_Uptodate stays set)."""
-        in_use = [m for m in self.members.values() if m.committed_in_sync and not m.failed]
-        return [*self.just_failed, *(m for m in in_use if "faulty" in m.dir.flags)]
+        return [*self.just_failed, *(m for m in self.in_sync if "faulty" in m.dir.flags)]
 
     def is_last_good(self, member: AttachedMember) -> bool:
         """Return whether `member` has the only in-sync copy of some data."""
-        good = {
-            m.entry.role
-            for m in self.members.values()
-            if m is not member and m.committed_in_sync and not m.failed and "in_sync" in m.dir.flags
-        }
+        good = {m.entry.role for m in self.in_sync if m is not member and "in_sync" in m.dir.flags}
         return member.committed_in_sync and any(
             member.entry.role in roles and roles.isdisjoint(good)
             for roles in self.md.geometry.mirror_sets

@@ -11,7 +11,6 @@ import select
 import shutil
 import subprocess
 import threading
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -30,6 +29,7 @@ from mdcluster.md.kernel.error_gates.state import (
 from mdcluster.md.kernel.linux import dm
 from mdcluster.md.kernel.linux.sysfs import SYS
 from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
+from mdcluster.workers import monotonic_ms
 
 log = logging.getLogger(__name__)
 
@@ -95,8 +95,10 @@ class _Probe:
         return self.reachability
 
     def _read(self) -> None:
-        began_ms, answered = _now_ms(), is_reachable(self._disk)
-        self.reachability.record(began_ms, _now_ms(), answered=answered, retry_ms=self._retry_ms)
+        began_ms, answered = monotonic_ms(), is_reachable(self._disk)
+        self.reachability.record(
+            began_ms, monotonic_ms(), answered=answered, retry_ms=self._retry_ms
+        )
         self._busy = False
         self._done()
 
@@ -131,14 +133,14 @@ class ErrorGate:
 
     @property
     def phase_age_s(self) -> float:
-        return (_now_ms() - self.state.phase_start_ms) / 1000
+        return (monotonic_ms() - self.state.phase_start_ms) / 1000
 
     # --- calls that never wait for I/O ---------------------------------------------------------
 
     def handle(self, event: GateEvent) -> None:
         """Apply `event`. If the error gate must close or fail I/O, it does before this returns."""
         with self._lock:
-            if self._ended or not self.state.apply(event, _now_ms()):
+            if self._ended or not self.state.apply(event, monotonic_ms()):
                 return
             self.path_errors += event is GateEvent.PATH_ERROR
             self._close_if_required()
@@ -155,7 +157,7 @@ class ErrorGate:
         self.begin_outage()
 
     def begin_outage(self) -> None:
-        if self.phase is GatePhase.IN_USE and _now_ms() >= self.state.passing_until_ms:
+        if self.phase is GatePhase.IN_USE and monotonic_ms() >= self.state.passing_until_ms:
             log.warning("%s: I/O failed; it is held and retried", self.disk.path)
         self.handle(GateEvent.PATH_ERROR)
 
@@ -219,7 +221,7 @@ class ErrorGate:
 
     def proposal_refused(self) -> None:
         with self._lock:
-            self.state.proposal_refused(_now_ms())
+            self.state.proposal_refused(monotonic_ms())
 
     def _apply_position(self) -> None:
         """Make the device-mapper devices pass, delay or fail I/O, as `state.position` requires."""
@@ -301,7 +303,7 @@ class ErrorGate:
 
     def _probed(self) -> None:
         """Retry early if the disk answers after all disks were down, or if md may get errors."""
-        passes = _now_ms() < self.state.passing_until_ms and self.is_last_copy()
+        passes = monotonic_ms() < self.state.passing_until_ms and self.is_last_copy()
         if (
             (passes or self._in_total_outage)
             and self._probe.reachability.has_answered_for(0)
@@ -319,7 +321,9 @@ class ErrorGate:
         if self.phase in (GatePhase.OUTAGE, GatePhase.FAILING):
             own, gone = self._probe.poll(), self.device.member_is_gone
             self._report_if_due(own, mirrors)
-            event = self.state.after_probe(_now_ms(), own, is_last=self.is_last_copy(), gone=gone)
+            event = self.state.after_probe(
+                monotonic_ms(), own, is_last=self.is_last_copy(), gone=gone
+            )
             if event is GateEvent.GIVE_UP:
                 log.error("%s has the last copy and is unreachable; I/O fails", self.disk.path)
             is_early = event is GateEvent.PROBE_ANSWERED and self.phase_age_s < TICK_S
@@ -341,7 +345,7 @@ class ErrorGate:
             for group in self.mirrors()
         ]
         with self._lock:
-            if not self.state.should_propose_failure(_now_ms(), own, mirrors):
+            if not self.state.should_propose_failure(monotonic_ms(), own, mirrors):
                 return
             self.report_count += 1
             self.state.reported = True
@@ -418,7 +422,3 @@ class ErrorGates:
             poller.poll()
         os.close(control)
         os.close(stop)
-
-
-def _now_ms() -> int:
-    return time.monotonic_ns() // 1_000_000

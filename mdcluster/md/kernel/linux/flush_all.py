@@ -4,6 +4,8 @@ import os
 import threading
 from collections.abc import Sequence
 
+from mdcluster.files import open_fd
+
 
 def flush_all(paths: Sequence[str]) -> str:
     """Flush all devices, wait for them, and return the reason for the first failure, or ''."""
@@ -11,11 +13,8 @@ def flush_all(paths: Sequence[str]) -> str:
 
     def flush(path: str) -> None:
         try:
-            fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-            try:
+            with open_fd(path, os.O_RDONLY) as fd:
                 os.fsync(fd)
-            finally:
-                os.close(fd)
         except OSError as error:
             problems[path] = f"flush: {error.strerror}"
         else:

@@ -12,82 +12,16 @@ These ioctls are avoided on purpose:
 import errno
 import struct
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final
 
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel import _helper, _syscalls
 
 MD_MAJOR: Final = 9
-
-
-def _io(number: int) -> int:
-    return MD_MAJOR << 8 | number
-
-
-def _ior(number: int, size: int) -> int:
-    return 2 << 30 | size << 16 | MD_MAJOR << 8 | number
-
-
-_VERSION: Final = struct.Struct("=3i")
 _ARRAY_INFO: Final = struct.Struct("=18i")
-_DISK_INFO: Final = struct.Struct("=5i")
-
-RAID_VERSION: Final = _ior(0x10, _VERSION.size)
-GET_ARRAY_INFO: Final = _ior(0x11, _ARRAY_INFO.size)
-GET_DISK_INFO: Final = _ior(0x12, _DISK_INFO.size)
-SET_ARRAY_INFO: Final = 1 << 30 | _ARRAY_INFO.size << 16 | _io(0x23)
-SET_DISK_FAULTY: Final = _io(0x29)
-STOP_ARRAY: Final = _io(0x32)
-STOP_ARRAY_RO: Final = _io(0x33)
-RESTART_ARRAY_RW: Final = _io(0x34)
-
-_NAMES: Final = {
-    RAID_VERSION: "RAID_VERSION",
-    GET_ARRAY_INFO: "GET_ARRAY_INFO",
-    GET_DISK_INFO: "GET_DISK_INFO",
-    SET_ARRAY_INFO: "SET_ARRAY_INFO",
-    SET_DISK_FAULTY: "SET_DISK_FAULTY",
-    STOP_ARRAY: "STOP_ARRAY",
-    STOP_ARRAY_RO: "STOP_ARRAY_RO",
-    RESTART_ARRAY_RW: "RESTART_ARRAY_RW",
-}
-
-# The bits of mdu_disk_info_t.state, from md_p.h.
-DISK_FAULTY: Final = 0
-DISK_ACTIVE: Final = 1
-DISK_SYNC: Final = 2
-DISK_REMOVED: Final = 3
-
-
-@dataclass(frozen=True, slots=True)
-class ArrayInfo:
-    """The kernel's mdu_array_info_t. `size_kib` is per member, and -1 if it exceeds 31 bits."""
-
-    level: int
-    size_kib: int
-    nr_disks: int
-    raid_disks: int
-    md_minor: int
-    active_disks: int
-    working_disks: int
-    failed_disks: int
-    spare_disks: int
-    layout: int
-    chunk_bytes: int
-
-
-@dataclass(frozen=True, slots=True)
-class DiskInfo:
-    """The kernel's mdu_disk_info_t. `role` is -1 for none, and `device` (0, 0) for no such disk."""
-
-    number: int
-    device: tuple[int, int]
-    role: int
-    state: int
-
-    def has(self, bit: int) -> bool:
-        return bool(self.state >> bit & 1)
+SET_ARRAY_INFO: Final = 1 << 30 | _ARRAY_INFO.size << 16 | MD_MAJOR << 8 | 0x23
+SET_DISK_FAULTY: Final = MD_MAJOR << 8 | 0x29
+_NAMES: Final = {SET_ARRAY_INFO: "SET_ARRAY_INFO", SET_DISK_FAULTY: "SET_DISK_FAULTY"}
 
 
 class MdDevice:
@@ -114,20 +48,6 @@ class MdDevice:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def version(self) -> tuple[int, int, int]:
-        major, minor, patch = _VERSION.unpack(self._call(RAID_VERSION, bytes(_VERSION.size)))
-        return major, minor, patch
-
-    def array_info(self) -> ArrayInfo:
-        words = _ARRAY_INFO.unpack(self._call(GET_ARRAY_INFO, bytes(_ARRAY_INFO.size)))
-        level, size, nr, disks, minor = words[4], words[5], words[6], words[7], words[8]
-        return ArrayInfo(level, size, nr, disks, minor, *words[12:16], *words[16:18])
-
-    def disk_info(self, number: int) -> DiskInfo:
-        given = _DISK_INFO.pack(number, 0, 0, 0, 0)
-        number, major, minor, role, state = _DISK_INFO.unpack(self._call(GET_DISK_INFO, given))
-        return DiskInfo(number, (major, minor), role, state)
-
     def set_version(self, major: int, minor: int) -> None:
         """Set the superblock version of an unconfigured array. md still writes no superblocks."""
         words = [major, minor, *[0] * 16]
@@ -137,10 +57,6 @@ class MdDevice:
     def set_disk_faulty(self, device: tuple[int, int]) -> None:
         """Fail a member. Raise ArrayBusyError if md keeps it because it has the last copy."""
         self._call(SET_DISK_FAULTY, _encode_device_number(device))
-
-    def stop(self) -> None:
-        """Stop the array. Raise ArrayBusyError if it is open through another descriptor."""
-        self._call(STOP_ARRAY, 0)
 
     def _call(self, request: int, argument: bytes | int) -> bytes:
         try:

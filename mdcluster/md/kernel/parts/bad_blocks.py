@@ -29,7 +29,7 @@ class BadBlocks:
         self.unreadable = unreadable
 
     def add_to_all_members(self, spans: Ranges) -> None:
-        for member in self._in_use():
+        for member in self.table.with_role:
             self._acknowledge(member, self._to_device_sectors(member, spans))
 
     def add_to_member(self, member: AttachedMember) -> None:
@@ -40,12 +40,14 @@ class BadBlocks:
     def has_bad_blocks(self) -> bool:
         """Whether any bad blocks are known. md must not run a sync then, because it would skip
         those blocks and block the target member."""
-        return bool(self.unreadable) or any(m.dir.bad_blocks for m in self._in_use())
+        return bool(self.unreadable) or any(m.dir.bad_blocks for m in self.table.with_role)
 
     def members_with_stale_entries(self) -> list[AttachedMember]:
         """Return the members whose bad block lists include blocks that are readable again."""
         good = (
-            m for m in self._in_use() if m.committed_in_sync and not m.dir.unacknowledged_bad_blocks
+            m
+            for m in self.table.with_role
+            if m.committed_in_sync and not m.dir.unacknowledged_bad_blocks
         )
         return [
             m
@@ -56,7 +58,9 @@ class BadBlocks:
         ]
 
     def rewritten_ranges(self) -> Ranges:
-        listed = [(m, _ranges(m.dir.bad_blocks)) for m in self._in_use() if m.committed_in_sync]
+        listed = [
+            (m, _ranges(m.dir.bad_blocks)) for m in self.table.with_role if m.committed_in_sync
+        ]
         return tuple(
             span
             for span in self.unreadable
@@ -73,7 +77,7 @@ class BadBlocks:
         window = self.window
         if window is None:
             return False
-        for member in self._in_use():
+        for member in self.table.with_role:
             with suppress(DriverError):  # The member is being removed.
                 # With `max_read_errors` at 0, md repairs no application read. Any counted repair
                 # therefore comes from the sync, and is harmless.
@@ -87,9 +91,6 @@ class BadBlocks:
                     )
                     self._acknowledge(member, in_window)
         return True
-
-    def _in_use(self) -> list[AttachedMember]:
-        return [m for m in self.table.members.values() if m.entry.role >= 0 and not m.failed]
 
     def _to_device_sectors(self, member: AttachedMember, spans: Ranges) -> Ranges:
         start = member.entry.data_offset_sectors

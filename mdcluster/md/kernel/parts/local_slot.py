@@ -20,7 +20,7 @@ from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata import bitmap_slot
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import DeviceError, MetadataError
-from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
+from mdcluster.metadata.superblock import BLOCK, SECTOR, SUPER_OFFSET_BYTES
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +28,6 @@ TEXT_BYTES_MAX: Final = 4000
 """One write to a sysfs attribute is at most a page."""
 BIT_CLEAR_DELAY_S: Final = 5
 """The minimum time without a write before md clears a bit (`bitmap/time_base`)."""
-_SECTOR: Final = 512
 
 
 class _Parts(Protocol):
@@ -69,11 +68,11 @@ class LocalBitmapSlot:
 
     @property
     def size_sectors(self) -> int:
-        return self._bytes // _SECTOR
+        return self._bytes // SECTOR
 
     def write_layout(self, path: str, *, fresh: bool = False) -> None:
         """Convert one member's bitmap slot to this kernel's format. `fresh` clears all its bits."""
-        at_bytes = self.offset_sectors * _SECTOR
+        at_bytes = self.offset_sectors * SECTOR
         if self._header and self._chunk_count > 8 * (self._bytes - len(self._header)):
             raise DriverError(
                 f"array {self._array.md.name}: this kernel needs a {len(self._header)}-byte header "
@@ -100,7 +99,7 @@ class LocalBitmapSlot:
         """Write the union of our bitmap's copies to all members. md must set no bit meanwhile."""
         found = self._read(self.offset_sectors)
         wanted = raw.union(filter(None, found.values()))
-        at_bytes = self.offset_sectors * _SECTOR
+        at_bytes = self.offset_sectors * SECTOR
         try:
             for path in (path for path, bits in found.items() if bits not in (None, wanted)):
                 with DeviceReader(path) as reader:
@@ -230,7 +229,7 @@ class LocalBitmapSlot:
         if the superblock cannot be read either."""
         with DeviceReader(path) as reader:
             try:
-                return bitmap_slot.strip_header(reader.read(offset_sectors * _SECTOR, self._bytes))
+                return bitmap_slot.strip_header(reader.read(offset_sectors * SECTOR, self._bytes))
             except DeviceError:
                 reader.read(SUPER_OFFSET_BYTES, BLOCK)
                 return None

@@ -254,8 +254,7 @@ class MemberRoles:
     def _replaced_by(self, fresh: Iterable[AttachedMember]) -> Iterator[None]:
         """Keep `ArrayWatcher` from reporting the old members that md fails after a `--replace`."""
         roles = {m.entry.role for m in fresh if m.entry.replacement}
-        in_use = [m for m in self.table.members.values() if m.committed_in_sync and not m.failed]
-        replaced = [m for m in in_use if m.entry.role in roles]
+        replaced = [m for m in self.table.in_sync if m.entry.role in roles]
         for member in replaced:
             member.set_in_transition(True)
         try:

@@ -23,9 +23,9 @@ from mdcluster.md.salvage import (
 )
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import MetadataError
+from mdcluster.metadata.superblock import SECTOR
 
 STEP_SECTORS: Final = 2048
-_SECTOR: Final = 512
 _CopyLocation = tuple[AttachedMember, int]
 """A member, and a sector of its data area."""
 
@@ -38,20 +38,6 @@ class MemberIoError(DriverError):
 
 class BadSectorError(MemberIoError):
     """A read has failed with a medium error, on a member that is otherwise healthy."""
-
-
-def copy(
-    array: MemberTable,
-    lo_sectors: int,
-    hi_sectors: int,
-    check: Callable[[], None],
-    kind: SyncKind,
-) -> tuple[int, int]:
-    """Like `copy_range`, but raise DriverError for unreadable sectors instead of returning them."""
-    copied, different, unreadable = copy_range(array, (lo_sectors, hi_sectors), check, kind, ())
-    if unreadable:
-        raise DriverError(f"array {array.name}: no member can supply sector {unreadable[0][0]}")
-    return copied, different
 
 
 def copy_range(
@@ -70,7 +56,7 @@ def copy_range(
     Return the number of sectors processed, the number that REPAIR or CHECK found different, and the
     ranges that no member could supply. Raise MemberIoError if a member's I/O fails.
     """
-    written = [m for m in array.members.values() if m.entry.role >= 0 and not m.failed]
+    written = array.with_role
     targets = array.recovering if kind is SyncKind.RECOVER else written
     copied = different = 0
     unreadable: Ranges = ()
@@ -93,10 +79,8 @@ def copy_range(
                 found = _copy_piece(piece, source, others, check, kind)
         if found is None:
             result = _salvage_piece(piece, places, check, kind, known_unreadable)
-            found, unreadable = (
-                result.mismatched_sectors,
-                ranges.union(unreadable, result.unreadable),
-            )
+            found = result.mismatched_sectors
+            unreadable = ranges.union(unreadable, result.unreadable)
         different += found
         copied += piece.length_sectors
     return copied, different, unreadable
@@ -104,7 +88,7 @@ def copy_range(
 
 def is_readable(array: MemberTable, span: Range) -> bool:
     """Return whether the first in-sync copy of each of these array sectors can be read."""
-    good = {m.entry.role: m for m in array.members.values() if m.committed_in_sync and not m.failed}
+    good = {m.entry.role: m for m in array.in_sync}
     for piece in _in_steps(array.geometry.pieces(*span)):
         source = next((copy for copy in piece.copies if copy.role in good), None)
         if source is None:
@@ -154,7 +138,7 @@ def _salvage_piece(
     ]
     for (member, at), spans in writes:
         for first, end in spans:
-            part = found.data[(first - lo) * _SECTOR : (end - lo) * _SECTOR]
+            part = found.data[(first - lo) * SECTOR : (end - lo) * SECTOR]
             _write(member, at + first - lo, part, check)
     return found
 
@@ -254,7 +238,7 @@ def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> b
     with _as_member_error(member), DeviceReader(member.path) as reader:
         start = member.entry.data_offset_sectors + offset_sectors
         try:
-            return reader.read(start * _SECTOR, length_sectors * _SECTOR)
+            return reader.read(start * SECTOR, length_sectors * SECTOR)
         except MetadataError as error:
             cause = error.__cause__
             if (
@@ -270,7 +254,7 @@ def _write(
     member: AttachedMember, offset_sectors: int, data: bytes, check: Callable[[], None]
 ) -> None:
     with _as_member_error(member), DeviceWriter(member.path, check, quiet=True) as writer:
-        writer.write_sectors((member.entry.data_offset_sectors + offset_sectors) * _SECTOR, data)
+        writer.write_sectors((member.entry.data_offset_sectors + offset_sectors) * SECTOR, data)
 
 
 @contextmanager

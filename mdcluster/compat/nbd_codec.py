@@ -1,0 +1,74 @@
+"""The client's half of the NBD wire format, which `md.nbd.protocol` used to have."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from mdcluster.md.nbd import protocol as proto
+from mdcluster.md.nbd.protocol import Export, ExportFlag, HandshakeFlag, NbdProtocolError
+
+REPLY_BYTES: Final = 16
+OPTION_REPLY_HEADER_BYTES: Final = 20
+GREETING_BYTES: Final = 18
+EXPORT_INFO_BYTES: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """A simple reply header. For a successful READ, the data follows."""
+
+    cookie: int
+    error: int = 0
+
+    def pack(self) -> bytes:
+        return proto.encode_reply(self.cookie, self.error)
+
+
+@dataclass(frozen=True, slots=True)
+class OptionReplyHeader:
+    """The header of the server's reply to an option. `length_bytes` of data follow."""
+
+    option: int
+    reply: int
+    length_bytes: int
+
+
+def decode_reply(data: bytes | memoryview) -> Reply:
+    proto._check_length(data, REPLY_BYTES, "reply")
+    magic, error, cookie = proto._REPLY.unpack(data)
+    proto._check_magic(magic, proto._REPLY_MAGIC, "reply")
+    return Reply(cookie, error)
+
+
+def decode_greeting(data: bytes | memoryview) -> HandshakeFlag:
+    proto._check_length(data, GREETING_BYTES, "greeting")
+    magic, style, flags = proto._GREETING.unpack(data)
+    proto._check_magic(magic, proto._GREETING_MAGIC, "greeting")
+    proto._check_magic(style, proto._OPTION_MAGIC, "newstyle greeting")
+    if not flags & HandshakeFlag.FIXED_NEWSTYLE:
+        raise NbdProtocolError("the server does not speak fixed newstyle")
+    return HandshakeFlag(flags)
+
+
+def encode_client_flags(flags: HandshakeFlag) -> bytes:
+    return proto._CLIENT_FLAGS.pack(flags)
+
+
+def encode_option(option: int, data: bytes = b"") -> bytes:
+    return proto._OPTION.pack(proto._OPTION_MAGIC, option, len(data)) + data
+
+
+def decode_option_reply(data: bytes | memoryview) -> OptionReplyHeader:
+    proto._check_length(data, OPTION_REPLY_HEADER_BYTES, "option reply")
+    magic, option, reply, length_bytes = proto._OPTION_REPLY.unpack(data)
+    proto._check_magic(magic, proto._OPTION_REPLY_MAGIC, "option reply")
+    if length_bytes > proto.OPTION_MAX_BYTES:
+        raise NbdProtocolError(f"an option reply of {length_bytes} bytes")
+    return OptionReplyHeader(option, reply, length_bytes)
+
+
+def decode_export(data: bytes | memoryview) -> Export:
+    """Decode the size and transmission flags. The protocol requires ignoring unknown flags."""
+    proto._check_length(data, EXPORT_INFO_BYTES, "export")
+    size_bytes, flags = proto._EXPORT.unpack(data)
+    known = flags & sum(ExportFlag)
+    return Export(size_bytes, ExportFlag(known))

@@ -1,0 +1,47 @@
+"""Small released names that mdcluster no longer uses."""
+
+import threading
+from collections.abc import Callable
+from typing import Final
+
+from mdcluster.core.model.array import SyncKind
+from mdcluster.md.driver import DriverError
+from mdcluster.md.faults import Access
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.parts.userspace_copy import copy_range
+from mdcluster.mesh.options import is_ipv6
+
+PAGE_CHUNK_MAX_SECTORS: Final = 4096
+
+
+def copy(
+    array: MemberTable,
+    lo_sectors: int,
+    hi_sectors: int,
+    check: Callable[[], None],
+    kind: SyncKind,
+) -> tuple[int, int]:
+    """Like `copy_range`, but raise DriverError for unreadable sectors instead of returning them."""
+    copied, different, unreadable = copy_range(array, (lo_sectors, hi_sectors), check, kind, ())
+    if unreadable:
+        raise DriverError(f"array {array.name}: no member can supply sector {unreadable[0][0]}")
+    return copied, different
+
+
+class Freeze:
+    """A fault that blocks I/O until `thaw`. `reached` is set when the first request blocks."""
+
+    def __init__(self) -> None:
+        self.reached = threading.Event()
+        self._thawed = threading.Event()
+
+    def __call__(self, access: Access) -> None:
+        self.reached.set()
+        self._thawed.wait()
+
+    def thaw(self) -> None:
+        self._thawed.set()
+
+
+def endpoint(host: str, port: int | str) -> str:
+    return f"[{host}]:{port}" if is_ipv6(host) else f"{host}:{port}"
