@@ -31,11 +31,8 @@ def flatten_settings(settings: Settings) -> dict[str, str]:
 
 
 def shared_settings(settings: Settings) -> dict[str, str]:
-    found = {
-        key: value
-        for key, value in flatten_settings(settings).items()
-        if key.startswith(_SHARED_PREFIXES)
-    }
+    flat = flatten_settings(settings)
+    found = {key: value for key, value in flat.items() if key.startswith(_SHARED_PREFIXES)}
     return found | {"fence.order": ", ".join(settings.fence.providers(settings.driver.kind))}
 
 

@@ -156,11 +156,8 @@ def _parse(path: Path, data: bytes) -> uuid.UUID:
 def _require_no_state(state_dir: Path) -> None:
     try:
         with os.scandir(state_dir) as entries:
-            others = sorted(
-                entry.name
-                for entry in entries
-                if entry.name not in _NOT_STATE and not entry.name.startswith(_TEMP_PREFIX)
-            )
+            names = {entry.name for entry in entries} - _NOT_STATE
+            others = sorted(name for name in names if not name.startswith(_TEMP_PREFIX))
     except OSError as error:
         raise _unusable_error(state_dir, error) from error
     if others:

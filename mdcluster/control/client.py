@@ -11,26 +11,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final, TypeVar
 
-from mdcluster.control.errors import (
-    ConnectionLostError,
-    ControlError,
-    DaemonSilentError,
-    NoDaemonError,
-    ProtocolError,
-)
+from mdcluster.control import errors, protocol
 from mdcluster.control.json_records import from_json
-from mdcluster.control.protocol import (
-    LINE_MAX_BYTES,
-    NO_ID,
-    SILENCE_MAX_S,
-    SOCKET_ENV,
-    SOCKET_PATH,
-    EventLine,
-    Reply,
-    ReplyState,
-    decode_daemon_line,
-    encode,
-)
 from mdcluster.control.verbs import Args, ChangeArgs, EventsArgs, Verb, build_request
 from mdcluster.core.model.reasons import Code, Reason
 
@@ -42,12 +24,12 @@ WAIT_RECONNECT_FACTOR = 10
 """`mdcadm --wait` tries to reconnect this many times longer, since it may have run for days."""
 
 T = TypeVar("T")
-Progress = Callable[[Reply], None]
+Progress = Callable[[protocol.Reply], None]
 
 
 def socket_path(option: str | None = None) -> str:
     """Return the socket path from `option`, else from the environment, else the default."""
-    return option or os.environ.get(SOCKET_ENV) or SOCKET_PATH
+    return option or os.environ.get(protocol.SOCKET_ENV) or protocol.SOCKET_PATH
 
 
 _NOT_FORWARDED: Final = (Code.NO_WRITER, Code.UNAVAILABLE)
@@ -58,7 +40,7 @@ OUTCOME_UNKNOWN_ADVICE: Final = (
 )
 
 
-class RefusedError(ControlError):
+class RefusedError(errors.ControlError):
     def __init__(self, verb: Verb, text: str) -> None:
         self.verb = verb
         super().__init__(text or f"{verb}: refused without a reason")
@@ -76,7 +58,7 @@ class Client:
         self,
         path: str | os.PathLike[str],
         *,
-        silence_timeout_s: float = SILENCE_MAX_S,
+        silence_timeout_s: float = protocol.SILENCE_MAX_S,
         reconnect_timeout_s: float = RECONNECT_TIMEOUT_S,
     ) -> None:
         self.path = os.fspath(path)
@@ -85,7 +67,7 @@ class Client:
         self._last_received_s = 0.0
         self._socket: socket.socket | None = None
         self._buffer = bytearray()
-        self._last_id = NO_ID
+        self._last_id = protocol.NO_ID
 
     def __enter__(self) -> "Client":
         return self
@@ -106,14 +88,14 @@ class Client:
 
     def call(
         self, verb: Verb, args: Args, progress: Progress | None = None, *, dry_run: bool = False
-    ) -> Reply:
+    ) -> protocol.Reply:
         """Send a request and return its final `done` reply, or raise RefusedError.
 
         `progress` is called with every `waiting` reply. With `dry_run`, nothing is changed and the
         reply holds a `DryRunData`. A change that is retried after a lost connection keeps its
         proposal ID, so it never runs twice. Other failures raise `ControlError`.
         """
-        lost: ConnectionLostError | None = None
+        lost: errors.ConnectionLostError | None = None
         changes = isinstance(args, ChangeArgs) and not dry_run
         timeout_s = self._reconnect_timeout_s * (WAIT_RECONNECT_FACTOR if verb is Verb.WAIT else 1)
         self._last_received_s = time.monotonic()
@@ -125,33 +107,33 @@ class Client:
                     raise
                 told = Reason(Code.OUTCOME_UNKNOWN, error.refusal.cause, OUTCOME_UNKNOWN_ADVICE)
                 raise RefusedError(verb, told) from None
-            except NoDaemonError:
+            except errors.NoDaemonError:
                 self.close()
                 if lost is None:  # The request was never sent, so there is nothing to retry.
                     raise
-            except ConnectionLostError as error:
+            except errors.ConnectionLostError as error:
                 self.close()
                 lost = error
-                if isinstance(error, DaemonSilentError):
+                if isinstance(error, errors.DaemonSilentError):
                     break
             if time.monotonic() - self._last_received_s >= timeout_s:
                 break
             time.sleep(RETRY_S)
         assert lost is not None
         if changes:
-            raise ConnectionLostError(
+            raise errors.ConnectionLostError(
                 f"{lost}; the change may have been made; check mdcadm --history before you retry"
             )
         raise lost
 
-    def events(self, kinds: tuple[str, ...] = ()) -> Iterator[EventLine]:
+    def events(self, kinds: tuple[str, ...] = ()) -> Iterator[protocol.EventLine]:
         """Yield events as they arrive. Raise `ConnectionLostError` when the daemon hangs up."""
         number = self._send(Verb.EVENTS, EventsArgs(kinds))
         while True:
             answer = self._receive()
-            if isinstance(answer, EventLine):
+            if isinstance(answer, protocol.EventLine):
                 yield answer
-            elif answer.id in (number, NO_ID) and answer.final:
+            elif answer.id in (number, protocol.NO_ID) and answer.final:
                 self._raise_if_refused(Verb.EVENTS, answer)
                 return
 
@@ -163,67 +145,73 @@ class Client:
         """Return a descriptor for `select`, readable when `read_messages` would not block."""
         return self._connected().fileno()
 
-    def read_messages(self) -> list[Reply | EventLine]:
+    def read_messages(self) -> list[protocol.Reply | protocol.EventLine]:
         """Read the socket once and return all complete messages, or raise `ConnectionLostError`."""
-        if len(self._buffer) > LINE_MAX_BYTES:
-            raise ProtocolError(f"the daemon sent a line of more than {LINE_MAX_BYTES} bytes")
+        if len(self._buffer) > protocol.LINE_MAX_BYTES:
+            raise errors.ProtocolError(
+                f"the daemon sent a line of more than {protocol.LINE_MAX_BYTES} bytes"
+            )
         self._buffer += self._read()
         *lines, rest = self._buffer.split(b"\n")
         self._buffer = bytearray(rest)
-        return [decode_daemon_line(bytes(line)) for line in lines]
+        return [protocol.decode_daemon_line(bytes(line)) for line in lines]
 
-    def _exchange(self, verb: Verb, args: Args, progress: Progress | None, dry_run: bool) -> Reply:
+    def _exchange(
+        self, verb: Verb, args: Args, progress: Progress | None, dry_run: bool
+    ) -> protocol.Reply:
         number = self._send(verb, args, dry_run)
         while True:
             answer = self._receive()
-            if isinstance(answer, EventLine) or answer.id not in (number, NO_ID):
+            if isinstance(answer, protocol.EventLine) or answer.id not in (number, protocol.NO_ID):
                 continue
             if answer.final:
                 return self._raise_if_refused(verb, answer)
             if progress is not None:
                 progress(answer)
 
-    def _raise_if_refused(self, verb: Verb, reply: Reply) -> Reply:
-        if reply.state is ReplyState.REFUSED:
+    def _raise_if_refused(self, verb: Verb, reply: protocol.Reply) -> protocol.Reply:
+        if reply.state is protocol.ReplyState.REFUSED:
             raise RefusedError(verb, reply.text)
         return reply
 
     def _send(self, verb: Verb, args: Args, dry_run: bool = False) -> int:
         self._last_id += 1
-        line = encode(build_request(self._last_id, verb, args, dry_run=dry_run))
+        line = protocol.encode(build_request(self._last_id, verb, args, dry_run=dry_run))
         try:
             self._connected().sendall(line)
         except OSError as error:
             if error.errno not in (errno.EPIPE, errno.ECONNRESET):
-                raise ConnectionLostError(
+                raise errors.ConnectionLostError(
                     f"cannot send to the daemon on {self.path}: {error}"
                 ) from None
             # The daemon has hung up. If it sent a refusal first, the next read returns that reply.
         return self._last_id
 
-    def _receive(self) -> Reply | EventLine:
+    def _receive(self) -> protocol.Reply | protocol.EventLine:
         while (end := self._buffer.find(b"\n")) < 0:
-            if len(self._buffer) > LINE_MAX_BYTES:
-                raise ProtocolError(f"the daemon sent a line of more than {LINE_MAX_BYTES} bytes")
+            if len(self._buffer) > protocol.LINE_MAX_BYTES:
+                raise errors.ProtocolError(
+                    f"the daemon sent a line of more than {protocol.LINE_MAX_BYTES} bytes"
+                )
             self._buffer += self._read()
         line = bytes(self._buffer[:end])
         del self._buffer[: end + 1]
-        return decode_daemon_line(line)
+        return protocol.decode_daemon_line(line)
 
     def _read(self) -> bytes:
         try:
             data = self._connected().recv(65536)
         except TimeoutError:
-            raise DaemonSilentError(
+            raise errors.DaemonSilentError(
                 f"the daemon on {self.path} has been silent for {self._silence_timeout_s:g} s: "
                 "it is frozen or overloaded"
             ) from None
         except OSError as error:
-            raise ConnectionLostError(
+            raise errors.ConnectionLostError(
                 f"lost the connection to the daemon on {self.path}: {error.strerror}"
             ) from None
         if not data:
-            raise ConnectionLostError(
+            raise errors.ConnectionLostError(
                 f"the daemon on {self.path} closed the connection without an answer"
             )
         self._last_received_s = time.monotonic()
@@ -241,7 +229,7 @@ class Client:
             made.connect(self.path)
         except OSError as error:
             made.close()
-            raise NoDaemonError(self._describe_connect_error(error)) from None
+            raise errors.NoDaemonError(self._describe_connect_error(error)) from None
         made.settimeout(self._silence_timeout_s)
         return made
 
@@ -249,7 +237,7 @@ class Client:
         if isinstance(error, FileNotFoundError | ConnectionRefusedError):
             return (
                 f"no daemon listens on {self.path}; start it (systemctl start mdclusterd), "
-                f"or name its socket with --socket or {SOCKET_ENV}"
+                f"or name its socket with --socket or {protocol.SOCKET_ENV}"
             )
         if isinstance(error, PermissionError):
             return f"no permission to connect to {self.path}; run this as root"

@@ -4,8 +4,6 @@ Source: linux drivers/md/md.c (md_seq_show, status_resync), raid1.c and raid10.c
 md-bitmap.c (md_bitmap_status).
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Container, Iterator, Sequence

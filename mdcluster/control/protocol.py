@@ -69,11 +69,9 @@ class Reply(NamedTuple):
         """The reason code of a refusal, or '' for any other reply."""
         if self.state is not ReplyState.REFUSED:
             return ""
-        return (
-            self.text
-            if isinstance(self.text, Reason)
-            else refusal_texts.parse_refusal("", self.text)
-        ).code
+        if isinstance(self.text, Reason):
+            return self.text.code
+        return refusal_texts.parse_refusal("", self.text).code
 
 
 class EventLine(NamedTuple):
@@ -115,8 +113,7 @@ def decode_request(line: bytes) -> Request:
         raise ProtocolError("field 'verb': expected the name of a verb")
     if not isinstance(args, dict):
         raise ProtocolError("field 'args': expected an object")
-    unknown = sorted(set(raw) - set(Request._fields))
-    if unknown:
+    if unknown := sorted(set(raw) - set(Request._fields)):
         known = ", ".join(Request._fields)
         raise ProtocolError(f"unknown field {unknown[0][:80]!r}; the fields are: {known}")
     dry_run = raw.get("dry_run", False)

@@ -176,13 +176,8 @@ class ControlServer:
         client = _Client(reader, writer, self._handler, self._keepalive_s, turn)
         limit = access.READ_ONLY_CLIENTS_MAX if read_only else CLIENTS_MAX
         if sum(other.read_only == read_only for other in self._clients) >= limit:
-            client.send(
-                Reply(
-                    NO_ID,
-                    ReplyState.REFUSED,
-                    Reason(Code.BUSY, f"too many clients: {limit} are connected"),
-                )
-            )
+            busy = Reason(Code.BUSY, f"too many clients: {limit} are connected")
+            client.send(Reply(NO_ID, ReplyState.REFUSED, busy))
             await client.flush_and_close()
             return
         self._clients.add(client)
@@ -235,8 +230,7 @@ class _Client:
     def send_line(self, line: bytes) -> None:
         if self._dropped:
             return
-        full = self._queued_bytes + len(line) > QUEUE_MAX_BYTES or self._lines.full()
-        if full:
+        if full := self._queued_bytes + len(line) > QUEUE_MAX_BYTES or self._lines.full():
             self.drop("it is not reading its replies")
             return
         self._queued_bytes += len(line)
@@ -303,13 +297,8 @@ class _Client:
             return
         if self.read_only and not access.is_read_only(request):
             cause = f"{request.verb}: this user has read-only access"
-            self.send(
-                Reply(
-                    request.id,
-                    ReplyState.REFUSED,
-                    Reason(Code.PERMISSION_DENIED, cause, "run it as root"),
-                )
-            )
+            denied = Reason(Code.PERMISSION_DENIED, cause, "run it as root")
+            self.send(Reply(request.id, ReplyState.REFUSED, denied))
             return
         if request.id in self._requests:
             text = f"bad request: id {request.id} is already in use by a request in flight"
@@ -335,10 +324,7 @@ class _Client:
             if not sink.finished:
                 log.error("control request %s ended without a reply", request.verb)
                 sink.refused(
-                    Reason(
-                        Code.INTERNAL,
-                        f"{request.verb}: the daemon gave no answer; see its log",
-                    )
+                    Reason(Code.INTERNAL, f"{request.verb}: the daemon gave no answer; see its log")
                 )
         except MdclusterError as error:
             if not sink.finished:
@@ -346,11 +332,8 @@ class _Client:
         except Exception:
             log.exception("control request %s failed", request.verb)
             if not sink.finished:
-                sink.refused(
-                    Reason(
-                        Code.INTERNAL, f"{request.verb}: internal error in the daemon; see its log"
-                    )
-                )
+                text = f"{request.verb}: internal error in the daemon; see its log"
+                sink.refused(Reason(Code.INTERNAL, text))
         finally:
             reminder.cancel()
             self._requests.pop(request.id, None)

@@ -37,12 +37,7 @@ from mdcluster.fence.agent_metadata import (
 )
 from mdcluster.fence.monitor import STATUS_OFF, STATUS_ON, AgentMonitor
 from mdcluster.fence.program import RunResult, run_bounded
-from mdcluster.fence.provider import (
-    Confirmed,
-    FenceObserver,
-    NotConfirmed,
-    reason_to_spare,
-)
+from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, reason_to_spare
 from mdcluster.write_gate import boottime_ms
 
 PAUSE_MIN_MS = 2_000
@@ -181,12 +176,8 @@ class AgentFence:
             return confirmed
         _evict_oldest(self._delay_ends_ms)
         delay_ms = seconds_as_ms(self._agent.options_of(ask.name), "delay")
-        left_ms = (
-            self._delay_ends_ms.setdefault(
-                (ask.incarnation, ask.last_request_ms), now_ms + delay_ms
-            )
-            - now_ms
-        )
+        request = (ask.incarnation, ask.last_request_ms)
+        left_ms = self._delay_ends_ms.setdefault(request, now_ms + delay_ms) - now_ms
         if left_ms > 0:
             return NotConfirmed(
                 f"{ask.name} has {left_ms} ms left to answer (option delay)", left_ms

@@ -3,6 +3,7 @@
 import os
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import ConfigError
@@ -32,12 +33,8 @@ def build_providers(
 
 def _agent(settings: Settings, observer: FenceObserver | None) -> AgentFence:
     assert settings.fence.agent is not None, "the settings were checked"
-    return AgentFence(
-        settings.fence.agent,
-        lambda: settle_ms(settings),
-        observer=observer,
-        read_agent_metadata=True,
-    )
+    settle = partial(settle_ms, settings)
+    return AgentFence(settings.fence.agent, settle, observer=observer, read_agent_metadata=True)
 
 
 def settle_ms(settings: Settings) -> int:

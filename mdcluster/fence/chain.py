@@ -48,12 +48,8 @@ async def _try_providers(providers: Sequence[FenceProvider], ask: Fence) -> Fenc
             waits.append(f"{provider.name}: no answer within {provider.deadline_s:g} s")
             continue
         if isinstance(said, Confirmed):
-            return Fenced(
-                ask.incarnation,
-                f"{provider.name}: {said.evidence}",
-                ask.last_request_ms,
-                ask.deferred,
-            )
+            evidence = f"{provider.name}: {said.evidence}"
+            return Fenced(ask.incarnation, evidence, ask.last_request_ms, ask.deferred)
         waits.append(f"{provider.name}: {said.why}")
         answers.append(said)
     return FencePending(

@@ -90,11 +90,8 @@ class ArrayStatus:
     @property
     def clean(self) -> bool:
         """Whether no member failure blocks writes. Only then has a suspended range taken effect."""
-        return (
-            not self.write_pending
-            and self.thread_idle
-            and not any(m.blocked or m.unacknowledged_errors for m in self.members)
-        )
+        has_failure = any(m.blocked or m.unacknowledged_errors for m in self.members)
+        return not self.write_pending and self.thread_idle and not has_failure
 
 
 @dataclass(frozen=True, slots=True)

@@ -263,11 +263,9 @@ class IoQueue:
                 continue
             if stalled:
                 request.started_s = now_s
-            since_s = (
-                request.started_s
-                if request.begun
-                else max(request.started_s, self._last_progress_s)
-            )
+            since_s = request.started_s
+            if not request.begun:
+                since_s = max(since_s, self._last_progress_s)
             if now_s < since_s + deadline_s:
                 starts_s.append(since_s)
             else:

@@ -191,10 +191,7 @@ def expected_status(state: ArrayState, me: Incarnation) -> ArrayStatus | None:
 
 
 def _needed_paths(
-    state: ArrayState,
-    members: tuple[Member, ...],
-    paths: Mapping[DeviceId, str],
-    spectator: bool,
+    state: ArrayState, members: tuple[Member, ...], paths: Mapping[DeviceId, str], spectator: bool
 ) -> dict[DeviceId, str]:
     """Return the members' paths. Only a spare may be missing, or any member on a spectator."""
     missing = [m for m in members if m.device not in paths and m.role >= 0]
@@ -329,12 +326,8 @@ def _is_promoted_spare(local: MemberStatus, entry: Member) -> bool:
 
 
 def _is_recovered(local: MemberStatus, entry: Member) -> bool:
-    return (
-        entry.state is MemberState.IN_SYNC
-        and not local.faulty
-        and not local.in_sync
-        and local.role == entry.role >= 0
-    )
+    recovering = not local.faulty and not local.in_sync and local.role == entry.role >= 0
+    return recovering and entry.state is MemberState.IN_SYNC
 
 
 BeforeRun = Callable[[ArrayId], Awaitable[None]]

@@ -131,13 +131,8 @@ def plan_adoption(plains: Sequence[PlainMember], name: str | None) -> AdoptArray
     state = _state(members, newest.superblock, name)
     if problem := name_problem(state.name):
         raise MembersError(f"{problem}; give --name")
-    return AdoptArray(
-        state.uuid,
-        state,
-        tuple(one.path for one in members),
-        newest.superblock.events,
-        clustered=is_clustered(newest.superblock),
-    )
+    paths, clustered = tuple(one.path for one in members), is_clustered(newest.superblock)
+    return AdoptArray(state.uuid, state, paths, newest.superblock.events, clustered=clustered)
 
 
 def check_for_newer_member(change: AdoptArray, looks: Iterable[DeviceScan]) -> str:
@@ -227,8 +222,7 @@ def _layout_problems(members: Sequence[PlainMember], newest: Superblock) -> Iter
     if newest.level not in (1, 10):
         yield f"{members[0].path}: level {newest.level} is not supported: raid1 and raid10 only"
         return
-    shape = level_problem(*_shape(newest), newest.raid_disks)
-    if shape:
+    if shape := level_problem(*_shape(newest), newest.raid_disks):
         yield f"{members[0].path}: {shape}"
     here: dict[int, str] = {}
     for one in members:

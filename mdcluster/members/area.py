@@ -46,12 +46,7 @@ from mdcluster.metadata.cluster_area import AreaHeader, NodeEntry
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.scan import read_member, read_ring
-from mdcluster.metadata.superblock import (
-    BLOCK,
-    SUPER_OFFSET_BYTES,
-    Superblock,
-    encode,
-)
+from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES, Superblock, encode
 from mdcluster.write_gate import GateCheck
 
 _LANE: rings.Lane = "array"

@@ -34,34 +34,18 @@ from mdcluster.core.rules.forks import keeps_other_half
 from mdcluster.core.rules.old_copies import min_version
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
+from mdcluster.members import area, errors
 from mdcluster.members.adoption import (
     PlainMember,
     check_for_newer_member,
     plan_adoption,
     read_plain_member,
 )
-from mdcluster.members.area import (
-    AreaCache,
-    CommitWrite,
-    check_commit_write,
-    probe_member,
-    release_member,
-    skip_write_gate,
-    write_member,
-)
 from mdcluster.members.claims import ClaimedDisk, claim_disk, claim_problem, undo_claim
 from mdcluster.members.discovery.device_scan import DeviceScan, identity_of, lock_exclusive
 from mdcluster.members.discovery.disks import stable_name
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.erasing import erase
-from mdcluster.members.errors import (
-    AdoptedError,
-    MembersError,
-    NewerCommitError,
-    OldCopyError,
-    OverwrittenError,
-    WrongDeviceError,
-)
 from mdcluster.members.foreign_writes import ExpectedMetadata, expected_metadata, find_foreign_write
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.leave_records import LeaveRecordStore
@@ -131,7 +115,7 @@ class MemberDisks:
         self._ownership.cluster_uuid = self._cluster_uuid
         self.forks = ForkDetector(self.registry, self.workers, timing.probe_deadline_ms, entries)
         self.leave_records = LeaveRecordStore(self.registry.path_of)
-        self._area_caches: dict[DeviceId, AreaCache] = {}
+        self._area_caches: dict[DeviceId, area.AreaCache] = {}
         self._claims_by_op: dict[int, list[ClaimedDisk]] = {}
         self._being_claimed: set[DiskIdentity | None] = set()
 
@@ -141,7 +125,7 @@ class MemberDisks:
         entry = self._entries().get(CLUSTER_KEY)
         if entry is not None and isinstance(entry.state, ClusterState):
             return entry.state
-        raise MembersError("the cluster has not been bootstrapped yet; start all voters")
+        raise errors.MembersError("the cluster has not been bootstrapped yet; start all voters")
 
     def _annotate(self, seen: DeviceScan) -> DeviceScan:
         ours = self._cluster_uuid()
@@ -164,7 +148,7 @@ class MemberDisks:
         """Call `write`, unless the member was adopted or overwritten, which `write` would hide."""
         self._ownership.check(path)
         if why := find_foreign_write(path, expected):
-            raise OverwrittenError(why)
+            raise errors.OverwrittenError(why)
         return write()
 
     async def _run_gated(self, path: str, write: Callable[[], T]) -> T:
@@ -210,7 +194,7 @@ class MemberDisks:
         entry = self._entries().get(array)
         if entry is not None and isinstance(entry.state, ArrayState):
             return entry.state
-        raise MembersError(f"array {array} is not known on this node")
+        raise errors.MembersError(f"array {array} is not known on this node")
 
     async def paths_of(self, state: ArrayState) -> dict[DeviceId, str]:
         """Return the paths of the non-faulty members that this node can find, for `assemble`.
@@ -299,8 +283,8 @@ class MemberDisks:
         state = entry.state
         if not isinstance(state, ArrayState):
             return (), ()
-        write = CommitWrite(entry, state, self._cluster(), self._me, self._now_s(), on_members)
-        check_commit_write(write)
+        write = area.CommitWrite(entry, state, self._cluster(), self._me, self._now_s(), on_members)
+        area.check_commit_write(write)
         calls = (self._write_one(member, write, late_writes) for member in state.writable)
         answers = await asyncio.gather(*calls, return_exceptions=True)
         pairs = []
@@ -313,7 +297,9 @@ class MemberDisks:
         written = tuple(member.device for member, why in pairs if not why)
         return written, tuple((member.device, why) for member, why in pairs if why)
 
-    async def _write_one(self, member: Member, commit_write: CommitWrite, late_writes: bool) -> str:
+    async def _write_one(
+        self, member: Member, commit_write: area.CommitWrite, late_writes: bool
+    ) -> str:
         """Return why writing the member failed, or ''. Raise if the member is not to blame."""
         device = member.device
         cache = self._area_caches.pop(device, None)
@@ -326,28 +312,32 @@ class MemberDisks:
             if late_writes and not (cache or held) and await self._is_being_claimed(path, device):
                 return Reason(Code.BUSY, f"{path} was claimed by a former writer")
             if commit_write.state.released:
-                call = partial(release_member, path, member, commit_write, check)
+                call = partial(area.release_member, path, member, commit_write, check)
                 await self._run_gated(path, partial(self._write_if_owned, path, call))
             else:
                 expected = expected_metadata(
                     commit_write.state, member, commit_write.on_members, opened
                 )
-                write = partial(write_member, path, member, commit_write, cache, check, locked=held)
+                write = partial(
+                    area.write_member, path, member, commit_write, cache, check, locked=held
+                )
                 checked = partial(self._write_if_intact, path, expected, write)
                 self._area_caches[device] = await self._run_gated(path, checked)
-        except (WriteGateClosedError, NewerCommitError):
+        except (WriteGateClosedError, errors.NewerCommitError):
             raise
-        except AdoptedError as error:
+        except errors.AdoptedError as error:
             return Reason(Code.CONFLICT, str(error))
         except IoTimeoutError as error:
             return Reason(Code.UNAVAILABLE, str(error))
-        except OverwrittenError as error:
+        except errors.OverwrittenError as error:
             if opened is None:
                 self.registry.forget(device)  # Another disk may have taken the member's path.
             return Reason(Code.INVALID, str(error))
         except MdclusterError as error:
             self.registry.forget(device)  # Search for the device next time, in case it has moved.
-            answered = isinstance(error, WrongDeviceError | OldCopyError | WriteRejectedError)
+            answered = isinstance(
+                error, errors.WrongDeviceError | errors.OldCopyError | WriteRejectedError
+            )
             return str(error) if answered else Reason(Code.UNAVAILABLE, str(error))
         finally:
             # Release our O_EXCL lock, which would keep this host's md from opening the disk.
@@ -397,7 +387,7 @@ class MemberDisks:
                 raise error
         change = plan_adoption([one for one in found if isinstance(one, PlainMember)], name)
         if force and (problem := check_for_newer_member(change, await self.registry.scan(paths))):
-            raise MembersError(problem)
+            raise errors.MembersError(problem)
         return change
 
     async def _adoption_mismatch(self, adopt: AdoptArray, force: bool) -> str:
@@ -640,11 +630,8 @@ class MemberDisks:
                 continue
             self.registry.remember(claim.device, seen[0].path, seen[0].identity)
             why = _path_mismatch(seen[0], claim) if named else ""
-            why = (
-                why
-                or _plain_md_problem(seen[0], claim)
-                or self._other_cluster_problem(seen[0], claim)
-            )
+            why = why or _plain_md_problem(seen[0], claim)
+            why = why or self._other_cluster_problem(seen[0], claim)
             if seen[0].lost_header and not claim.nonce:
                 why = why or _overwritten_hint(seen[0], self.arrays())
             why = why or self._old_size_problem(seen[0], claim)
@@ -663,11 +650,8 @@ class MemberDisks:
         state = self.state(array)
         paths = await self.paths_of(state)
         looks = await self.look(paths.values())
-        found = (
-            _lacks_room(looks[paths[m.device]], m, size_sectors)
-            for m in state.writable
-            if m.device in paths
-        )
+        present = (m for m in state.writable if m.device in paths)
+        found = (_lacks_room(looks[paths[m.device]], m, size_sectors) for m in present)
         return next(filter(None, found), "")
 
     def _old_size_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
@@ -745,7 +729,7 @@ class MemberDisks:
     def _cluster_uuid(self) -> str | None:
         try:
             return str(uuid_of(self._cluster().uuid, "cluster"))
-        except MembersError:
+        except errors.MembersError:
             return None
 
     def _why_missing(self, claim: DeviceClaim, looks: Sequence[DeviceScan]) -> str:
@@ -778,7 +762,7 @@ class MemberDisks:
         Only this node writes the slot, so no write gate applies. Never call this once the
         incarnation has run the array, because a resync after its crash depends on the bits.
         """
-        return await self._zero(state, index, skip_write_gate)
+        return await self._zero(state, index, area.skip_write_gate)
 
     async def _zero(self, state: ArrayState, index: int, check: Callable[[], None]) -> str:
         answers = await asyncio.gather(
@@ -791,7 +775,7 @@ class MemberDisks:
     ) -> str:
         try:
             path = await self.registry.find(member.device)
-        except MembersError as error:
+        except errors.MembersError as error:
             return str(error)
         call = partial(zero_slot, path, state, member, index, check)
         checked = partial(self._write_if_owned, path, call)
@@ -805,7 +789,9 @@ class MemberDisks:
             path = await self.registry.find(device)
             ids = uuid_of(state.uuid, "array"), uuid_of(device, "device"), uuid_of(self._me, "node")
             expected = ExpectedMetadata(state.uuid, device, ZERO_VERSION, None)
-            call = partial(self._write_if_intact, path, expected, partial(probe_member, path, *ids))
+            call = partial(
+                self._write_if_intact, path, expected, partial(area.probe_member, path, *ids)
+            )
             return await self.workers.run(path, self._timing.probe_deadline_ms, call)
         except MdclusterError as error:
             return str(error)
@@ -874,7 +860,7 @@ def _plain_md_problem(seen: DeviceScan, claim: DeviceClaim) -> str:
 def _path_mismatch(seen: DeviceScan, claim: DeviceClaim) -> str:
     try:
         right = not claim.path or identity_of(claim.path) == seen.identity
-    except MembersError as error:
+    except errors.MembersError as error:
         return str(error)
     if right:
         return ""

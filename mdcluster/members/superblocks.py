@@ -17,16 +17,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.rules.geometry import copies_of
 from mdcluster.members.errors import MembersError
-from mdcluster.metadata.superblock import (
-    FEATURE_REPLACEMENT,
-    FIXED_FIELDS_BYTES,
-    GUARD_BIT,
-    MAX_SECTOR,
-    ROLE_FAULTY,
-    ROLE_SPARE,
-    SECTOR,
-    Superblock,
-)
+from mdcluster.metadata import superblock as sb
 
 
 def uuid_of(text: str, what: str) -> UUID:
@@ -38,9 +29,9 @@ def uuid_of(text: str, what: str) -> UUID:
 
 def build_superblock(
     state: ArrayState, version: CommitVersion, member: Member, now_s: int, *, guarded: bool = True
-) -> Superblock:
+) -> sb.Superblock:
     """Build a member's superblock for a commit. `guarded` sets the guard bit; `now_s` is utime."""
-    made = Superblock(
+    made = sb.Superblock(
         set_uuid=uuid_of(state.uuid, "array"),
         set_name=state.set_name or state.name,
         ctime=state.created_s,
@@ -57,10 +48,10 @@ def build_superblock(
         events=version.events,
         resync_offset_sectors=_resync_offset_sectors(state),
         dev_roles=_roles(state),
-        feature_map=GUARD_BIT if guarded else 0,
+        feature_map=sb.GUARD_BIT if guarded else 0,
     )
     if member.replacement:  # The kernel's super_1_sync (drivers/md/md.c) sets the same flag.
-        made = replace(made, feature_map=made.feature_map | FEATURE_REPLACEMENT)
+        made = replace(made, feature_map=made.feature_map | sb.FEATURE_REPLACEMENT)
     if member.state is MemberState.RECOVERING:
         return made.with_recovery(member.recovery_sectors)
     return made
@@ -68,7 +59,7 @@ def build_superblock(
 
 def _resync_offset_sectors(state: ArrayState) -> int:
     if state.resync_sectors is None:
-        return MAX_SECTOR
+        return sb.MAX_SECTOR
     if state.level != 10:
         return state.resync_sectors
     rows = state.resync_sectors // state.chunk_sectors
@@ -77,11 +68,11 @@ def _resync_offset_sectors(state: ArrayState) -> int:
 
 def _roles(state: ArrayState) -> tuple[int, ...]:
     """Return the roles by device number, padded with spares to whole sectors as mdadm does."""
-    roles = [ROLE_FAULTY] * state.next_dev_number
+    roles = [sb.ROLE_FAULTY] * state.next_dev_number
     for member in state.members:
         if member.state is MemberState.FAULTY:
             continue
-        roles[member.number] = ROLE_SPARE if member.role < 0 else member.role
-    used_bytes = FIXED_FIELDS_BYTES + 2 * len(roles)
-    entries = (-(-used_bytes // SECTOR) * SECTOR - FIXED_FIELDS_BYTES) // 2
-    return (*roles, *[ROLE_SPARE] * (entries - len(roles)))
+        roles[member.number] = sb.ROLE_SPARE if member.role < 0 else member.role
+    used_bytes = sb.FIXED_FIELDS_BYTES + 2 * len(roles)
+    entries = (-(-used_bytes // sb.SECTOR) * sb.SECTOR - sb.FIXED_FIELDS_BYTES) // 2
+    return (*roles, *[sb.ROLE_SPARE] * (entries - len(roles)))

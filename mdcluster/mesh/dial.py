@@ -160,11 +160,9 @@ class OutgoingConnection:
         if self._loop.time() - self._began_s > self._mesh.limits.handshake_ms / 2000:
             return None  # The handshake timed out, so the peer is frozen or unreachable.
         self.link.aborted_handshakes += 1
-        return (
-            handshake.explain_aborts(keyed=keyed)
-            if self.link.aborted_handshakes >= ABORTED_HANDSHAKES_MIN
-            else None
-        )
+        if self.link.aborted_handshakes < ABORTED_HANDSHAKES_MIN:
+            return None
+        return handshake.explain_aborts(keyed=keyed)
 
     def on_idle(self) -> None:
         """Act on a reported disconnect, now that the messages sent before it have been read."""

@@ -27,15 +27,7 @@ from mdcluster.mesh.listener import Listener
 from mdcluster.mesh.options import SILENT_PINGS_MAX, MeshLimits
 from mdcluster.mesh.refusals import MeshRefusal, RefusalLog, RefusalReason
 from mdcluster.mesh.resolve import listen_address, resolve
-from mdcluster.mesh.roster import (
-    Link,
-    LinkStatus,
-    Peer,
-    PeerSpec,
-    Roster,
-    Session,
-    unknown_key,
-)
+from mdcluster.mesh.roster import Link, LinkStatus, Peer, PeerSpec, Roster, Session, unknown_key
 from mdcluster.mesh.tcp import Endpoint, format_endpoint, missing_address_warnings
 from mdcluster.mesh.zap import ZapHandler
 

@@ -5,8 +5,6 @@ member's data for raid1 and the whole array for raid10. A sector is 512 bytes. O
 may precede the bits (see `mdcluster.metadata.bitmap_slot`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -4,35 +4,15 @@ The checks find contradictions, impossible values and overlaps among structures 
 valid. Each check yields its findings as `MetadataError` objects instead of raising them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple
 from uuid import UUID
 
-from mdcluster.metadata import layout
+from mdcluster.metadata import errors, layout
+from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.cluster_area import AreaHeader
-from mdcluster.metadata.errors import (
-    DamagedError,
-    DeviceLocation,
-    MetadataError,
-    MisplacedError,
-    OverlapError,
-    UnfinishedError,
-    UnsupportedError,
-)
 from mdcluster.metadata.plain_md import BITMAP_CLUSTERED, BITMAP_MAGIC, BitmapHeader
-from mdcluster.metadata.superblock import (
-    FEATURE_BITMAP,
-    FEATURE_RECOVERY,
-    FEATURE_RESHAPE,
-    ROLE_MAX,
-    SECTOR,
-    SUPER_OFFSET_BYTES,
-    Superblock,
-    md_uuid,
-)
 
 _BLOCK_BYTES = 4096
 _ADVICE = "do not write to this member; compare it with the others"
@@ -47,21 +27,21 @@ class Region(NamedTuple):
 
 
 def regions(
-    superblock: Superblock, header: AreaHeader | None, bitmap_head: BitmapHeader | None
+    superblock: sb.Superblock, header: AreaHeader | None, bitmap_head: BitmapHeader | None
 ) -> tuple[Region, ...]:
     """Return where each structure lies on a member, sorted. `bitmap_head` is md's bitmap header."""
-    data_at = superblock.data_offset_sectors * SECTOR
+    data_at = superblock.data_offset_sectors * sb.SECTOR
     found = [
-        Region("the superblock", SUPER_OFFSET_BYTES, SUPER_OFFSET_BYTES + _BLOCK_BYTES),
-        Region("the data", data_at, data_at + superblock.data_size_sectors * SECTOR),
+        Region("the superblock", sb.SUPER_OFFSET_BYTES, sb.SUPER_OFFSET_BYTES + _BLOCK_BYTES),
+        Region("the data", data_at, data_at + superblock.data_size_sectors * sb.SECTOR),
     ]
-    if superblock.feature_map & FEATURE_BITMAP:
-        at = SUPER_OFFSET_BYTES + superblock.bitmap_offset * SECTOR
+    if superblock.feature_map & sb.FEATURE_BITMAP:
+        at = sb.SUPER_OFFSET_BYTES + superblock.bitmap_offset * sb.SECTOR
         bits = bitmap_head.chunks if bitmap_head and bitmap_head.looks_valid else 0
-        found.append(Region("the internal bitmap", at, at + max(256 + -(-bits // 8), SECTOR)))
+        found.append(Region("the internal bitmap", at, at + max(256 + -(-bits // 8), sb.SECTOR)))
     if superblock.bblog_size_sectors and superblock.bblog_offset_sectors:
-        at = SUPER_OFFSET_BYTES + superblock.bblog_offset_sectors * SECTOR
-        end = at + superblock.bblog_size_sectors * SECTOR
+        at = sb.SUPER_OFFSET_BYTES + superblock.bblog_offset_sectors * sb.SECTOR
+        end = at + superblock.bblog_size_sectors * sb.SECTOR
         found.append(Region("the bad block log", at, end))
     if header is not None:
         start = header.area.offset_bytes
@@ -72,46 +52,46 @@ def regions(
 
 def check_overlaps(
     sorted_regions: tuple[Region, ...], size_bytes: int, path: str
-) -> Iterator[MetadataError]:
+) -> Iterator[errors.MetadataError]:
     last = sorted_regions[0]
     for one in sorted_regions[1:]:
         if one.lo < last.hi:
-            yield OverlapError(
-                DeviceLocation(path, one.lo),
+            yield errors.OverlapError(
+                errors.DeviceLocation(path, one.lo),
                 f"{one.name} begins within {last.name}, which ends at byte {last.hi}",
                 _ADVICE,
             )
         last = max(last, one, key=lambda region: region.hi)
     if sorted_regions[0].lo < 0 or last.hi > size_bytes:
-        yield OverlapError(
-            DeviceLocation(path, max(last.lo, 0)),
+        yield errors.OverlapError(
+            errors.DeviceLocation(path, max(last.lo, 0)),
             f"{last.name} ends at byte {last.hi}, the device has {size_bytes}",
             _ADVICE,
         )
 
 
-def check_bounds(superblock: Superblock, path: str) -> Iterator[MetadataError]:
-    location = DeviceLocation(path, SUPER_OFFSET_BYTES)
+def check_bounds(superblock: sb.Superblock, path: str) -> Iterator[errors.MetadataError]:
+    location = errors.DeviceLocation(path, sb.SUPER_OFFSET_BYTES)
     for text in _out_of_bounds(superblock):
-        yield DamagedError(location, text, _ADVICE)
+        yield errors.DamagedError(location, text, _ADVICE)
 
 
-def _out_of_bounds(superblock: Superblock) -> Iterator[str]:
+def _out_of_bounds(superblock: sb.Superblock) -> Iterator[str]:
     if superblock.dev_number >= len(superblock.dev_roles):
         yield (
             f"device number {superblock.dev_number} is not in its table of "
             f"{len(superblock.dev_roles)} roles"
         )
-    if superblock.feature_map & FEATURE_RESHAPE or superblock.level not in layout.LEVELS:
+    if superblock.feature_map & sb.FEATURE_RESHAPE or superblock.level not in layout.LEVELS:
         return
     size, covered = superblock.size_sectors, layout.bitmap_covered_sectors(superblock)
     if size > superblock.data_size_sectors:
         yield f"{size} sectors are used of {superblock.data_size_sectors} there are for data"
     if not superblock.in_sync and superblock.resync_offset_sectors > covered:
         yield f"resync is at sector {superblock.resync_offset_sectors} of {covered}"
-    if superblock.feature_map & FEATURE_RECOVERY and superblock.recovery_offset_sectors > size:
+    if superblock.feature_map & sb.FEATURE_RECOVERY and superblock.recovery_offset_sectors > size:
         yield f"recovery is at sector {superblock.recovery_offset_sectors} of {size}"
-    roles = Counter(role for role in superblock.dev_roles if role <= ROLE_MAX)
+    roles = Counter(role for role in superblock.dev_roles if role <= sb.ROLE_MAX)
     for role, count in sorted(roles.items()):
         if role >= superblock.raid_disks:
             yield f"role {role} is assigned in an array of {superblock.raid_disks} devices"
@@ -120,34 +100,36 @@ def _out_of_bounds(superblock: Superblock) -> Iterator[str]:
 
 
 def check_internal_bitmap(
-    superblock: Superblock, head: BitmapHeader, path: str
-) -> Iterator[MetadataError]:
+    superblock: sb.Superblock, head: BitmapHeader, path: str
+) -> Iterator[errors.MetadataError]:
     """Yield an error unless `head` is a valid header of this array's internal bitmap.
 
     Spares are skipped: `mdadm --grow` sets their bitmap flag, but writes no bitmap to them.
     """
-    if superblock.role > ROLE_MAX:
+    if superblock.role > sb.ROLE_MAX:
         return
-    location = DeviceLocation(path, SUPER_OFFSET_BYTES + superblock.bitmap_offset * SECTOR)
+    location = errors.DeviceLocation(
+        path, sb.SUPER_OFFSET_BYTES + superblock.bitmap_offset * sb.SECTOR
+    )
     if head.magic == BITMAP_MAGIC and head.version > BITMAP_CLUSTERED:
-        yield UnsupportedError(location, f"an internal bitmap of version {head.version}")
+        yield errors.UnsupportedError(location, f"an internal bitmap of version {head.version}")
         return
     if not head.looks_valid:
         text = f"no internal bitmap where the superblock has one (magic {head.magic:08x})"
     elif head.uuid != superblock.set_uuid.bytes:
-        text = f"the internal bitmap belongs to array {md_uuid(UUID(bytes=head.uuid))}"
+        text = f"the internal bitmap belongs to array {sb.md_uuid(UUID(bytes=head.uuid))}"
     else:
         return
     advice = "md may refuse the array; mdadm --assemble --update=no-bitmap starts it without"
-    yield DamagedError(location, text, advice)
+    yield errors.DamagedError(location, text, advice)
 
 
 def check_area_matches(
-    superblock: Superblock, header: AreaHeader, path: str
-) -> Iterator[MetadataError]:
-    location = DeviceLocation(path, header.area.header_offset_bytes(header.copy_index))
+    superblock: sb.Superblock, header: AreaHeader, path: str
+) -> Iterator[errors.MetadataError]:
+    location = errors.DeviceLocation(path, header.area.header_offset_bytes(header.copy_index))
     if not superblock.has_guard_bit:
-        yield UnfinishedError(
+        yield errors.UnfinishedError(
             location,
             f"the superblock is plain md, but cluster {header.cluster_name!r} has a cluster area "
             "for this array",
@@ -155,16 +137,16 @@ def check_area_matches(
         )
     covered = layout.bitmap_covered_sectors(superblock)
     if superblock.has_guard_bit and covered != header.covered_sectors:
-        yield DamagedError(
+        yield errors.DamagedError(
             location,
             f"bitmaps cover {header.covered_sectors} sectors, the array has {covered}",
             "a resize was interrupted; the next writer repairs it",
         )
 
 
-def check_node_table(header: AreaHeader, path: str) -> Iterator[MetadataError]:
+def check_node_table(header: AreaHeader, path: str) -> Iterator[errors.MetadataError]:
     """Yield errors if the header lists a node, ring or bitmap slot twice, or an unknown slot."""
-    location = DeviceLocation(path, header.area.header_offset_bytes(header.copy_index))
+    location = errors.DeviceLocation(path, header.area.header_offset_bytes(header.copy_index))
     slots = [node.bitmap_slot for node in header.nodes if node.bitmap_slot is not None]
     given = [f"node {node.node_uuid}" for node in header.nodes]
     given += [f"ring {n.voter_index}" for n in header.nodes if n.voter_index is not None]
@@ -172,8 +154,10 @@ def check_node_table(header: AreaHeader, path: str) -> Iterator[MetadataError]:
     for what, count in Counter(given).items():
         if count > 1:
             text = f"{what} occurs {count} times in the node table"
-            yield DamagedError(location, text, "the next commit that changes the table repairs it")
+            yield errors.DamagedError(
+                location, text, "the next commit that changes the table repairs it"
+            )
     for slot in sorted(set(slots)):
         if slot >= header.area.slot_count:
             text = f"bitmap slot {slot} does not exist, there are {header.area.slot_count}"
-            yield MisplacedError(location, text, _ADVICE)
+            yield errors.MisplacedError(location, text, _ADVICE)

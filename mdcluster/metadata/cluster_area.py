@@ -8,8 +8,6 @@ Only the commits decide which incarnation owns a bitmap slot. The node table is 
 assignment at the time of writing, for inspection and for a start of the whole cluster.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Iterator, Sequence

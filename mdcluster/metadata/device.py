@@ -5,8 +5,6 @@ since the last read. Writes are aligned and are durable when they return (O_DSYN
 first passes a check that the caller supplies, normally the write gate.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import hashlib
@@ -142,6 +140,11 @@ class _Device:
         if fd >= 0:
             os.close(fd)
 
+    def _require_size(self, end_bytes: int, location: DeviceLocation) -> None:
+        if end_bytes > self.size_bytes:
+            what = f"device ends at byte {self.size_bytes}"
+            raise TooSmallError(location, what, f"{end_bytes} bytes are needed")
+
     def __enter__(self) -> Self:
         return self
 
@@ -173,12 +176,7 @@ class DeviceReader(_Device):
         location = DeviceLocation(self.path, offset_bytes)
         if offset_bytes < 0 or not 0 <= length_bytes <= READ_BYTES_MAX:
             raise ValueError(f"cannot read {length_bytes} bytes at {offset_bytes}")
-        if offset_bytes + length_bytes > self.size_bytes:
-            raise TooSmallError(
-                location,
-                f"device ends at byte {self.size_bytes}",
-                f"{offset_bytes + length_bytes} bytes are needed",
-            )
+        self._require_size(offset_bytes + length_bytes, location)
         lo = offset_bytes // BLOCK * BLOCK
         hi = -(-(offset_bytes + length_bytes) // BLOCK) * BLOCK
         raw = self._read_aligned(lo, hi - lo, location)
@@ -277,12 +275,7 @@ class DeviceWriter(_Device):
         if offset_bytes < 0 or offset_bytes % unit_bytes or len(data) % unit_bytes or not data:
             raise ValueError(f"write of {len(data)} bytes at {offset_bytes} is not aligned")
         location = DeviceLocation(self.path, offset_bytes)
-        if offset_bytes + len(data) > self.size_bytes:
-            raise TooSmallError(
-                location,
-                f"device ends at byte {self.size_bytes}",
-                f"{offset_bytes + len(data)} bytes are needed",
-            )
+        self._require_size(offset_bytes + len(data), location)
         with mmap.mmap(-1, len(data)) as buffer:
             buffer[:] = data
             with memoryview(buffer) as view:

@@ -5,8 +5,6 @@ For superblocks that mdcluster writes, the text equals mdadm 4.2's byte for byte
 exception is that unprintable characters in a name are escaped, while mdadm prints them raw.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final

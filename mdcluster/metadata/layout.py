@@ -5,18 +5,12 @@ Create.c), except that the data starts after the cluster area and there is no ba
 docs/internals/FORMAT.md has a table of examples.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 
 from mdcluster.metadata import bitmap
 from mdcluster.metadata.errors import DeviceLocation, TooSmallError, UnsupportedError
-from mdcluster.metadata.superblock import (
-    BLOCK,
-    SECTOR,
-    Superblock,
-)
+from mdcluster.metadata.superblock import BLOCK, SECTOR, Superblock
 
 AREA_OFFSET_BYTES: Final = 256 * 1024
 """The cluster area has a fixed offset, so that it can be found without a superblock. The space
@@ -52,11 +46,8 @@ class AreaLayout:
 
     @property
     def size_bytes(self) -> int:
-        return (
-            HEADER_COPIES * HEADER_BYTES
-            + self.ring_count * RING_BYTES
-            + self.slot_count * self.slot_bytes
-        )
+        slots_bytes = self.slot_count * self.slot_bytes
+        return HEADER_COPIES * HEADER_BYTES + self.ring_count * RING_BYTES + slots_bytes
 
     @property
     def end_bytes(self) -> int:

@@ -7,62 +7,50 @@ behind the superblock's, so the reader ignores them, as md does (md-bitmap.c, `m
 from dataclasses import replace
 from typing import Final
 
-from mdcluster.metadata import bitmap
+from mdcluster.metadata import bitmap, plain_md
+from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.bitmap import BITMAP_HEADER_BYTES
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.layout import bitmap_covered_sectors
-from mdcluster.metadata.plain_md import (
-    BITMAP_CLUSTERED,
-    FEATURE_CLUSTERED,
-    PLAIN_METADATA_END_BYTES,
-    decode_bitmap_header,
-)
-from mdcluster.metadata.superblock import (
-    BLOCK,
-    FEATURE_BITMAP,
-    SECTOR,
-    SUPER_OFFSET_BYTES,
-    Superblock,
-)
 
 _NODES_MAX: Final = 256
 
 
-def is_clustered(superblock: Superblock) -> bool:
-    both = FEATURE_CLUSTERED | FEATURE_BITMAP
+def is_clustered(superblock: sb.Superblock) -> bool:
+    both = plain_md.FEATURE_CLUSTERED | sb.FEATURE_BITMAP
     return superblock.feature_map & both == both
 
 
-def dirty_extents(device: DeviceReader, superblock: Superblock) -> list[tuple[int, int]] | None:
+def dirty_extents(device: DeviceReader, superblock: sb.Superblock) -> list[tuple[int, int]] | None:
     """Return the sector ranges [lo, hi) that any node marked dirty, or None for a full resync."""
-    start = SUPER_OFFSET_BYTES + superblock.bitmap_offset * SECTOR
-    if not SUPER_OFFSET_BYTES < start < PLAIN_METADATA_END_BYTES:
+    start = sb.SUPER_OFFSET_BYTES + superblock.bitmap_offset * sb.SECTOR
+    if not sb.SUPER_OFFSET_BYTES < start < plain_md.PLAIN_METADATA_END_BYTES:
         return None
-    first = decode_bitmap_header(device.read(start, BITMAP_HEADER_BYTES))
+    first = plain_md.decode_bitmap_header(device.read(start, BITMAP_HEADER_BYTES))
     covered = bitmap_covered_sectors(superblock)
-    stride = -(-(8 * BITMAP_HEADER_BYTES + first.chunks) // (8 * BLOCK)) * BLOCK
+    stride = -(-(8 * BITMAP_HEADER_BYTES + first.chunks) // (8 * sb.BLOCK)) * sb.BLOCK
     end = start + first.nodes * stride
     if not (
         first.looks_valid
-        and (first.version, first.state) == (BITMAP_CLUSTERED, 0)
+        and (first.version, first.state) == (plain_md.BITMAP_CLUSTERED, 0)
         and first.uuid == superblock.set_uuid.bytes
         and first.sync_size_sectors >= covered
         and 0 < first.nodes <= _NODES_MAX
-        and stride <= PLAIN_METADATA_END_BYTES
-        and end <= superblock.data_offset_sectors * SECTOR
+        and stride <= plain_md.PLAIN_METADATA_END_BYTES
+        and end <= superblock.data_offset_sectors * sb.SECTOR
     ):
         return None
     bits = b""
     for at in range(start, end, stride):
         raw = device.read(at, stride)
-        head = decode_bitmap_header(raw)
+        head = plain_md.decode_bitmap_header(raw)
         if replace(head, events=first.events, events_cleared=first.events_cleared) != first:
             return None
         bits = bitmap.union((bits, raw[BITMAP_HEADER_BYTES:]))
-    extents = list(bitmap.sector_extents(bits, covered, first.chunk_bytes // SECTOR))
+    extents = list(bitmap.sector_extents(bits, covered, first.chunk_bytes // sb.SECTOR))
     # Adoption overwrites the metadata beyond `PLAIN_METADATA_END_BYTES` before it imports these
     # bitmaps, so dirty bitmaps that reach that far need a full resync.
-    return None if extents and end > PLAIN_METADATA_END_BYTES else extents
+    return None if extents and end > plain_md.PLAIN_METADATA_END_BYTES else extents
 
 
 def extents_to_slot(

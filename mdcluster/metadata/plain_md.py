@@ -5,8 +5,6 @@ The references are Linux's drivers/md/md-bitmap.h (`bitmap_super_s`), md-bitmap.
 and mdadm's bitmap.h.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import astuple, dataclass
 from typing import Final

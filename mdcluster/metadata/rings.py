@@ -6,8 +6,6 @@ the other. Record number n is stored at position n % 4 of its lane. Rings are re
 and for inspection, and never count towards a quorum. docs/internals/FORMAT.md has the byte layout.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -15,23 +13,8 @@ from itertools import pairwise
 from typing import Final, Literal
 from uuid import UUID
 
-from mdcluster.metadata import layout
+from mdcluster.metadata import errors, layout
 from mdcluster.metadata.cluster_area import DIGEST_BYTES, VERSION, AreaHeader, digest
-from mdcluster.metadata.errors import (
-    BadChecksumError,
-    DamagedError,
-    DeviceLocation,
-    ForeignError,
-    MetadataError,
-    MisplacedError,
-    NewerFormatError,
-    NotFoundError,
-    StaleError,
-    TooLargeError,
-    TooSmallError,
-    TornError,
-    UnsupportedError,
-)
 from mdcluster.metadata.layout import LANE_RECORDS, RECORD_BYTES
 
 RECORD_MAGIC: Final = b"MDCLCMIT"
@@ -80,7 +63,7 @@ class Ring:
 
     voter_index: int
     records: tuple[RingRecord, ...]
-    problems: tuple[MetadataError, ...]
+    problems: tuple[errors.MetadataError, ...]
 
     def records_of(self, lane: Lane) -> tuple[RingRecord, ...]:
         return tuple(record for record in self.records if record.lane == lane)
@@ -97,8 +80,8 @@ class Ring:
 def encode_record(record: RingRecord) -> bytes:
     """Encode a record. Raise `TooLargeError` for an oversized payload or a number out of range."""
     if len(record.payload) > PAYLOAD_BYTES_MAX:
-        raise TooLargeError(
-            DeviceLocation("ring"),
+        raise errors.TooLargeError(
+            errors.DeviceLocation("ring"),
             f"the state of {record.entry_key} is {len(record.payload)} bytes",
             f"a commit in a ring holds at most {PAYLOAD_BYTES_MAX}",
         )
@@ -118,43 +101,43 @@ def encode_record(record: RingRecord) -> bytes:
         )
         tail = struct.pack("<Q", record.index)
     except struct.error as exc:
-        raise TooLargeError(
-            DeviceLocation("ring"), f"commit record field out of range: {exc}"
+        raise errors.TooLargeError(
+            errors.DeviceLocation("ring"), f"commit record field out of range: {exc}"
         ) from exc
     body = record.payload.ljust(PAYLOAD_BYTES_MAX, b"\0") + tail
     gap = bytes(_PAYLOAD_AT - _RECORD_DIGEST_AT - DIGEST_BYTES)
     return head + digest(head, gap, body) + gap + body
 
 
-def decode_record(raw: bytes, location: DeviceLocation) -> RingRecord:
+def decode_record(raw: bytes, location: errors.DeviceLocation) -> RingRecord:
     """Decode one record of a commit ring. `location` is for error messages.
 
     Raise `NotFoundError` if `raw` is all zeros, and `TornError`, `BadChecksumError`,
     `DamagedError`, `UnsupportedError` or `TooSmallError` for an unusable record.
     """
     if len(raw) < RECORD_BYTES:
-        raise TooSmallError(
+        raise errors.TooSmallError(
             location,
             f"{len(raw)} bytes are too few for a commit record",
             f"{RECORD_BYTES} bytes are needed",
         )
     raw = raw[:RECORD_BYTES]
     if raw == bytes(len(raw)):  # Most records are unused, and `any()` is slow on 16 KiB.
-        raise NotFoundError(location, "no commit was written here")
+        raise errors.NotFoundError(location, "no commit was written here")
     if raw[:8] != RECORD_MAGIC:
-        raise DamagedError(location, "neither a commit record nor empty", _ADVICE)
+        raise errors.DamagedError(location, "neither a commit record nor empty", _ADVICE)
     _verify_record_checksum(raw, location)
     _magic, version, lane, voter, length, cluster, array, node, term, seq, index = (
         _RECORD.unpack_from(raw)
     )
     if version != VERSION:
-        raise NewerFormatError(
+        raise errors.NewerFormatError(
             location,
             f"commit record of version {version}",
             f"this program knows version {VERSION}; upgrade mdcluster on this node",
         )
     if lane >= layout.LANES or length > PAYLOAD_BYTES_MAX:
-        raise UnsupportedError(location, f"commit record of lane {lane} with {length} bytes")
+        raise errors.UnsupportedError(location, f"commit record of lane {lane} with {length} bytes")
     return RingRecord(
         UUID(bytes=cluster),
         UUID(bytes=array),
@@ -168,19 +151,19 @@ def decode_record(raw: bytes, location: DeviceLocation) -> RingRecord:
     )
 
 
-def _verify_record_checksum(raw: bytes, location: DeviceLocation) -> None:
+def _verify_record_checksum(raw: bytes, location: errors.DeviceLocation) -> None:
     digest_end = _RECORD_DIGEST_AT + DIGEST_BYTES
     if raw[_RECORD_DIGEST_AT:digest_end] == digest(raw[:_RECORD_DIGEST_AT], raw[digest_end:]):
         return
     head_index = _RECORD.unpack_from(raw)[-1]
     (tail_index,) = struct.unpack_from("<Q", raw, _RECORD_TAIL_AT)
     if head_index != tail_index:
-        raise TornError(
+        raise errors.TornError(
             location,
             f"commit record is torn (begins as number {head_index}, ends as {tail_index})",
             _ADVICE,
         )
-    raise BadChecksumError(location, "commit record has a wrong checksum", _ADVICE)
+    raise errors.BadChecksumError(location, "commit record has a wrong checksum", _ADVICE)
 
 
 def record_offset_bytes(area: layout.AreaLayout, voter_index: int, lane: Lane, index: int) -> int:
@@ -195,17 +178,17 @@ def decode_ring(raw: bytes, voter_index: int, header: AreaHeader, path: str) -> 
     Records whose commit versions decrease are reported too, but are kept.
     """
     start = header.area.ring_offset_bytes(voter_index)
-    found: list[tuple[DeviceLocation, RingRecord]] = []
-    problems: list[MetadataError] = []
+    found: list[tuple[errors.DeviceLocation, RingRecord]] = []
+    problems: list[errors.MetadataError] = []
     for place in range(layout.LANES * LANE_RECORDS):
-        location = DeviceLocation(path, start + place * RECORD_BYTES)
+        location = errors.DeviceLocation(path, start + place * RECORD_BYTES)
         piece = raw[place * RECORD_BYTES : (place + 1) * RECORD_BYTES]
         try:
             record = decode_record(piece, location)
             _check_record_position(record, place, voter_index, header, location)
-        except NotFoundError:
+        except errors.NotFoundError:
             continue
-        except MetadataError as exc:
+        except errors.MetadataError as exc:
             problems.append(exc)
         else:
             found.append((location, record))
@@ -215,23 +198,27 @@ def decode_ring(raw: bytes, voter_index: int, header: AreaHeader, path: str) -> 
 
 
 def _check_record_position(
-    record: RingRecord, place: int, voter_index: int, header: AreaHeader, location: DeviceLocation
+    record: RingRecord,
+    place: int,
+    voter_index: int,
+    header: AreaHeader,
+    location: errors.DeviceLocation,
 ) -> None:
     if record.cluster_uuid != header.cluster_uuid:
-        raise ForeignError(
+        raise errors.ForeignError(
             location,
             f"commit of cluster {record.cluster_uuid}, expected {header.cluster_uuid}",
             "it is ignored; the voter's next commits replace it",
         )
     if record.array_uuid != header.array_uuid:
-        raise ForeignError(
+        raise errors.ForeignError(
             location,
             f"commit of array {record.array_uuid}, expected {header.array_uuid}",
             "it is ignored; the voter's next commits replace it",
         )
     right = LANE_NAMES.index(record.lane) * LANE_RECORDS + record.index % LANE_RECORDS
     if (record.voter_index, right) != (voter_index, place):
-        raise MisplacedError(
+        raise errors.MisplacedError(
             location,
             f"record {record.index} of voter {record.voter_index}, lane {record.lane}, "
             f"at place {place} of voter {voter_index}'s ring",
@@ -239,10 +226,12 @@ def _check_record_position(
         )
 
 
-def _out_of_order_errors(found: Sequence[tuple[DeviceLocation, RingRecord]]) -> list[MetadataError]:
+def _out_of_order_errors(
+    found: Sequence[tuple[errors.DeviceLocation, RingRecord]],
+) -> list[errors.MetadataError]:
     """Return an error wherever the commit versions of one entry decrease along a commit ring."""
     return [
-        StaleError(
+        errors.StaleError(
             location,
             f"record {later.index} of {later.entry_key} has (term, seq) {later.version}, "
             f"record {earlier.index} before it has {earlier.version}",

@@ -5,8 +5,6 @@ A bad device raises no exception, so that it cannot hide the other devices. Its 
 freshest, and a member that is one event behind counts as current.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from types import MappingProxyType
@@ -14,35 +12,11 @@ from typing import Final
 from uuid import UUID
 
 from mdcluster.blockdev import duplicate_advice
-from mdcluster.metadata import layout
+from mdcluster.metadata import errors, layout
+from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.cluster_area import AreaHeader, newest_header
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.errors import (
-    DamagedError,
-    DeviceError,
-    DeviceLocation,
-    ForeignError,
-    ForkedError,
-    MetadataError,
-    NoAreaError,
-    NoSuperblockError,
-    StaleError,
-    TooSmallError,
-    UnsupportedError,
-)
 from mdcluster.metadata.rings import Lane, Ring, RingRecord, decode_ring
-from mdcluster.metadata.superblock import (
-    MAGIC,
-    ROLE_FAULTY,
-    ROLE_JOURNAL,
-    ROLE_MAX,
-    SECTOR,
-    SUPER_BYTES,
-    SUPER_OFFSET_BYTES,
-    Superblock,
-    decode,
-    md_uuid,
-)
 
 MAX_DEVICES: Final = 16_384
 EVENT_MARGIN: Final = 1  # mdadm treats a member that is one event behind as current (Assemble.c).
@@ -67,14 +41,14 @@ class ScannedDevice:
 
     path: str
     size_bytes: int = 0
-    superblock: Superblock | None = None
+    superblock: sb.Superblock | None = None
     header: AreaHeader | None = None
     rings: tuple[Ring, ...] = ()
-    problems: tuple[MetadataError, ...] = ()
-    truncated_superblock: Superblock | None = None
+    problems: tuple[errors.MetadataError, ...] = ()
+    truncated_superblock: sb.Superblock | None = None
 
     @property
-    def display_superblock(self) -> Superblock | None:
+    def display_superblock(self) -> sb.Superblock | None:
         return self.superblock or self.truncated_superblock
 
     @property
@@ -101,7 +75,7 @@ class ScannedDevice:
         return max(found, default=(0, 0))
 
     @property
-    def all_problems(self) -> tuple[MetadataError, ...]:
+    def all_problems(self) -> tuple[errors.MetadataError, ...]:
         return self.problems + tuple(exc for ring in self.rings for exc in ring.problems)
 
 
@@ -120,8 +94,8 @@ class ArrayMembers:
     members: tuple[ScannedDevice, ...]
     freshest: ScannedDevice
     usable: tuple[ScannedDevice, ...]
-    outdated: tuple[MetadataError, ...]
-    problems: tuple[MetadataError, ...]
+    outdated: tuple[errors.MetadataError, ...]
+    problems: tuple[errors.MetadataError, ...]
     required_version: tuple[int, int]
     damaged: tuple[ScannedDevice, ...] = ()
 
@@ -142,7 +116,7 @@ class ScanResult:
     others: tuple[ScannedDevice, ...]
 
     @property
-    def problems(self) -> tuple[MetadataError, ...]:
+    def problems(self) -> tuple[errors.MetadataError, ...]:
         """The errors of all devices and arrays, except those in `ArrayMembers.outdated`."""
         found = [exc for device in self.others for exc in device.all_problems]
         for array in self.arrays:
@@ -202,7 +176,7 @@ def read_member(path: str, with_rings: bool = True) -> ScannedDevice:
     try:
         with DeviceReader(path) as device:
             scanned_device, unsteady = device.try_read_stable(lambda: _read_all(device, with_rings))
-    except MetadataError as exc:
+    except errors.MetadataError as exc:
         return ScannedDevice(path, problems=(exc,))
     if unsteady is None:
         return scanned_device
@@ -211,7 +185,7 @@ def read_member(path: str, with_rings: bool = True) -> ScannedDevice:
 
 def _read_all(device: DeviceReader, with_rings: bool) -> ScannedDevice:
     """Read the superblock before the commit rings, so that the rings already contain its commit."""
-    problems: list[MetadataError] = []
+    problems: list[errors.MetadataError] = []
     found = _try_read_superblock(device, problems)
     short = _truncation_error(device, found) if found is not None else None
     if short is not None:
@@ -230,112 +204,120 @@ def _read_all(device: DeviceReader, with_rings: bool) -> ScannedDevice:
     )
 
 
-def _read_superblock(device: DeviceReader) -> Superblock:
+def _read_superblock(device: DeviceReader) -> sb.Superblock:
     """Read the 1.2 superblock. If the device has 0.90, 1.0 or 1.1 instead, the error says so."""
-    raw = device.read(SUPER_OFFSET_BYTES, SUPER_BYTES)
+    raw = device.read(sb.SUPER_OFFSET_BYTES, sb.SUPER_BYTES)
     try:
-        return decode(raw, DeviceLocation(device.path, SUPER_OFFSET_BYTES))
-    except NoSuperblockError as exc:
+        return sb.decode(raw, errors.DeviceLocation(device.path, sb.SUPER_OFFSET_BYTES))
+    except errors.NoSuperblockError as exc:
         raise _other_version_error(device) or exc from exc
 
 
-def _truncation_error(device: DeviceReader, superblock: Superblock) -> TooSmallError | None:
+def _truncation_error(
+    device: DeviceReader, superblock: sb.Superblock
+) -> errors.TooSmallError | None:
     """Detect a device shorter than its superblock says. A write journal may have any size."""
-    end = (superblock.data_offset_sectors + superblock.size_sectors) * SECTOR
-    whole = superblock.level <= 0 or superblock.role == ROLE_JOURNAL
+    end = (superblock.data_offset_sectors + superblock.size_sectors) * sb.SECTOR
+    whole = superblock.level <= 0 or superblock.role == sb.ROLE_JOURNAL
     if whole or end <= device.size_bytes:
         return None
-    return TooSmallError(
-        DeviceLocation(device.path, SUPER_OFFSET_BYTES),
+    return errors.TooSmallError(
+        errors.DeviceLocation(device.path, sb.SUPER_OFFSET_BYTES),
         f"device has {device.size_bytes} bytes, its superblock needs {end}",
         "the device was truncated, or the superblock was copied from a larger one",
     )
 
 
-def _other_version_error(device: DeviceReader) -> UnsupportedError | None:
+def _other_version_error(device: DeviceReader) -> errors.UnsupportedError | None:
     for version, offset in other_version_superblocks(device):
-        location = DeviceLocation(device.path, offset)
-        return UnsupportedError(location, f"md metadata {version}", "only 1.2 is supported")
+        location = errors.DeviceLocation(device.path, offset)
+        return errors.UnsupportedError(location, f"md metadata {version}", "only 1.2 is supported")
     return None
 
 
 def other_version_superblocks(device: DeviceReader) -> Iterator[tuple[str, int]]:
     """Yield (version, offset) where 0.90, 1.0 or 1.1 has md's magic (mdadm: super0.c, super1.c)."""
-    sectors = device.size_bytes // SECTOR
+    sectors = device.size_bytes // sb.SECTOR
     places = (
         ("1.1", 0),
-        ("1.0", (sectors - 16 & ~7) * SECTOR),
-        ("0.90", (sectors & ~127) * SECTOR - 65536),
+        ("1.0", (sectors - 16 & ~7) * sb.SECTOR),
+        ("0.90", (sectors & ~127) * sb.SECTOR - 65536),
     )
     for version, offset in places:
         if offset < 0 or offset + 4 > device.size_bytes:
             continue
-        if int.from_bytes(device.read(offset, 4), "little") == MAGIC:
+        if int.from_bytes(device.read(offset, 4), "little") == sb.MAGIC:
             yield version, offset
 
 
-def _try_read_superblock(device: DeviceReader, problems: list[MetadataError]) -> Superblock | None:
+def _try_read_superblock(
+    device: DeviceReader, problems: list[errors.MetadataError]
+) -> sb.Superblock | None:
     try:
         return _read_superblock(device)
-    except MetadataError as exc:
+    except errors.MetadataError as exc:
         problems.append(exc)
         return None
 
 
 def _member_header(
-    device: DeviceReader, superblock: Superblock | None, problems: list[MetadataError]
+    device: DeviceReader, superblock: sb.Superblock | None, problems: list[errors.MetadataError]
 ) -> AreaHeader | None:
     """Return the newest cluster area header if it belongs to this member, or else None.
 
     A member with the guard bit must have a header, so errors go into `problems`. Other members may
     have anything in its place, such as an earlier array's header, so their errors are dropped.
     """
-    found: list[MetadataError] = []
+    found: list[errors.MetadataError] = []
     header = _read_checked_header(device, superblock, found)
     if superblock is not None and superblock.has_guard_bit:
         problems += found
     elif superblock is None:  # The cluster area may still identify the device.
-        problems += [exc for exc in found if not isinstance(exc, (NoAreaError, TooSmallError))]
+        problems += [
+            exc for exc in found if not isinstance(exc, (errors.NoAreaError, errors.TooSmallError))
+        ]
     return header
 
 
 def _read_checked_header(
-    device: DeviceReader, superblock: Superblock | None, problems: list[MetadataError]
+    device: DeviceReader, superblock: sb.Superblock | None, problems: list[errors.MetadataError]
 ) -> AreaHeader | None:
-    data_start = superblock.data_offset_sectors * SECTOR if superblock else device.size_bytes
+    data_start = superblock.data_offset_sectors * sb.SECTOR if superblock else device.size_bytes
     try:
         header, bad = newest_header(read_header_copies(device, problems), device.path)
         problems += bad
         if header is not None:
             check_header(header, superblock, data_start, device.path)
-    except MetadataError as exc:
+    except errors.MetadataError as exc:
         problems.append(exc)
         return None
     return header
 
 
-def read_header_copies(device: DeviceReader, problems: list[MetadataError]) -> list[bytes]:
+def read_header_copies(device: DeviceReader, problems: list[errors.MetadataError]) -> list[bytes]:
     """Read both headers of the cluster area. A failed read gives b"" and adds to `problems`."""
     return [_read_header_copy(device, number, problems) for number in range(layout.HEADER_COPIES)]
 
 
-def _read_header_copy(device: DeviceReader, number: int, problems: list[MetadataError]) -> bytes:
+def _read_header_copy(
+    device: DeviceReader, number: int, problems: list[errors.MetadataError]
+) -> bytes:
     try:
         at = layout.AREA_OFFSET_BYTES + number * layout.HEADER_BYTES
         return device.read(at, layout.HEADER_BYTES)
-    except DeviceError as exc:
+    except errors.DeviceError as exc:
         problems.append(exc)
         return b""
 
 
 def check_header(
-    header: AreaHeader, superblock: Superblock | None, data_start_bytes: int, path: str
+    header: AreaHeader, superblock: sb.Superblock | None, data_start_bytes: int, path: str
 ) -> None:
     """Raise `ForeignError` if the cluster area belongs to another array or device, and
     `DamagedError` if the area overlaps the data."""
-    location = DeviceLocation(path, header.area.header_offset_bytes(header.copy_index))
+    location = errors.DeviceLocation(path, header.area.header_offset_bytes(header.copy_index))
     if header.area.end_bytes > data_start_bytes:
-        raise DamagedError(
+        raise errors.DamagedError(
             location,
             f"cluster area ends at byte {header.area.end_bytes}, data start at {data_start_bytes}",
             "do not write to this member; its superblock or header is from another device",
@@ -343,23 +325,23 @@ def check_header(
     if superblock is None:
         return
     if header.array_uuid != superblock.set_uuid:
-        raise ForeignError(
+        raise errors.ForeignError(
             location,
-            f"cluster area of array {md_uuid(header.array_uuid)}, but superblock of "
-            f"{md_uuid(superblock.set_uuid)}",
+            f"cluster area of array {sb.md_uuid(header.array_uuid)}, but superblock of "
+            f"{sb.md_uuid(superblock.set_uuid)}",
             "left over from an earlier array; it is ignored",
         )
     if header.device_uuid != superblock.device_uuid:
-        raise ForeignError(
+        raise errors.ForeignError(
             location,
-            f"cluster area of device {md_uuid(header.device_uuid)}, but superblock of "
-            f"{md_uuid(superblock.device_uuid)}",
+            f"cluster area of device {sb.md_uuid(header.device_uuid)}, but superblock of "
+            f"{sb.md_uuid(superblock.device_uuid)}",
             "one of them was copied from another device",
         )
 
 
 def _read_rings(
-    device: DeviceReader, header: AreaHeader, problems: list[MetadataError]
+    device: DeviceReader, header: AreaHeader, problems: list[errors.MetadataError]
 ) -> tuple[Ring, ...]:
     rings = []
     for voter_index in range(header.area.ring_count):
@@ -370,16 +352,18 @@ def _read_rings(
     return tuple(rings)
 
 
-def read_ring(device: DeviceReader, offset_bytes: int, problems: list[MetadataError]) -> bytes:
+def read_ring(
+    device: DeviceReader, offset_bytes: int, problems: list[errors.MetadataError]
+) -> bytes:
     """Read a commit ring. After an error, read record by record, with zeros for unreadable ones."""
     try:
         return device.read(offset_bytes, layout.RING_BYTES)
-    except MetadataError:
+    except errors.MetadataError:
         pieces = []
     for at in range(offset_bytes, offset_bytes + layout.RING_BYTES, layout.RECORD_BYTES):
         try:
             pieces.append(device.read(at, layout.RECORD_BYTES))
-        except MetadataError as exc:
+        except errors.MetadataError as exc:
             problems.append(exc)
             pieces.append(bytes(layout.RECORD_BYTES))
     return b"".join(pieces)
@@ -419,30 +403,30 @@ def group_members(
 
 
 def _duplicate_device_errors(
-    pairs: Sequence[tuple[ScannedDevice, Superblock]],
-) -> list[MetadataError]:
+    pairs: Sequence[tuple[ScannedDevice, sb.Superblock]],
+) -> list[errors.MetadataError]:
     """Report paths that share a device UUID. They are clones or two paths to the same disk."""
     first: dict[UUID, str] = {}
-    problems: list[MetadataError] = []
+    problems: list[errors.MetadataError] = []
     for device, superblock in pairs:
         other = first.setdefault(superblock.device_uuid, device.path)
         if other != device.path:
             problems.append(
-                ForeignError(
-                    DeviceLocation(device.path, SUPER_OFFSET_BYTES),
-                    f"same device UUID {md_uuid(superblock.device_uuid)} as {other}",
+                errors.ForeignError(
+                    errors.DeviceLocation(device.path, sb.SUPER_OFFSET_BYTES),
+                    f"same device UUID {sb.md_uuid(superblock.device_uuid)} as {other}",
                     duplicate_advice(other, device.path),
                 )
             )
     return problems
 
 
-def _mixed_cluster_errors(members: Sequence[ScannedDevice]) -> list[MetadataError]:
+def _mixed_cluster_errors(members: Sequence[ScannedDevice]) -> list[errors.MetadataError]:
     """Report members of a different cluster, which an adoption leaves if members are absent."""
     headers = [(device, device.header) for device in members if device.header is not None]
     return [
-        ForeignError(
-            DeviceLocation(device.path, header.area.header_offset_bytes(header.copy_index)),
+        errors.ForeignError(
+            errors.DeviceLocation(device.path, header.area.header_offset_bytes(header.copy_index)),
             f"cluster area of {cluster_label(header)}, {headers[0][0].path} has one of "
             f"{cluster_label(headers[0][1])}",
             "find out which cluster owns the array before either writes to it",
@@ -468,29 +452,29 @@ def newest_record(array: ArrayMembers, lane: Lane) -> RingRecord | None:
 
 def _why_unusable(
     device: ScannedDevice,
-    superblock: Superblock,
+    superblock: sb.Superblock,
     freshest: ScannedDevice,
-    newest: Superblock,
+    newest: sb.Superblock,
     least_at: tuple[int, int],
-) -> MetadataError | None:
+) -> errors.MetadataError | None:
     """Return why `device` cannot be assembled with `freshest`, the most recent member, or None."""
-    location = DeviceLocation(device.path, SUPER_OFFSET_BYTES)
+    location = errors.DeviceLocation(device.path, sb.SUPER_OFFSET_BYTES)
     if marks_as_failed(newest, superblock) and marks_as_failed(superblock, newest):
-        return ForkedError(
+        return errors.ForkedError(
             location,
             f"this member and {freshest.path} mark each other as failed",
             "each may hold writes that the other lacks: keep both, and copy what you need from one "
             "before it is re-added",
         )
     if superblock.events + EVENT_MARGIN < min(newest.events, least_at[0] << 32 | least_at[1]):
-        return StaleError(
+        return errors.StaleError(
             location,
             f"events {_format_events(superblock)} are behind {_format_events(newest)} "
             f"on {freshest.path}",
             "its data is out of date; re-add it to recover it",
         )
     if marks_as_failed(newest, superblock):
-        return StaleError(
+        return errors.StaleError(
             location,
             f"{freshest.path} says this member (number {superblock.dev_number}) has failed",
             "re-add it to recover it",
@@ -499,7 +483,7 @@ def _why_unusable(
         name for name in _ARRAY_WIDE_FIELDS if getattr(superblock, name) != getattr(newest, name)
     ]
     if differing:
-        return ForeignError(
+        return errors.ForeignError(
             location,
             f"same array UUID as {freshest.path}, but a different {', '.join(differing)}",
             "one of them belongs to another array or was altered; mdadm would not assemble them",
@@ -507,18 +491,18 @@ def _why_unusable(
     return None
 
 
-def marks_as_failed(reporter: Superblock, subject: Superblock) -> bool:
+def marks_as_failed(reporter: sb.Superblock, subject: sb.Superblock) -> bool:
     """Return whether `subject` claims an active role, but has none in `reporter.dev_roles`.
 
     md records an absent member as a spare, or as faulty before Linux 4.13 (md.c, `super_1_sync`).
     So any value other than an active role counts as failed, as in mdadm (Assemble.c, `devmap`).
     """
     number = subject.dev_number
-    known = reporter.dev_roles[number] if number < len(reporter.dev_roles) else ROLE_FAULTY
-    return known > ROLE_MAX >= subject.role
+    known = reporter.dev_roles[number] if number < len(reporter.dev_roles) else sb.ROLE_FAULTY
+    return known > sb.ROLE_MAX >= subject.role
 
 
-def _format_events(superblock: Superblock) -> str:
+def _format_events(superblock: sb.Superblock) -> str:
     if superblock.has_guard_bit:
         return f"{superblock.events} (term {superblock.term}, seq {superblock.seq})"
     return str(superblock.events)

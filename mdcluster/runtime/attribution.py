@@ -50,8 +50,7 @@ def request_fields(verb: Verb, args: ChangeArgs, caller: Caller | None = None) -
     found: EventFields = {
         "change": ", ".join(dict.fromkeys(step.verb for step in steps)) or verb.value
     }
-    array = getattr(args, "array", None) or getattr(args, "name", None)
-    if array:
+    if array := getattr(args, "array", None) or getattr(args, "name", None):
         found["array"] = array_name_of(array)[:NAME_MAX_CHARS]
     devices = getattr(args, "devices", ()) or (getattr(args, "device", getattr(args, "keep", "")),)
     devices = tuple(dict.fromkeys(step.device for step in steps)) or devices

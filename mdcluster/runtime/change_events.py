@@ -50,8 +50,7 @@ class ChangeReporter:
         }
         boots = self._names_by_boot_id()
         askers = (proposer_of(proposal, boots) for proposal in _new_proposal_ids(before, entry))
-        by = ", ".join(dict.fromkeys(filter(None, askers)))
-        if by:
+        if by := ", ".join(dict.fromkeys(filter(None, askers))):
             facts["by"] = by[:NAME_MAX_CHARS]
         observe.notify("changed", {**facts, "what": what[:DESCRIPTION_MAX_CHARS]})
 

@@ -231,11 +231,8 @@ class EffectQueue:
         self.dropped += len(self._waiting) - len(kept)
         self._waiting = kept
         if len(kept) > self._queued_max:
-            self._abort(
-                EffectQueueFullError(
-                    f"{len(kept)} operations are waiting for a write to the state directory"
-                )
-            )
+            text = f"{len(kept)} operations are waiting for a write to the state directory"
+            self._abort(EffectQueueFullError(text))
 
     def _droppable(self, effect: Effect | StartRecord) -> bool:
         return isinstance(effect, Send) and effect.to != self._me

@@ -17,33 +17,7 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Protocol
 
-from mdcluster.core.effects import (
-    AccessWitness,
-    AllowFeeding,
-    Apply,
-    ClientReply,
-    CloseWriteGate,
-    Effect,
-    ExtendWatchdog,
-    Notify,
-    OpenWriteGate,
-    PersistEntry,
-    PersistHardState,
-    Send,
-    SetTimer,
-    ShutdownComplete,
-)
-from mdcluster.core.events import (
-    ChangeRequested,
-    DryRunRequested,
-    Event,
-    PeerDown,
-    PeerUp,
-    PersistFailed,
-    PersistRecovered,
-    Received,
-    Tick,
-)
+from mdcluster.core import effects, events
 from mdcluster.core.messages import MESSAGES, DryRun, DryRunReply, Message, Propose
 from mdcluster.core.model.array import LeaveRecord
 from mdcluster.core.model.cluster import ClusterState, Entry
@@ -80,7 +54,7 @@ CODEC = Codec(WIRE_CLASSES)
 
 TOO_MANY_CHANGES = "too many changes in one request; split it into several; nothing was changed"
 
-AnswerSink = Callable[[ClientReply], None]
+AnswerSink = Callable[[effects.ClientReply], None]
 
 
 class CoreFaultError(MdclusterError):
@@ -88,7 +62,7 @@ class CoreFaultError(MdclusterError):
 
 
 class EffectStarter(Protocol):
-    def start(self, effect: Effect) -> None: ...
+    def start(self, effect: effects.Effect) -> None: ...
 
     async def close(self) -> None: ...
 
@@ -130,8 +104,8 @@ class Runtime:
         self.on_bootstrapped: Callable[[], None] = lambda: None
         self.on_cluster_stored: Callable[[], None] = lambda: None
         self.on_commit: Callable[[Entry], None] = lambda _: None
-        self.on_effects: Callable[[list[Effect]], None] = lambda _: None
-        self.access_witness: Callable[[AccessWitness], None] = lambda _: None
+        self.on_effects: Callable[[list[effects.Effect]], None] = lambda _: None
+        self.access_witness: Callable[[effects.AccessWitness], None] = lambda _: None
         self.incarnations: dict[str, Incarnation] = {}
         self._clock_ms = clock_ms
         self._stalled_ms = stalled_ms
@@ -150,24 +124,24 @@ class Runtime:
         self.wait_exchange = WaitExchange(self._send_direct)
         self.remote = RemoteCalls(me.node, self._send_direct)
         self._silent_until_ms = 0
-        self._pending: deque[Event] = deque()
+        self._pending: deque[events.Event] = deque()
         self._stepping = True  # Events are only queued until `start` is called.
         self._timer = CoreTimer(clock_ms, self._on_timer)
         self._levels: dict[str, int] = {}  # the protocol version agreed with each peer
         self._encoded: tuple[tuple[Message, int] | None, bytes] = (None, b"")
         self._answer_sinks: dict[str, list[AnswerSink]] = {}
-        self._starters: dict[type[Effect], Callable[..., None]] = {
-            Send: self._send,
-            SetTimer: lambda effect: self._timer.set(effect.at_ms),
-            OpenWriteGate: lambda effect: self.gate.open(effect.term, effect.until_ms),
-            CloseWriteGate: lambda _: self.gate.close(),
-            AllowFeeding: lambda effect: self._watchdog.allow(effect.until_ms),
-            ExtendWatchdog: lambda effect: self._watchdog.extend(effect.timeout_ms),
-            Notify: lambda effect: observe.notify(effect.kind, dict(effect.facts)),
-            AccessWitness: lambda effect: self.access_witness(effect),  # noqa: PLW0108 - set later
-            ClientReply: self._answer,
-            Apply: self._apply,
-            ShutdownComplete: self._on_stopped,
+        self._starters: dict[type[effects.Effect], Callable[..., None]] = {
+            effects.Send: self._send,
+            effects.SetTimer: lambda effect: self._timer.set(effect.at_ms),
+            effects.OpenWriteGate: lambda effect: self.gate.open(effect.term, effect.until_ms),
+            effects.CloseWriteGate: lambda _: self.gate.close(),
+            effects.AllowFeeding: lambda effect: self._watchdog.allow(effect.until_ms),
+            effects.ExtendWatchdog: lambda effect: self._watchdog.extend(effect.timeout_ms),
+            effects.Notify: lambda effect: observe.notify(effect.kind, dict(effect.facts)),
+            effects.AccessWitness: lambda e: self.access_witness(e),  # noqa: PLW0108 - set later
+            effects.ClientReply: self._answer,
+            effects.Apply: self._apply,
+            effects.ShutdownComplete: self._on_stopped,
         }
 
     def attach(self, mesh: PeerMesh, executor: EffectStarter) -> None:
@@ -216,7 +190,7 @@ class Runtime:
         self._timer.stop()
         self.ended.set()
 
-    def feed(self, event: Event) -> None:
+    def feed(self, event: events.Event) -> None:
         """Step the core with an event, now or right after the current step."""
         self._pending.append(event)
         if self._stepping:
@@ -233,7 +207,7 @@ class Runtime:
         finally:
             self._stepping = False
 
-    def _step(self, event: Event) -> list[Effect]:
+    def _step(self, event: events.Event) -> list[effects.Effect]:
         now_ms = self._clock_ms()
         if now_ms - self._timer.at_ms > self._stalled_ms:
             self._report_stall(now_ms - self._timer.at_ms)
@@ -246,7 +220,7 @@ class Runtime:
             why = "this process was frozen, the machine suspended or overloaded"
             observe.notify("stalled", {"late_ms": late_ms, "why": why})
 
-    def _run_step(self, step: Callable[[], list[Effect]]) -> None:
+    def _run_step(self, step: Callable[[], list[effects.Effect]]) -> None:
         self.steps += 1
         try:
             produced = step()
@@ -256,7 +230,7 @@ class Runtime:
             self.broken(error)
 
     def _on_timer(self) -> None:
-        self.feed(Tick())
+        self.feed(events.Tick())
 
     # --- callbacks for connections to other nodes ----------------------------------------
 
@@ -264,13 +238,13 @@ class Runtime:
         incarnation = Incarnation(NodeId(node), boot_id)
         self.incarnations[node] = incarnation
         self._levels[node] = min(level, LEVEL)
-        self.feed(PeerUp(incarnation, name, start, level))
+        self.feed(events.PeerUp(incarnation, name, start, level))
 
     def peer_down(self, node: str) -> None:
         self._inbox.flush(node)
         self.incarnations.pop(node, None)
         self.remote.disconnected(NodeId(node))
-        self.feed(PeerDown(NodeId(node)))
+        self.feed(events.PeerDown(NodeId(node)))
 
     def message(self, node: str, payload: bytes) -> None:
         """Accept a connected peer's encoded message. An invalid message is counted and dropped."""
@@ -290,7 +264,7 @@ class Runtime:
         elif isinstance(message, CallRequest | CallReply):
             self.remote.receive(incarnation.node, message)
         elif not self._is_silent():
-            self.feed(Received(incarnation, message))  # type: ignore[arg-type]
+            self.feed(events.Received(incarnation, message))  # type: ignore[arg-type]
 
     def _send_direct(
         self, node: NodeId, message: Request | WhyReply | CallRequest | CallReply
@@ -301,7 +275,7 @@ class Runtime:
         return self._mesh.send(node, _codec(level).encode(message))
 
     def submit(
-        self, event: ChangeRequested | DryRunRequested, sink: AnswerSink
+        self, event: events.ChangeRequested | events.DryRunRequested, sink: AnswerSink
     ) -> Callable[[], None]:
         """Submit a change or a dry run, and return a function that unsubscribes `sink`.
 
@@ -311,13 +285,8 @@ class Runtime:
         _check_encodable(event)
         proposal = event.proposal
         if len(self._answer_sinks) >= PENDING_PROPOSALS_MAX and proposal not in self._answer_sinks:
-            raise MdclusterError(
-                Reason(
-                    Code.BUSY,
-                    f"{PENDING_PROPOSALS_MAX} requests are already queued on this node; "
-                    "try again later",
-                )
-            )
+            cause = f"{PENDING_PROPOSALS_MAX} requests are already queued on this node"
+            raise MdclusterError(Reason(Code.BUSY, f"{cause}; try again later"))
         self._answer_sinks.setdefault(proposal, []).append(sink)
         self.feed(event)
 
@@ -332,7 +301,7 @@ class Runtime:
 
     # --- effects, and callbacks of the effect queue --------------------------------------
 
-    def carry_out(self, effect: Effect) -> None:
+    def carry_out(self, effect: effects.Effect) -> None:
         """Start an effect that `EffectQueue` lets through, unless there was a fatal error."""
         if self.fault is not None:
             return
@@ -345,10 +314,10 @@ class Runtime:
         except Exception as error:  # noqa: BLE001 - any failed effect must stop the node
             self.broken(error)
 
-    def _send(self, effect: Send) -> None:
+    def _send(self, effect: effects.Send) -> None:
         message = effect.message
         if effect.to == self.me.node:
-            self.feed(Received(self.me, message))
+            self.feed(events.Received(self.me, message))
             return
         key = message, self._levels.get(effect.to, LEVEL)
         if self._encoded[0] != key:  # A heartbeat or commit is encoded once for all peers.
@@ -359,7 +328,7 @@ class Runtime:
         if self._mesh is not None and not self._is_silent():
             self._mesh.send(effect.to, self._encoded[1])
 
-    def _apply(self, effect: Apply) -> None:
+    def _apply(self, effect: effects.Apply) -> None:
         if self._executor is not None:
             self._executor.start(effect)
         self._notify_commit(effect.entry)
@@ -368,21 +337,23 @@ class Runtime:
         """Call `on_commit` later, so that the callback cannot delay or break the commit."""
         asyncio.get_running_loop().call_soon(self.on_commit, entry)
 
-    def _answer(self, effect: ClientReply) -> None:
+    def _answer(self, effect: effects.ClientReply) -> None:
         for sink in list(self._answer_sinks.get(effect.proposal, ())):
             sink(effect)
 
-    def _on_stopped(self, effect: ShutdownComplete) -> None:
+    def _on_stopped(self, effect: effects.ShutdownComplete) -> None:
         self.stopped_cleanly = True
         self.left_running, self.leave_records = effect.running, effect.leave_records
         self.ended.set()
 
-    def persisted(self, effect: PersistHardState | PersistEntry) -> None:
+    def persisted(self, effect: effects.PersistHardState | effects.PersistEntry) -> None:
         """Run the callbacks for a newly stored cluster entry, which gets no `Apply` effect.
 
         `on_bootstrapped` reports a new cluster UUID, which the handshake with peers must carry.
         """
-        if not isinstance(effect, PersistEntry) or not isinstance(effect.entry.state, ClusterState):
+        if not isinstance(effect, effects.PersistEntry) or not isinstance(
+            effect.entry.state, ClusterState
+        ):
             return
         self._notify_commit(effect.entry)
         self.on_cluster_stored()
@@ -394,13 +365,13 @@ class Runtime:
         self.persist_problem = why
         # The core's replies are stuck behind the failed write, so tell the clients why they wait.
         for proposal in list(self._answer_sinks):
-            self._answer(ClientReply(proposal, "waiting", why))
-        self.feed(PersistFailed(why))
+            self._answer(effects.ClientReply(proposal, "waiting", why))
+        self.feed(events.PersistFailed(why))
 
     def persist_recovered(self) -> None:
         observe.notify("state_directory_recovered", {"was": self.persist_problem})
         self.persist_problem = ""
-        self.feed(PersistRecovered())
+        self.feed(events.PersistRecovered())
 
 
 @cache
@@ -420,10 +391,10 @@ def _encode(message: Message, level: int = LEVEL) -> bytes:
         )
 
 
-def _check_encodable(event: ChangeRequested | DryRunRequested) -> None:
+def _check_encodable(event: events.ChangeRequested | events.DryRunRequested) -> None:
     """Raise `MdclusterError` unless this client request can be encoded for other nodes."""
     try:
-        if isinstance(event, ChangeRequested):
+        if isinstance(event, events.ChangeRequested):
             CODEC.encode(Propose(0, event.proposal, event.change, event.force))
         else:
             CODEC.encode(DryRun(0, event.proposal, event.changes, event.force))

@@ -84,11 +84,9 @@ def differences(
         if isinstance(before, ClusterState):
             yield from _configuration_differences(before, after)
         known_gone = before.tombstones if isinstance(before, ClusterState) else ()
-        yield from (
-            f"array {names.array(one.array)} was removed from the cluster"
-            for one in after.tombstones
-            if one not in known_gone
-        )
+        for one in after.tombstones:
+            if one not in known_gone:
+                yield f"array {names.array(one.array)} was removed from the cluster"
         return
     assert before is None or isinstance(before, ArrayState)
     if before is None:

@@ -64,11 +64,8 @@ def _sync(state: ArrayState) -> str:
     if state.degraded:
         waiting += [m for m in state.members if m.state is MemberState.SPARE]
     if waiting:
-        return (
-            "recover what it has missed"
-            if all(m.bitmap_covered for m in waiting)
-            else f"recover {size}"
-        )
+        by_bitmap = all(m.bitmap_covered for m in waiting)
+        return "recover what it has missed" if by_bitmap else f"recover {size}"
     return f"resync {size}" if state.resync_sectors == 0 else ""
 
 
@@ -195,10 +192,7 @@ def _apply_steps(change: PlannedChange, names: DisplayNames) -> Iterator[NodePla
     assert before is None or isinstance(before, ArrayState)
     plain = "plain superblocks" if after.released else "superblocks"
     count = len(after.writable)
-    yield NodePlan(
-        names.writer,
-        (f"writes the commit record, then {plain}, on {count} member(s)",),
-    )
+    yield NodePlan(names.writer, (f"writes the commit record, then {plain}, on {count} member(s)",))
     for incarnation in sorted(change.must_apply, key=names.node):
         steps = tuple(_md_steps(before, after, incarnation, names))
         yield NodePlan(names.node(incarnation), steps or ("md: nothing to do",))

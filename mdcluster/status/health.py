@@ -176,12 +176,8 @@ class Assessment:
         for name in sorted({self._name(x.node) for x in view.silent.intersection(state.running)}):
             if name not in explained:
                 text, ends = f"{name} ran it and does not answer", fencing_hint(name)
-                found.append(
-                    (
-                        Health.DEGRADED,
-                        WaitInfo(state.name, text, 0, WaitCause.ANSWER, (name,), ends),
-                    )
-                )
+                wait = WaitInfo(state.name, text, 0, WaitCause.ANSWER, (name,), ends)
+                found.append((Health.DEGRADED, wait))
         absent_here = is_voter and wanted_here and view.me not in state.running
         if state.active and (absent_here or not serving):
             found.append((Health.BLOCKED, _not_served(state, view.name if serving else "")))
@@ -190,9 +186,8 @@ class Assessment:
         if unreadable := unreadable_in(state):
             text = f"no member can supply these sectors, so reads fail: {format_ranges(unreadable)}"
             ends = "you overwrite them: restore the files that use them from a backup"
-            found.append(
-                (Health.DEGRADED, WaitInfo(state.name, text, 0, WaitCause.UNREADABLE, (), ends))
-            )
+            wait = WaitInfo(state.name, text, 0, WaitCause.UNREADABLE, (), ends)
+            found.append((Health.DEGRADED, wait))
         return found
 
     def _findings_about(self, array: str) -> list[_Finding]:

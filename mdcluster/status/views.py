@@ -578,11 +578,8 @@ def _array_state(state: ArrayState, local_state: LocalState) -> ArrayStateName:
         return ArrayStateName.INACTIVE
     local = local_state.statuses.get(state.uuid)
     writing = local is not None and (local.writes_in_flight > 0 or local.write_pending)
-    return (
-        ArrayStateName.ACTIVE
-        if writing or state.resync_sectors is not None
-        else ArrayStateName.CLEAN
-    )
+    active = writing or state.resync_sectors is not None
+    return ArrayStateName.ACTIVE if active else ArrayStateName.CLEAN
 
 
 def _bitmap(state: ArrayState) -> BitmapInfo | None:

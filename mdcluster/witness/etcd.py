@@ -12,10 +12,7 @@ from uuid import UUID, uuid4, uuid5
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.core.model.ids import NodeId
 from mdcluster.witness.client import CODEC, Register, WitnessContents, WitnessError
-from mdcluster.witness.etcd_gateway import (
-    EtcdGateway,
-    Json,
-)
+from mdcluster.witness.etcd_gateway import EtcdGateway, Json
 
 _ID: Final = "state/id"
 _NODES: Final = "state/nodes/"

@@ -4,8 +4,6 @@ A member has up to 64 slots of 1 MiB, which are read one at a time to limit memo
 array updates its slots constantly, so a slot that changes between two reads is marked "changing".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import islice
@@ -188,8 +186,7 @@ def _dirty(bits: bytes, header: AreaHeader) -> dict[str, object]:
 def _row(path: str, slot: SlotBits, header: AreaHeader, owners: _SlotOwners) -> tuple[str, ...]:
     shown = _extents(slot.bits, header, EXTENTS_PRINTED)
     text = " ".join(f"[{lo}, {hi})" for lo, hi in shown)
-    more = bitmap.extent_count(slot.bits, _chunks(header)) - len(shown)
-    if more:
+    if more := bitmap.extent_count(slot.bits, _chunks(header)) - len(shown):
         text += f" and {more} more"
     dirty = f"{bitmap.count(slot.bits, _chunks(header))} of {_chunks(header)}"
     if not slot.stable:

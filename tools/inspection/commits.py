@@ -4,8 +4,6 @@ A superblock is derived from a commit (docs/adr/0005) and carries that commit's 
 checked by deriving it again with `build_superblock`, the same function that the writer uses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, fields
 from typing import Final

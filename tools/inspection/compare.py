@@ -1,7 +1,5 @@
 """`mdcinspect compare`: how an array's members differ, and which of them have current data."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mdcluster.metadata import examine

@@ -1,7 +1,5 @@
 """Size-limited decoding of commit payloads for display, including payloads of other versions."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """The report structure of `mdcinspect`, and text that several subcommands share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 

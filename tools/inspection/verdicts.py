@@ -7,30 +7,15 @@ counts decide, as in mdadm and `--adopt` (`metadata/scan.py`). While a resync is
 the first copy of each block is read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from mdcluster.core.model.array import Member, MemberState
 from mdcluster.core.rules.geometry import copy_orders
-from mdcluster.metadata.errors import (
-    DeviceLocation,
-    ForeignError,
-    ForkedError,
-    MetadataError,
-    StaleError,
-)
+from mdcluster.metadata import errors
+from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.scan import EVENT_MARGIN, ArrayMembers, ScannedDevice, ScanResult
-from mdcluster.metadata.superblock import (
-    FEATURE_RECOVERY,
-    MAX_DEVS,
-    ROLE_JOURNAL,
-    ROLE_MAX,
-    SUPER_OFFSET_BYTES,
-    Superblock,
-)
 from mdcluster.tools.inspection import commits
 from mdcluster.tools.inspection.forks import forks_in_array
 
@@ -69,7 +54,7 @@ class ArrayVerdicts:
     newest: commits.RingCommit | None
     verdicts: dict[str, Verdict]
     absent: tuple[AbsentMember, ...]
-    problems: tuple[MetadataError, ...]
+    problems: tuple[errors.MetadataError, ...]
 
 
 def judge_members(array: ArrayMembers) -> ArrayVerdicts:
@@ -96,7 +81,7 @@ def judge_members(array: ArrayMembers) -> ArrayVerdicts:
     return ArrayVerdicts(rule, newest, verdicts, tuple(absent), problems)
 
 
-def problems_of(found: ScanResult) -> list[MetadataError]:
+def problems_of(found: ScanResult) -> list[errors.MetadataError]:
     """Return the scan's problems, plus an error for each split-brain or outdated member."""
     outdated = [problem for array in found.arrays for problem in judge_members(array).problems]
     return [*found.problems, *outdated]
@@ -127,7 +112,7 @@ def _first_role_per_set(
     level: int, layout: int, raid_disks: int, roles: frozenset[int]
 ) -> frozenset[int]:
     """Return the first role in `roles` from each group of roles that mirror the same data."""
-    if level not in _MIRROR_LEVELS or not 0 < raid_disks <= MAX_DEVS:
+    if level not in _MIRROR_LEVELS or not 0 < raid_disks <= sb.MAX_DEVS:
         return roles
     orders = copy_orders(level, layout, raid_disks)
     found = ([role for role in order if role in roles] for order in orders)
@@ -190,7 +175,7 @@ def _judge_in_sync(
 
 def _outdated(
     members: Iterable[ScannedDevice], verdicts: dict[str, Verdict]
-) -> Iterator[MetadataError]:
+) -> Iterator[errors.MetadataError]:
     """Report outdated members. Do not advise a re-add while an in-sync member is damaged."""
     damaged = any(verdict.word == "damaged" for verdict in verdicts.values())
     advice = (
@@ -198,13 +183,13 @@ def _outdated(
     )
     for device in members:
         verdict = verdicts[device.path]
-        location = DeviceLocation(device.path, SUPER_OFFSET_BYTES)
+        location = errors.DeviceLocation(device.path, sb.SUPER_OFFSET_BYTES)
         if verdict.word == "faulty":
-            yield StaleError(location, verdict.why, advice)
+            yield errors.StaleError(location, verdict.why, advice)
         elif verdict.word == "behind":
-            yield StaleError(location, verdict.why)
+            yield errors.StaleError(location, verdict.why)
         elif verdict.word == "removed":
-            yield ForeignError(location, verdict.why, "it may be wiped, or added again")
+            yield errors.ForeignError(location, verdict.why, "it may be wiped, or added again")
 
 
 # --- plain arrays and unreadable commits, judged by event counts ----------------------
@@ -223,19 +208,16 @@ def _judge_by_events(array: ArrayMembers) -> ArrayVerdicts:
     return ArrayVerdicts(rule, None, verdicts, tuple(_absent_roles(array, top)), array.outdated)
 
 
-def _absent_roles(array: ArrayMembers, top: Superblock) -> Iterator[AbsentMember]:
+def _absent_roles(array: ArrayMembers, top: sb.Superblock) -> Iterator[AbsentMember]:
     """Yield the active roles in superblock `top` whose disks the command line did not name."""
-    here = {
-        one.display_superblock.dev_number
-        for one in array.all_members
-        if one.display_superblock is not None
-    }
+    superblocks = (one.display_superblock for one in array.all_members)
+    here = {one.dev_number for one in superblocks if one is not None}
     for number, role in enumerate(top.dev_roles):
-        if role <= ROLE_MAX and number not in here:
+        if role <= sb.ROLE_MAX and number not in here:
             yield AbsentMember(None, role, "active")
 
 
-def _judge_without_superblock(device: ScannedDevice, top: Superblock) -> Verdict:
+def _judge_without_superblock(device: ScannedDevice, top: sb.Superblock) -> Verdict:
     if device.truncated_superblock is None:
         return Verdict(False, "unknown", "its superblock cannot be read")
     newer = device.truncated_superblock.events > top.events + EVENT_MARGIN
@@ -244,10 +226,10 @@ def _judge_without_superblock(device: ScannedDevice, top: Superblock) -> Verdict
     )
 
 
-def _judge_by_superblock(array: ArrayMembers, device: ScannedDevice, top: Superblock) -> Verdict:
+def _judge_by_superblock(array: ArrayMembers, device: ScannedDevice, top: sb.Superblock) -> Verdict:
     one = device.superblock
     assert one is not None
-    forks = [problem for problem in array.outdated if isinstance(problem, ForkedError)]
+    forks = [problem for problem in array.outdated if isinstance(problem, errors.ForkedError)]
     mine = [problem for problem in array.outdated if problem.where.path == device.path]
     if forks and (device is array.freshest or (mine and mine[0] in forks)):
         other = forks[0].where.path if device is array.freshest else array.freshest.path
@@ -256,11 +238,11 @@ def _judge_by_superblock(array: ArrayMembers, device: ScannedDevice, top: Superb
     if mine:
         word = "behind" if one.events + EVENT_MARGIN < top.events else "out"
         return Verdict(False, word, mine[0].what)
-    if one.role == ROLE_JOURNAL:
+    if one.role == sb.ROLE_JOURNAL:
         return Verdict(False, "spare", "a write journal: it may hold writes that no member has yet")
-    if one.role > ROLE_MAX:
+    if one.role > sb.ROLE_MAX:
         return Verdict(False, "spare", "it has no role, so no data")
-    if one.feature_map & FEATURE_RECOVERY:
+    if one.feature_map & sb.FEATURE_RECOVERY:
         text = f"it is recovered up to sector {one.recovery_offset_sectors} of {one.size_sectors}"
         return Verdict(False, "recovering", f"{text}; not used for reads")
     if not top.in_sync and one.role not in _read_roles_by_superblock(array, top):
@@ -273,9 +255,9 @@ def _judge_by_superblock(array: ArrayMembers, device: ScannedDevice, top: Superb
     return Verdict(True, "wins", f"events {one.events} are the highest, or one behind")
 
 
-def _read_roles_by_superblock(array: ArrayMembers, top: Superblock) -> frozenset[int]:
+def _read_roles_by_superblock(array: ArrayMembers, top: sb.Superblock) -> frozenset[int]:
     """Return the roles, among the given members, that md would read during a resync."""
     found = [device.superblock for device in array.usable]
-    ready = [one for one in found if one is not None and not one.feature_map & FEATURE_RECOVERY]
-    roles = frozenset(one.role for one in ready if one.role <= ROLE_MAX)
+    ready = [one for one in found if one is not None and not one.feature_map & sb.FEATURE_RECOVERY]
+    roles = frozenset(one.role for one in ready if one.role <= sb.ROLE_MAX)
     return _first_role_per_set(top.level, top.layout, top.raid_disks, roles)

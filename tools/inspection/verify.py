@@ -4,27 +4,17 @@ The checks cover checksums, the order of commits, superblocks against headers an
 bounds of bitmap slots, overlapping regions, and duplicate roles and UUIDs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
 from mdcluster.metadata import bitmap, checks, plain_md
+from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.bitmap import BITMAP_HEADER_BYTES
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DamagedError, DeviceLocation, ForeignError, MetadataError
 from mdcluster.metadata.layout import AREA_OFFSET_BYTES, HEADER_BYTES, HEADER_COPIES
 from mdcluster.metadata.scan import ArrayMembers, ScannedDevice, ScanResult
-from mdcluster.metadata.superblock import (
-    FEATURE_BITMAP,
-    FEATURE_REPLACEMENT,
-    ROLE_MAX,
-    SECTOR,
-    SUPER_OFFSET_BYTES,
-    Superblock,
-    md_uuid,
-)
 from mdcluster.tools.inspection import commits
 from mdcluster.tools.inspection.bitmaps import read_slots
 from mdcluster.tools.inspection.report import (
@@ -109,7 +99,7 @@ def _data(
 ) -> dict[str, object]:
     record = newest.record if newest is not None else None
     return {
-        "array_uuid": md_uuid(array.set_uuid) if array is not None else None,
+        "array_uuid": sb.md_uuid(array.set_uuid) if array is not None else None,
         "newest": None if record is None else {"term": record.term, "seq": record.seq},
         "members": [
             {"device": one.path, "findings": {part: one.count(part) for part in PARTS}}
@@ -139,7 +129,7 @@ def _part_of(problem: MetadataError) -> str:
     at = problem.where.offset_bytes
     if at is None:
         return "device"
-    if at == SUPER_OFFSET_BYTES:
+    if at == sb.SUPER_OFFSET_BYTES:
         return "superblock"
     return "area" if at < _AREA_HEADER_END else "rings"
 
@@ -179,9 +169,9 @@ def _bitmap_head(
     scanned_device: ScannedDevice, problems: list[MetadataError]
 ) -> plain_md.BitmapHeader | None:
     one = scanned_device.superblock
-    if one is None or not one.feature_map & FEATURE_BITMAP:
+    if one is None or not one.feature_map & sb.FEATURE_BITMAP:
         return None
-    at = SUPER_OFFSET_BYTES + one.bitmap_offset * SECTOR
+    at = sb.SUPER_OFFSET_BYTES + one.bitmap_offset * sb.SECTOR
     if not 0 <= at <= scanned_device.size_bytes - BITMAP_HEADER_BYTES:
         return None
     try:
@@ -192,7 +182,7 @@ def _bitmap_head(
         return None
 
 
-def _bad_blocks(scanned_device: ScannedDevice, one: Superblock) -> Iterator[MetadataError]:
+def _bad_blocks(scanned_device: ScannedDevice, one: sb.Superblock) -> Iterator[MetadataError]:
     try:
         with DeviceReader(scanned_device.path) as device:
             extents = plain_md.bad_extents(device, one)
@@ -201,7 +191,7 @@ def _bad_blocks(scanned_device: ScannedDevice, one: Superblock) -> Iterator[Meta
         return
     if sectors := sum(length for _, length in extents or ()):
         location = DeviceLocation(
-            scanned_device.path, SUPER_OFFSET_BYTES + one.bblog_offset_sectors * SECTOR
+            scanned_device.path, sb.SUPER_OFFSET_BYTES + one.bblog_offset_sectors * sb.SECTOR
         )
         text = f"its bad block log lists {sectors} sectors, which are not read"
         yield DamagedError(
@@ -216,8 +206,7 @@ def _slot_problems(device: ScannedDevice) -> list[MetadataError]:
     problems: list[MetadataError] = []
     chunks = bitmap.chunk_count(header.covered_sectors, header.bitmap_chunk_sectors)
     for slot in read_slots(device, header, problems):
-        beyond = bitmap.count(slot.bits) - bitmap.count(slot.bits, chunks)
-        if beyond:
+        if beyond := bitmap.count(slot.bits) - bitmap.count(slot.bits, chunks):
             location = DeviceLocation(device.path, header.area.slot_offset_bytes(slot.index))
             text = f"bitmap slot {slot.index} has {beyond} bits set beyond its {chunks} chunks"
             problems.append(
@@ -247,14 +236,14 @@ def _duplicate_roles(array: ArrayMembers) -> Iterator[MetadataError]:
     for device in array.usable:
         one = device.superblock
         assert one is not None
-        location = DeviceLocation(device.path, SUPER_OFFSET_BYTES)
+        location = DeviceLocation(device.path, sb.SUPER_OFFSET_BYTES)
         if (other := numbers.setdefault(one.dev_number, device.path)) != device.path:
             text = f"device number {one.dev_number} is also used by {other}"
             yield ForeignError(location, text, "one of them was copied from the other")
-        if one.role > ROLE_MAX or (first := roles.setdefault(one.role, device)) is device:
+        if one.role > sb.ROLE_MAX or (first := roles.setdefault(one.role, device)) is device:
             continue
         assert first.superblock is not None
-        if not (one.feature_map | first.superblock.feature_map) & FEATURE_REPLACEMENT:
+        if not (one.feature_map | first.superblock.feature_map) & sb.FEATURE_REPLACEMENT:
             text = f"role {one.role} is also used by {first.path}, and neither is a replacement"
             yield ForeignError(location, text, "only one of them has its data up to date")
 
@@ -272,7 +261,7 @@ def _same_commit_mismatches(array: ArrayMembers) -> Iterator[MetadataError]:
         differing = [n for n in names if getattr(one, n) != getattr(other.superblock, n)]
         if differing:
             yield DamagedError(
-                DeviceLocation(device.path, SUPER_OFFSET_BYTES),
+                DeviceLocation(device.path, sb.SUPER_OFFSET_BYTES),
                 f"same commit {(one.term, one.seq)} as {other.path}, but a different "
                 f"{', '.join(differing)}",
                 "the next commit replaces both",
@@ -289,8 +278,8 @@ def _duplicate_names(found: ScanResult) -> Iterator[MetadataError]:
         other = first.setdefault(one.set_name, array)
         if other is not array:
             yield ForeignError(
-                DeviceLocation(array.freshest.path, SUPER_OFFSET_BYTES),
-                f"array {one.set_name!r} is {md_uuid(array.set_uuid)} here and "
-                f"{md_uuid(other.set_uuid)} on {other.freshest.path}",
+                DeviceLocation(array.freshest.path, sb.SUPER_OFFSET_BYTES),
+                f"array {one.set_name!r} is {sb.md_uuid(array.set_uuid)} here and "
+                f"{sb.md_uuid(other.set_uuid)} on {other.freshest.path}",
                 "they are two arrays; the older one's members may be wiped",
             )

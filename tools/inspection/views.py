@@ -1,7 +1,5 @@
 """The `superblock`, `checkpoint` and `rings` subcommands of `mdcinspect`."""
 
-from __future__ import annotations
-
 from mdcluster.metadata import examine
 from mdcluster.metadata.cluster_area import AreaHeader, NodeEntry
 from mdcluster.metadata.errors import DeviceLocation, MetadataError
@@ -143,13 +141,8 @@ def checkpoints(found: ScanResult) -> Report:
             rows.append((device.path, *_checkpoint_row(one, resync), fresh))
             data.append(_checkpoint_data(device.path, one, verdict))
         report.sections.append(Section(array_title(array), tuple(lines), columns, tuple(rows)))
-        report.data.append(
-            {
-                "array_uuid": md_uuid(array.set_uuid),
-                "resync": resync,
-                "members": data,
-            }
-        )
+        uuid = md_uuid(array.set_uuid)
+        report.data.append({"array_uuid": uuid, "resync": resync, "members": data})
     return report
 
 

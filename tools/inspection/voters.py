@@ -5,8 +5,6 @@ The header of the cluster area lists the voters and the incarnation in which eac
 Each voter has its own commit ring. A nonce identifies a new device until it has a superblock.
 """
 
-from __future__ import annotations
-
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES, Nonce, decode_nonce, nonce_is_damaged
 from mdcluster.metadata.cluster_area import AreaHeader, NodeEntry
 from mdcluster.metadata.device import DeviceReader

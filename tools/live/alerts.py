@@ -4,8 +4,6 @@ Alerts come from states, not from events, so the next poll finds a change even i
 missed. The alert names and rules follow mdadm 4.2, Monitor.c (check_array).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 A delivery that fails or hangs must not stop the monitor.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import syslog

@@ -1,7 +1,5 @@
 """`mdcadm --events`: a stream of cluster events, with one JSON object per line."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from mdcluster.control.arrays import ArrayList

@@ -4,8 +4,6 @@ A monitor runs on every node, but only the writer's monitor sends cluster-wide a
 `Outbox`). With `--everywhere`, every monitor sends all of its alerts.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time
@@ -40,12 +38,9 @@ _KINDS: Final = (
 
 def run(command: Command, path: str, output: Output) -> int:
     conf = mdadmconf.load(command.options.get("config"))
-    channels = AlertChannels(
-        command.options.get("program", conf.program),
-        command.options.get("mail", conf.mail),
-        conf.mail_from,
-        command.has("syslog"),
-    )
+    program = command.options.get("program", conf.program)
+    mail = command.options.get("mail", conf.mail)
+    channels = AlertChannels(program, mail, conf.mail_from, command.has("syslog"))
     if command.has("scan") and not channels.any and not command.has("json"):
         output.error("No mail address or alert command - not monitoring.")
         return 1
@@ -137,11 +132,9 @@ class _Monitor:
             self._messenger.send(alert)
 
     def _mdstat(self) -> str:
-        return (
-            mdstat(self._last_poll.arrays)
-            if self._last_poll is not None
-            else "unknown: no daemon here\n"
-        )
+        if self._last_poll is None:
+            return "unknown: no daemon here\n"
+        return mdstat(self._last_poll.arrays)
 
 
 def _exit_now(command: Command) -> NoReturn:
@@ -165,8 +158,7 @@ def _daemonise(command: Command, output: Output) -> int | None:
         output.error(f"cannot create pid file {target}: {error.strerror}")
         return 1
     output.out.flush()
-    pid = os.fork()
-    if pid:
+    if pid := os.fork():
         os.write(fd, f"{pid}\n".encode())
         return 0
     os.setsid()

@@ -4,8 +4,6 @@ A lost connection is reopened with exponential backoff for up to `GIVE_UP_S`. Ev
 are not replayed. The stream marks the gap with `LOST` and `RESUMED` events instead.
 """
 
-from __future__ import annotations
-
 import math
 import select
 import time

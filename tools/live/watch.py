@@ -4,8 +4,6 @@ A terminal gets a full-screen display, a pipe or a dumb terminal gets text snaps
 prints one document per line. The daemon is polled periodically and after events.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

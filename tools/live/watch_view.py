@@ -4,8 +4,6 @@ Apart from latencies, the display omits values that change constantly, such as t
 times and the clock's seconds. Most lines therefore stay the same and need no redraw.
 """
 
-from __future__ import annotations
-
 import os
 import textwrap
 import time

@@ -286,10 +286,13 @@ class EmbeddedArray:
             m for role in range(self.geometry.raid_disks) for m in self.members.of_role(role)
         ]
         done = await asyncio.gather(*map(flush, members))
-        good = {m.role for m, ok in zip(members, done, strict=True) if ok and m.readable}
-        if any(group.isdisjoint(good) for group in self.geometry.mirror_sets):
-            raise OSError(errno.EIO, f"array {self.name}: the flush failed on every good member")
+        self._require_good_copy("flush", members, done)
         return self.members.has_vacant_role or not all(done)
+
+    def _require_good_copy(self, what: str, tried: list[AttachedMember], done: list[bool]) -> None:
+        good = {m.role for m, ok in zip(tried, done, strict=True) if ok and m.readable}
+        if any(group.isdisjoint(good) for group in self.geometry.mirror_sets):
+            raise OSError(errno.EIO, f"array {self.name}: the {what} failed on every good member")
 
     # --- read path -------------------------------------------------------------------------
 
@@ -480,19 +483,9 @@ class EmbeddedArray:
         at = self.slot_offset_sectors + offset_bytes // SECTOR
         what = f"bitmap write of sector {at}"
         members = [m for m in self.members if m.role >= 0 and not m.failed]
-        done = await asyncio.gather(
-            *(
-                self._write_succeeded(
-                    m, m.io.start_write(at, data, Purpose.BITMAP, durable=True), what
-                )
-                for m in members
-            )
-        )
-        good = {m.role for m, ok in zip(members, done, strict=True) if ok and m.readable}
-        if any(group.isdisjoint(good) for group in self.geometry.mirror_sets):
-            raise OSError(
-                errno.EIO, f"array {self.name}: the bitmap write failed on every good member"
-            )
+        writes = ((m, m.io.start_write(at, data, Purpose.BITMAP, durable=True)) for m in members)
+        done = await asyncio.gather(*(self._write_succeeded(m, one, what) for m, one in writes))
+        self._require_good_copy("bitmap write", members, done)
 
     async def load_bits(self) -> None:
         """Load this node's bitmap slot from the members, and pin reads if any chunk is dirty."""

@@ -208,11 +208,9 @@ class EmbeddedDriver:
         assembled_array = self._assembled(array)
         if assembled_array.server is not None or not assembled_array.array.visible_sectors:
             return
+        served = assembled_array.array
         server = NbdServer(
-            assembled_array.socket,
-            assembled_array.array.name,
-            assembled_array.array,
-            align_bytes=assembled_array.array.align_bytes,
+            assembled_array.socket, served.name, served, align_bytes=served.align_bytes
         )
         try:
             await server.start()

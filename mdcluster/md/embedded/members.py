@@ -127,12 +127,13 @@ class MemberSet:
         if boottime_ms() >= member.bad_since_ms + _HOUR_MS:
             member.bad_ranges, member.bad_since_ms = (), boottime_ms()
         if ranges.difference([span], member.bad_ranges):
+            lo, hi = span
             _LOG.warning(
                 "array %s: %s: cannot read %d sector(s) at %d",
                 self.name,
                 member.io.path,
-                span[1] - span[0],
-                span[0],
+                hi - lo,
+                lo,
             )
         member.bad_ranges = ranges.coarsened(
             ranges.union(member.bad_ranges, [span]), BAD_RANGES_MAX + 1

@@ -221,12 +221,8 @@ class KernelDriver:
         while not await self._wait_for_late_call(_quiesce_key(target)):
             continue
         if not target.quiesced:
-            await self._workers.run(
-                _quiesce_key(target),
-                self._deadline_ms,
-                target.quiesce,
-                _extend_for_slow_disks(target),
-            )
+            extend = _extend_for_slow_disks(target)
+            await self._workers.run(_quiesce_key(target), self._deadline_ms, target.quiesce, extend)
 
     # --- start and stop ------------------------------------------------------------------------
 
@@ -576,12 +572,9 @@ class KernelDriver:
             return
         key = f"suspended range of {target.md.dir.name}"
         try:
-            await self._workers.run(
-                key,
-                self._suspend_deadline_ms,
-                partial(target.ranges.suspend, self._suspend_deadline_ms / 1000),
-                _extend_for_range_move(target),
-            )
+            deadline_ms = self._suspend_deadline_ms
+            suspend = partial(target.ranges.suspend, deadline_ms / 1000)
+            await self._workers.run(key, deadline_ms, suspend, _extend_for_range_move(target))
         except IoTimeoutError as error:
             if why := target.table.pending_failure() or target.admission.why_writes_wait:
                 raise DriverError(f"array {target.md.name}: failure pending: {why}") from None
@@ -809,12 +802,8 @@ class KernelDriver:
     async def _run(
         self, target: KernelArray, call: Callable[[], T], deadline_ms: int | None = None
     ) -> T:
-        return await self._workers.run(
-            target.md.dir.name,
-            deadline_ms or self._deadline_ms,
-            call,
-            _extend_for_slow_disks(target),
-        )
+        key, extend = target.md.dir.name, _extend_for_slow_disks(target)
+        return await self._workers.run(key, deadline_ms or self._deadline_ms, call, extend)
 
 
 def _quiesce_key(target: KernelArray) -> str:

@@ -173,11 +173,7 @@ class TrialDisks:
 
 
 def trial_state(
-    size_sectors: int,
-    *,
-    level: int = 1,
-    disks: int = 2,
-    name: str = "selftest",
+    size_sectors: int, *, level: int = 1, disks: int = 2, name: str = "selftest"
 ) -> ArrayState:
     """Return the state of an array whose members are in sync and have `size_sectors` of data."""
     members = (

@@ -146,7 +146,7 @@ class KernelSync:
         return short or bool(array.table.recovering)
 
     def _active_devices(self) -> frozenset[DeviceId]:
-        return frozenset(member.device for member in self._active_members())
+        return frozenset(member.device for member in self._array.table.with_role)
 
     def _begin(self) -> None:
         self._array.freezer.announce_sync()
@@ -458,21 +458,17 @@ class KernelSync:
             )
 
     def _flush(self) -> None:
-        if problem := flush_all([member.path for member in self._active_members()]):
+        if problem := flush_all([member.path for member in self._array.table.with_role]):
             raise DriverError(f"array {self._array.md.name}: {problem}")
 
     # --- measuring progress -------------------------------------------------------------------
-
-    def _active_members(self) -> list[AttachedMember]:
-        members = self._array.table.members.values()
-        return [m for m in members if m.entry.role >= 0 and not m.failed]
 
     def _copies(self) -> int:
         """Return how many members at least must read or write each sector that is synced."""
         if self.kind is SyncKind.RECOVER:
             return max(1, len(self._array.table.recovering))
         geometry = self._array.md.geometry
-        return len(self._active_members()) if geometry.level == 1 else geometry.copies
+        return len(self._array.table.with_role) if geometry.level == 1 else geometry.copies
 
     def _new_mismatched_sectors(self) -> int:
         if self.kind not in SCRUB_KINDS:
@@ -485,11 +481,8 @@ class KernelSync:
         return sum(m.dir.sectors_transferred for m in self._measured_members())
 
     def _measured_members(self) -> Iterable[AttachedMember]:
-        return (
-            self._array.table.recovering
-            if self.kind is SyncKind.RECOVER
-            else self._active_members()
-        )
+        table = self._array.table
+        return table.recovering if self.kind is SyncKind.RECOVER else table.with_role
 
     def _planned_sectors(self, lo: int, hi: int, end_sectors: int) -> int:
         """Return the sectors to copy, counted per member in a full recovery, else in the array."""

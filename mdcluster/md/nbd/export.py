@@ -51,12 +51,7 @@ class BlockBackend(Protocol):
         """Return exactly `length_bytes`. The buffer must not change until the reply is sent."""
 
     async def write(
-        self,
-        offset_bytes: int,
-        data: memoryview | bytes,
-        *,
-        fua: bool,
-        wanted: Callable[[], bool],
+        self, offset_bytes: int, data: memoryview | bytes, *, fua: bool, wanted: Callable[[], bool]
     ) -> None:
         """Write the data, and return once it may be acknowledged or, with `fua`, is durable.
 

@@ -16,12 +16,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.members.discovery.disks import (
-    is_hidden_by_device_mapper,
-    is_multipath_path,
-    list_partitions,
-    multipath_wwids,
-)
+from mdcluster.members.discovery import disks
 from mdcluster.members.discovery.signatures import (
     describe_contents,
     tail_signature_bytes,
@@ -30,14 +25,9 @@ from mdcluster.members.discovery.signatures import (
 from mdcluster.members.errors import MembersError
 from mdcluster.members.nonce_format import Nonce, changed_since_nonce, plain_md_problem, read_nonce
 from mdcluster.members.verification import is_late_release
+from mdcluster.metadata import errors
 from mdcluster.metadata.cluster_area import AreaHeader, may_have_header_of
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.errors import (
-    MetadataError,
-    NoAreaError,
-    NoSuperblockError,
-    UnsupportedError,
-)
 from mdcluster.metadata.scan import MAX_DEVICES, read_header_copies, read_member
 from mdcluster.metadata.superblock import Superblock
 
@@ -178,11 +168,8 @@ def scan_device(path: str, *, probe: bool = True) -> DeviceScan:
         with DeviceReader(path) as device:
             nonce = read_nonce(device, scanned_device.superblock)
             used_since = changed_since_nonce(device, nonce)
-            foreign = (
-                describe_contents(device)
-                if probe and not in_md and scanned_device.superblock is None
-                else ""
-            )
+            may_be_foreign = probe and not in_md and scanned_device.superblock is None
+            foreign = describe_contents(device) if may_be_foreign else ""
             unknown = probe and scanned_device.superblock is None and bool(foreign or in_md)
             tail_bytes = tail_signature_bytes(device) if unknown else None
             block_bytes = device.block_bytes
@@ -192,7 +179,7 @@ def scan_device(path: str, *, probe: bool = True) -> DeviceScan:
             witness = witness_id(device) if not in_md and scanned_device.superblock is None else ""
     except MembersError as error:
         return DeviceScan(path, problem=str(error))
-    except MetadataError as error:
+    except errors.MetadataError as error:
         return DeviceScan(path, identity, problem=str(error))
     return DeviceScan(
         path,
@@ -221,12 +208,12 @@ def _lacks_header(device: DeviceReader, superblock: Superblock | None) -> bool:
     return not may_have_header_of(copies, superblock.set_uuid, superblock.device_uuid)
 
 
-def _md_problem(problems: Sequence[MetadataError]) -> str:
+def _md_problem(problems: Sequence[errors.MetadataError]) -> str:
     """Describe a superblock that exists but is damaged or unsupported, or return ''."""
     for problem in problems:
-        if isinstance(problem, UnsupportedError):
+        if isinstance(problem, errors.UnsupportedError):
             return problem.what
-        if not isinstance(problem, NoSuperblockError | NoAreaError):
+        if not isinstance(problem, errors.NoSuperblockError | errors.NoAreaError):
             return _DAMAGED
     return ""
 
@@ -262,7 +249,7 @@ def lock_exclusive(path: str) -> ExclusiveLock:
     except OSError as error:
         if error.errno == errno.EBUSY:
             text = f"{path}: Device or resource busy (mounted, or in use by an array)"
-            if is_multipath_path(multipath_wwids(), identity_of(path)[1]):
+            if disks.is_multipath_path(disks.multipath_wwids(), identity_of(path)[1]):
                 text = f"{path} is one path of a multipath device; name the map (multipath -ll)"
             raise MembersError(text) from None
         raise MembersError(f"{path}: cannot be opened: {error.strerror}") from None
@@ -276,7 +263,7 @@ def candidate_paths(
     Each device appears once. Devices that multipath or other device-mapper targets use are omitted.
     """
     found: dict[DiskIdentity, str] = {}
-    names, wwids = [*hints], multipath_wwids()
+    names, wwids = [*hints], disks.multipath_wwids()
     for pattern in patterns:
         names += islice(_expand(pattern), MAX_DEVICES)
     for name in dict.fromkeys(names):
@@ -289,7 +276,8 @@ def candidate_paths(
         if identity in found or identity in skip:
             continue
         if identity[0] != 0 or not (
-            is_hidden_by_device_mapper(identity[1]) or is_multipath_path(wwids, identity[1])
+            disks.is_hidden_by_device_mapper(identity[1])
+            or disks.is_multipath_path(wwids, identity[1])
         ):
             found[identity] = name
     return tuple(found.values())
@@ -297,7 +285,7 @@ def candidate_paths(
 
 def _expand(pattern: str) -> list[str]:
     if pattern == PARTITIONS:
-        return list(list_partitions())
+        return list(disks.list_partitions())
     if _GLOB.search(pattern):
         return sorted(islice(iglob(pattern), MAX_DEVICES))
     if os.path.isdir(pattern):

@@ -45,11 +45,8 @@ def list_partitions(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iter
 def _on_our_arrays(proc: Path, sys: Path) -> set[str]:
     """Return the names of the cluster arrays, and of all block devices stacked on them."""
     found: set[str] = set()
-    new = [
-        x
-        for x in sys.glob("block/md*")
-        if attribute(x, "md/metadata_version") == _CLUSTER_METADATA_VERSION
-    ]
+    every = sys.glob("block/md*")
+    new = [x for x in every if attribute(x, "md/metadata_version") == _CLUSTER_METADATA_VERSION]
     loops = _loop_backing_devices(proc, sys) if new else {}
     while new:
         found |= {name for device in new for name in (device.name, *stacked_on(device))}

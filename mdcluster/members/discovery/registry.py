@@ -96,11 +96,8 @@ class DeviceRegistry:
         """The last known paths of missing devices, except paths that other devices now have."""
         taken = {*self._paths.values()}
         gone = self._cached_paths.keys() - self._paths.keys()
-        return {
-            device: self._cached_paths[device]
-            for device in gone
-            if self._cached_paths[device] not in taken
-        }
+        cached = self._cached_paths
+        return {device: cached[device] for device in gone if cached[device] not in taken}
 
     @property
     def device_numbers(self) -> dict[DeviceId, tuple[int, int]]:
@@ -207,11 +204,8 @@ class DeviceRegistry:
             self._scans_begun += 1
             named = (*hints, *self._hints.values(), *self._paths.values())
             try:
-                paths = await self._workers.run(
-                    _SCAN_KEY,
-                    self._deadline_ms,
-                    lambda: candidate_paths(self._patterns, named, skip),
-                )
+                search = partial(candidate_paths, self._patterns, named, skip)
+                paths = await self._workers.run(_SCAN_KEY, self._deadline_ms, search)
             except IoTimeoutError:
                 paths = tuple(dict.fromkeys(named))  # Listing devices hung, so use the known paths.
             looks = await self.scan_devices(paths, probe=False)

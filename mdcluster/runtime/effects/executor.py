@@ -20,71 +20,13 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
-from mdcluster.core.effects import (
-    AllowReads,
-    Apply,
-    DropNonces,
-    Effect,
-    EraseSuperblock,
-    FailEarly,
-    Fence,
-    ForgetPrepared,
-    LeaveArray,
-    LimitSync,
-    MergeBits,
-    PinReads,
-    PrepareDevices,
-    ProbeMember,
-    ReadLeaveRecords,
-    ResumeWrites,
-    SampleMemberStates,
-    SetBits,
-    SetSuspendedRange,
-    StartSync,
-    StopSync,
-    SuspendAllWrites,
-    UnblockMembers,
-    WriteNonces,
-    WriteSuperblocks,
-    ZeroSlot,
-)
-from mdcluster.core.events import (
-    AdoptedElsewhere,
-    Applied,
-    ArrayInUse,
-    ArrayLeft,
-    BadSectors,
-    BitsSet,
-    Erased,
-    Event,
-    LeaveRecordsRead,
-    MemberFailed,
-    MembersOverwritten,
-    MemberStatesSampled,
-    NoncesWritten,
-    Preempted,
-    Prepared,
-    Probed,
-    RangeSuspended,
-    SlotZeroed,
-    StoppedUncleanly,
-    SuperblocksWritten,
-    SyncReached,
-    SyncStopped,
-)
+from mdcluster.core import effects, events
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.model.reasons import Code, reason_of
-from mdcluster.md.driver import (
-    ArrayStatus,
-    CheckedSync,
-    HungError,
-    MdDriver,
-    MemberLostError,
-    SlidingSync,
-)
+from mdcluster.md import driver as md
 from mdcluster.md.error_gate_driver import ErrorGateDriver
 from mdcluster.members import MemberDisks
 from mdcluster.members.errors import AdoptedError
@@ -98,7 +40,7 @@ from mdcluster.workers import IoTimeoutError
 
 log = logging.getLogger(__name__)
 
-Feed = Callable[[Event], None]
+Feed = Callable[[events.Event], None]
 E = TypeVar("E")
 
 STOP_RETRY_MIN_S = 0.1
@@ -114,7 +56,7 @@ class Executor:
 
     def __init__(
         self,
-        driver: MdDriver,
+        driver: md.MdDriver,
         disks: MemberDisks,
         applier: Applier,
         fencing: Fencing,
@@ -143,7 +85,7 @@ class Executor:
             ownership.on_overwritten = self._on_overwritten
             ownership.expected = disks.expected_metadata
             self._queues.put(("ownership",), ownership.poll)
-            if isinstance(driver, CheckedSync):
+            if isinstance(driver, md.CheckedSync):
                 driver.check_sources_with(ownership.find_foreign_write)
         for array in self._ownership_unchecked:
             self._arrays.inherit(array)
@@ -164,7 +106,7 @@ class Executor:
         self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind = FailureKind.NONE
     ) -> None:
         """Pass a member failure from the driver to the core, unless this node was preempted."""
-        failure = MemberFailed(array, device, why, kind)
+        failure = events.MemberFailed(array, device, why, kind)
 
         async def unless_preempted() -> None:
             if not await self._is_preempted():
@@ -176,13 +118,13 @@ class Executor:
             self._queues.put(("failed", array, device), unless_preempted)
 
     def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
-        self._feed(BadSectors(array, found, device))
+        self._feed(events.BadSectors(array, found, device))
 
     async def _is_preempted(self) -> bool:
         """Return whether this node's reservation key was preempted, and notify the core if so."""
         path = await self._reservations.preempted_path() if self._reservations else ""
         if path:
-            self._feed(Preempted(path))
+            self._feed(events.Preempted(path))
         return bool(path)
 
     async def _check_ownership(self, array: ArrayId) -> None:
@@ -193,72 +135,73 @@ class Executor:
         if self._runs(array) and array not in self._adopted:
             self._adopted.add(array)
             self._queue_suspend_array(array)
-        self._feed(AdoptedElsewhere(array, why))
+        self._feed(events.AdoptedElsewhere(array, why))
 
     def _on_overwritten(self, array: ArrayId, found: dict[DeviceId, str]) -> None:
-        self._feed(MembersOverwritten(array, tuple(sorted(found.items()))))
+        self._feed(events.MembersOverwritten(array, tuple(sorted(found.items()))))
 
-    def start(self, effect: Effect) -> None:
+    def start(self, effect: effects.Effect) -> None:
         """Start or queue one effect. Raise `QueueFullError` if too much work is queued."""
         starter = self._starters.get(type(effect))
         if starter is None:
             raise TypeError(f"no effect for the executor: {effect!r}")
         starter(effect)
 
-    def _starter_table(self) -> dict[type[Effect], Callable[[Any], None]]:
+    def _starter_table(self) -> dict[type[effects.Effect], Callable[[Any], None]]:
         """Map each type of effect to a function that puts the effect into the right work queue."""
         disks = self._members
         return {
-            Apply: self._begin_apply,
-            LeaveArray: self._in_array_queue(self._leave),
-            UnblockMembers: self._begin_unblock,
-            SampleMemberStates: self._in_array_queue(self._sample),
-            ResumeWrites: self._in_array_queue(self._activate),
-            PinReads: self._in_array_queue(self._pin_reads),
-            SetBits: self._in_array_queue(self._set_bits),
-            MergeBits: self._in_array_queue(self._set_bits),
-            ZeroSlot: lambda e: self._queue_for_error_text(
+            effects.Apply: self._begin_apply,
+            effects.LeaveArray: self._in_array_queue(self._leave),
+            effects.UnblockMembers: self._begin_unblock,
+            effects.SampleMemberStates: self._in_array_queue(self._sample),
+            effects.ResumeWrites: self._in_array_queue(self._activate),
+            effects.PinReads: self._in_array_queue(self._pin_reads),
+            effects.SetBits: self._in_array_queue(self._set_bits),
+            effects.MergeBits: self._in_array_queue(self._set_bits),
+            effects.ZeroSlot: lambda e: self._queue_for_error_text(
                 e.array,
                 lambda e: disks.zero_slot(disks.state(e.array), e.index),
                 e,
-                lambda why: SlotZeroed(e.array, e.incarnation, why),
+                lambda why: events.SlotZeroed(e.array, e.incarnation, why),
             ),
-            StartSync: self._in_array_queue(self._start_sync),
-            StopSync: self._begin_stop_sync,
-            LimitSync: self._begin_limit_sync,
-            SetSuspendedRange: self._begin_suspend_range,
-            FailEarly: self._begin_fail_early,
-            SuspendAllWrites: self._suspend_all,
-            AllowReads: self._begin_allow_reads,
-            WriteSuperblocks: lambda e: self._queue_for_event(
+            effects.StartSync: self._in_array_queue(self._start_sync),
+            effects.StopSync: self._begin_stop_sync,
+            effects.LimitSync: self._begin_limit_sync,
+            effects.SetSuspendedRange: self._begin_suspend_range,
+            effects.FailEarly: self._begin_fail_early,
+            effects.SuspendAllWrites: self._suspend_all,
+            effects.AllowReads: self._begin_allow_reads,
+            effects.WriteSuperblocks: lambda e: self._queue_for_event(
                 ("meta", e.entry.key),
                 self._write_superblocks,
                 e,
-                lambda why: SuperblocksWritten(ArrayId(e.entry.key), e.entry.version, (), (), why),
+                lambda why: events.SuperblocksWritten(
+                    ArrayId(e.entry.key), e.entry.version, (), (), why
+                ),
             ),
-            WriteNonces: lambda e: self._queue_for_event(
+            effects.WriteNonces: lambda e: self._queue_for_event(
                 ("nonces", e.op),
                 self._write_nonces,
                 e,
-                lambda why: NoncesWritten(e.op, why, ()),
+                lambda why: events.NoncesWritten(e.op, why, ()),
             ),
-            DropNonces: lambda e: self._queues.put(("nonces", e.op), partial(self._drop_nonces, e)),
-            EraseSuperblock: lambda e: self._queue_for_error_text(
-                ("erase", e.op),
-                self._erase,
-                e,
-                lambda why: Erased(e.op, why),
+            effects.DropNonces: lambda e: self._queues.put(
+                ("nonces", e.op), partial(self._drop_nonces, e)
             ),
-            PrepareDevices: self._begin_prepare,
-            ForgetPrepared: lambda e: self._arrays.abandon_stop(e.op),
-            ProbeMember: lambda e: self._queue_for_error_text(
+            effects.EraseSuperblock: lambda e: self._queue_for_error_text(
+                ("erase", e.op), self._erase, e, lambda why: events.Erased(e.op, why)
+            ),
+            effects.PrepareDevices: self._begin_prepare,
+            effects.ForgetPrepared: lambda e: self._arrays.abandon_stop(e.op),
+            effects.ProbeMember: lambda e: self._queue_for_error_text(
                 ("probe", e.array, e.device),
                 lambda e: disks.probe(disks.state(e.array), e.device),
                 e,
-                lambda why: Probed(e.op, why),
+                lambda why: events.Probed(e.op, why),
             ),
-            Fence: self._begin_fence,
-            ReadLeaveRecords: self._begin_read_leave_records,
+            effects.Fence: self._begin_fence,
+            effects.ReadLeaveRecords: self._begin_read_leave_records,
         }
 
     def _in_array_queue(self, work: Callable[[E], Awaitable[None]]) -> Callable[[Any], None]:
@@ -270,9 +213,9 @@ class Executor:
     def _queue_for_event(
         self,
         key: Hashable,
-        call: Callable[[E], Awaitable[Event]],
+        call: Callable[[E], Awaitable[events.Event]],
         effect: E,
-        failed: Callable[[str], Event],
+        failed: Callable[[str], events.Event],
     ) -> None:
         """Queue `call` and feed its result to the core. On error, feed `failed(message)`."""
 
@@ -291,11 +234,11 @@ class Executor:
         key: Hashable,
         call: Callable[[E], Awaitable[str]],
         effect: E,
-        answer: Callable[[str], Event],
+        answer: Callable[[str], events.Event],
     ) -> None:
         """Queue `call`, which returns an error message or ''. The core gets `answer(message)`."""
 
-        async def work(effect: E) -> Event:
+        async def work(effect: E) -> events.Event:
             return answer(await call(effect))
 
         self._queue_for_event(key, work, effect, answer)
@@ -317,14 +260,14 @@ class Executor:
 
     # --- commits and prepare rounds ----------------------------------------------------------
 
-    def _begin_apply(self, effect: Apply) -> None:
+    def _begin_apply(self, effect: effects.Apply) -> None:
         state = effect.entry.state
         if self._gated_driver and isinstance(state, ArrayState):
             with self._logging_errors("close an error gate", state.uuid):
                 self._gated_driver.committed(state)
         self._queues.put(effect.entry.key, partial(self._apply, effect))
 
-    async def _apply(self, effect: Apply) -> None:
+    async def _apply(self, effect: effects.Apply) -> None:
         entry, problem, lost, block_bytes = effect.entry, "", False, 0
         await self._queues.wait_idle((entry.key, "reads"))
         array = ArrayId(entry.key)
@@ -343,78 +286,76 @@ class Executor:
             problem = error_text(error)
             self._on_adopted(array, problem)
         except EXPECTED_ERRORS as error:
-            problem, lost = error_text(error), isinstance(error, MemberLostError)
+            problem, lost = error_text(error), isinstance(error, md.MemberLostError)
         if self.on_applied is not None and isinstance(entry.state, ArrayState) and not problem:
             await self.on_applied(entry.state)
-        self._feed(Applied(entry.key, entry.version, problem, lost, block_bytes))
+        self._feed(events.Applied(entry.key, entry.version, problem, lost, block_bytes))
         if self._gated_driver and not problem and self._runs(array):
             with self._logging_errors("add error gates", array):
                 await self._gated_driver.add_gates(array)
 
-    async def _leave(self, effect: LeaveArray) -> None:
+    async def _leave(self, effect: effects.LeaveArray) -> None:
         """Stop the array. A failed forced stop is fatal, since peers assume that it has stopped."""
         try:
             clean = await self._arrays.leave(effect.array, force=effect.force)
         except EXPECTED_ERRORS as error:
             if effect.force:
                 raise
-            self._feed(ArrayInUse(effect.array, error_text(error)))
+            self._feed(events.ArrayInUse(effect.array, error_text(error)))
             return
-        self._feed(ArrayLeft(effect.array, clean))
+        self._feed(events.ArrayLeft(effect.array, clean))
 
-    def _begin_prepare(self, effect: PrepareDevices) -> None:
+    def _begin_prepare(self, effect: effects.PrepareDevices) -> None:
         op, array = effect.op, effect.array
         if effect.check_unused:
             key = ("prepare", op)
             if not self._queues.busy(key):  # The writer may repeat a request that is still running.
                 self._queue_for_error_text(
-                    key, self._why_in_use, array, lambda why: Prepared(op, why, (), ())
+                    key, self._why_in_use, array, lambda why: events.Prepared(op, why, (), ())
                 )
         elif not effect.stopping and not effect.readonly:
             self._queues.put(array, partial(self._arrays.discard_stops, array))
             if self._queues.busy(("prepare", op)):
                 return  # The writer has repeated its request, and the first scan is still running.
             self._queue_for_event(
-                ("prepare", op),
-                self._prepare,
-                effect,
-                lambda why: Prepared(op, why, (), ()),
+                ("prepare", op), self._prepare, effect, lambda why: events.Prepared(op, why, (), ())
             )
         elif self._arrays.register_stop(op, array):
             self._queues.put(array, partial(self._prepare_stop, effect))
         else:
-            self._feed(Prepared(op, "too many stops are being prepared", (), ()))
+            self._feed(events.Prepared(op, "too many stops are being prepared", (), ()))
 
-    async def _prepare(self, effect: PrepareDevices) -> Prepared:
+    async def _prepare(self, effect: effects.PrepareDevices) -> events.Prepared:
         """Check that this node can use the disks in `claims`, or can reshape if there are none."""
         array, reshape = effect.array, not effect.claims
         changes = reshape or any(claim.nonce for claim in effect.claims)
         if changes and self._runs(array):
-            why = await self._driver.why_not_change(array, reshape=reshape)
-            if why:
-                return Prepared(effect.op, why, (), ())
+            if why := await self._driver.why_not_change(array, reshape=reshape):
+                return events.Prepared(effect.op, why, (), ())
         if effect.size_sectors and (
             why := await self._members.size_problem(array, effect.size_sectors)
         ):
-            return Prepared(effect.op, why, (), ())
+            return events.Prepared(effect.op, why, (), ())
         result = await self._members.prepare(effect.claims, named=effect.paths_are_local)
         if self._reservations and not result.problem:
             found = [claim for claim in effect.claims if claim.device in dict(result.found)]
             if why := await self._reservations.register(found, running=self._runs(array)):
-                return Prepared(effect.op, why, (), ())
-        return Prepared(effect.op, result.problem, result.found, result.missing)
+                return events.Prepared(effect.op, why, (), ())
+        return events.Prepared(effect.op, result.problem, result.found, result.missing)
 
     async def _why_in_use(self, array: ArrayId) -> str:
         return await self._driver.why_in_use(array) if self._runs(array) else ""
 
-    async def _prepare_stop(self, effect: PrepareDevices) -> None:
+    async def _prepare_stop(self, effect: effects.PrepareDevices) -> None:
         prepare = self._arrays.prepare_read_only if effect.readonly else self._arrays.prepare_stop
         problem = await prepare(effect.op, effect.array)
         if self._arrays.stopped_uncleanly(effect.array):
-            self._feed(StoppedUncleanly(effect.array))
-        self._feed(Prepared(effect.op, problem, (), ()))
+            self._feed(events.StoppedUncleanly(effect.array))
+        self._feed(events.Prepared(effect.op, problem, (), ()))
 
-    async def _write_superblocks(self, effect: WriteSuperblocks) -> SuperblocksWritten:
+    async def _write_superblocks(
+        self, effect: effects.WriteSuperblocks
+    ) -> events.SuperblocksWritten:
         entry = effect.entry
         written, failed = await self._members.write_superblocks(
             entry, effect.on_members, late_writes=effect.late_writes
@@ -430,22 +371,22 @@ class Executor:
         if self._reservations and written and isinstance(state, ArrayState) and state.released:
             done = (m.device for m in state.members if m.device not in dict(failed))
             await self._reservations.clear(self._reservations.paths_of(done))
-        return SuperblocksWritten(ArrayId(entry.key), entry.version, written, failed)
+        return events.SuperblocksWritten(ArrayId(entry.key), entry.version, written, failed)
 
-    async def _erase(self, effect: EraseSuperblock) -> str:
+    async def _erase(self, effect: effects.EraseSuperblock) -> str:
         paths = self._reservations.paths_of([effect.device]) if self._reservations else []
         why = await self._members.erase(effect.array, effect.device, effect.path, effect.force)
         if self._reservations and not why:
             await self._reservations.clear(paths)
         return why
 
-    async def _write_nonces(self, effect: WriteNonces) -> NoncesWritten:
+    async def _write_nonces(self, effect: effects.WriteNonces) -> events.NoncesWritten:
         problem, nonces = await self._members.write_nonces(
             effect.op, effect.array, effect.members, effect.force, effect.adopt
         )
-        return NoncesWritten(effect.op, problem, nonces)
+        return events.NoncesWritten(effect.op, problem, nonces)
 
-    async def _drop_nonces(self, effect: DropNonces) -> None:
+    async def _drop_nonces(self, effect: effects.DropNonces) -> None:
         """Remove the nonces. A failure is only logged, since a leftover nonce is harmless."""
         try:
             await self._members.drop_nonces(effect.op)
@@ -455,7 +396,7 @@ class Executor:
                 error_text(error),
             )
 
-    def _begin_unblock(self, effect: UnblockMembers) -> None:
+    def _begin_unblock(self, effect: effects.UnblockMembers) -> None:
         """Unblock error gates outside the array's queue, which may wait for the I/O they pause."""
 
         async def release_gates(driver: ErrorGateDriver) -> None:
@@ -467,28 +408,28 @@ class Executor:
             self._queues.put((effect.array, "gates"), partial(release_gates, self._gated_driver))
         self._queues.put(effect.array, partial(self._unblock, effect))
 
-    async def _unblock(self, effect: UnblockMembers) -> None:
+    async def _unblock(self, effect: effects.UnblockMembers) -> None:
         for device in effect.devices if self._runs(effect.array) else ():
             unblock = partial(self._driver.unblock, effect.array, device)
             await self._retry_while_late("unblock", effect.array, unblock)
 
-    async def _sample(self, effect: SampleMemberStates) -> None:
+    async def _sample(self, effect: effects.SampleMemberStates) -> None:
         array = effect.array
         try:
             what = why_writes_stay_blocked(self._driver.status(array)) if self._runs(array) else ""
         except EXPECTED_ERRORS as error:
             what = error_text(error)
-        self._feed(MemberStatesSampled(array, not what, what))
+        self._feed(events.MemberStatesSampled(array, not what, what))
 
-    async def _activate(self, effect: ResumeWrites) -> None:
+    async def _activate(self, effect: effects.ResumeWrites) -> None:
         activate = partial(self._arrays.activate, effect.array)
         await self._retry_while_late("activate", effect.array, activate)
 
-    def _begin_fail_early(self, effect: FailEarly) -> None:
+    def _begin_fail_early(self, effect: effects.FailEarly) -> None:
         """Bypass the array's queue, since `FailEarly` must cut short the `Apply` running there."""
         self._queue_unless_busy((effect.array, "hasten"), partial(self._fail_early, effect))
 
-    async def _fail_early(self, effect: FailEarly) -> None:
+    async def _fail_early(self, effect: effects.FailEarly) -> None:
         with self._logging_errors("hasten", effect.array):
             if self._runs(effect.array):
                 await self._driver.hasten(
@@ -497,7 +438,7 @@ class Executor:
 
     # --- suspended writes, pinned reads and read leases --------------------------------------
 
-    def _suspend_all(self, effect: SuspendAllWrites) -> None:
+    def _suspend_all(self, effect: effects.SuspendAllWrites) -> None:
         """Suspend or resume the writes of every array, without waiting for the arrays' queues."""
         self._arrays.all_suspended = effect.on
         for array in self._driver.arrays():
@@ -521,13 +462,13 @@ class Executor:
                 on = self._arrays.all_suspended or array in self._adopted
                 await self._driver.hold_all(array, on)
 
-    def _begin_allow_reads(self, effect: AllowReads) -> None:
+    def _begin_allow_reads(self, effect: effects.AllowReads) -> None:
         """Set the read lease outside the array's queue, which an earlier `Apply` may block."""
         allow = partial(self._driver.allow_reads, effect.array, effect.until_ms)
         insist = partial(self._retry_while_late, "block reads", effect.array, allow)
         self._queues.put((effect.array, "reads"), insist)
 
-    def _begin_suspend_range(self, effect: SetSuspendedRange) -> None:
+    def _begin_suspend_range(self, effect: effects.SetSuspendedRange) -> None:
         array = effect.array
 
         async def start() -> None:
@@ -538,7 +479,7 @@ class Executor:
         self._queues.put(array, start)
 
     async def _suspend_range(
-        self, effect: SetSuspendedRange, has_ended: Callable[[], bool]
+        self, effect: effects.SetSuspendedRange, has_ended: Callable[[], bool]
     ) -> None:
         """Suspend writes to a range. A stopped array succeeds at once, and suspends it at start."""
         array, clean, problem, hung = effect.array, True, "", False
@@ -551,10 +492,9 @@ class Executor:
                 clean = await self._is_clean(array)
                 count = self._driver.write_count(array)
         except EXPECTED_ERRORS as error:
-            clean, problem, hung = False, error_text(error), isinstance(error, HungError)
-        self._feed(
-            RangeSuspended(array, effect.lo_sectors, effect.hi_sectors, clean, problem, hung, count)
-        )
+            clean, problem, hung = False, error_text(error), isinstance(error, md.HungError)
+        lo, hi = effect.lo_sectors, effect.hi_sectors
+        self._feed(events.RangeSuspended(array, lo, hi, clean, problem, hung, count))
 
     async def _is_clean(self, array: ArrayId) -> bool:
         """Return whether md is idle and clean. Moving a suspended range briefly wakes md's thread,
@@ -565,14 +505,14 @@ class Executor:
             await asyncio.sleep(MD_THREAD_POLL_S)
         return False
 
-    async def _pin_reads(self, effect: PinReads) -> None:
+    async def _pin_reads(self, effect: effects.PinReads) -> None:
         pin_reads = partial(self._arrays.pin_reads, effect.array, effect.on, effect.avoid)
         await self._retry_while_late("pin reads", effect.array, pin_reads)
 
-    async def _set_bits(self, effect: SetBits | MergeBits) -> None:
+    async def _set_bits(self, effect: effects.SetBits | effects.MergeBits) -> None:
         array, problem, dirty = effect.array, "", 0
         try:
-            if isinstance(effect, SetBits):
+            if isinstance(effect, effects.SetBits):
                 await self._driver.set_bits(array, effect.lo_sectors, effect.hi_sectors)
             else:
                 state = self._members.state(array)
@@ -581,9 +521,9 @@ class Executor:
             dirty = self._driver.next_dirty(array, 0)
         except EXPECTED_ERRORS as error:
             problem = error_text(error)
-        self._feed(BitsSet(array, effect.serial, dirty, problem))
+        self._feed(events.BitsSet(array, effect.serial, dirty, problem))
 
-    async def _start_sync(self, effect: StartSync) -> None:
+    async def _start_sync(self, effect: effects.StartSync) -> None:
         """Start a sync. There is no completion event: the first `LimitSync` reports any error."""
         await self._queues.wait_idle((effect.array, "sync"))
         self._sync_start_errors.pop(effect.array, None)
@@ -593,29 +533,29 @@ class Executor:
             log.error("array %s: cannot start the resync: %s", effect.array, error_text(error))
             self._sync_start_errors[effect.array] = error_text(error)
 
-    def _begin_limit_sync(self, effect: LimitSync) -> None:
+    def _begin_limit_sync(self, effect: effects.LimitSync) -> None:
         copy = partial(self._limit_sync, effect, self._sync_stop_counts.get(effect.array, 0))
         self._start_in_array_order(effect.array, (effect.array, "sync"), copy)
 
-    async def _limit_sync(self, effect: LimitSync, stops: int) -> None:
+    async def _limit_sync(self, effect: effects.LimitSync, stops: int) -> None:
         array, serial = effect.array, effect.serial
         overwritten = await self._ownership.find_foreign_write(array) if self._ownership else ""
         if self._sync_stop_counts.get(array, 0) != stops:
             return  # A later `StopSync` has cancelled this `LimitSync`.
         if why := self._sync_start_errors.get(array, overwritten):
-            self._feed(SyncReached(array, serial, 0, 0, 0, 0, why))
+            self._feed(events.SyncReached(array, serial, 0, 0, 0, 0, why))
             return
         try:
-            if effect.lead_sectors and isinstance(self._driver, SlidingSync):
+            if effect.lead_sectors and isinstance(self._driver, md.SlidingSync):
                 step = await self._driver.slide_sync(array, effect.hi_sectors, effect.lead_sectors)
             else:
                 step = await self._driver.limit_sync(array, effect.hi_sectors)
             count = self._driver.write_count(array)
         except EXPECTED_ERRORS as error:
-            self._feed(SyncReached(array, serial, 0, 0, 0, 0, error_text(error)))
+            self._feed(events.SyncReached(array, serial, 0, 0, 0, 0, error_text(error)))
             return
         self._feed(
-            SyncReached(
+            events.SyncReached(
                 array,
                 serial,
                 step.position_sectors,
@@ -629,11 +569,11 @@ class Executor:
             )
         )
 
-    def _begin_stop_sync(self, effect: StopSync) -> None:
+    def _begin_stop_sync(self, effect: effects.StopSync) -> None:
         self._sync_stop_counts[effect.array] = self._sync_stop_counts.get(effect.array, 0) + 1
         self._queues.put(effect.array, partial(self._stop_sync, effect))
 
-    async def _stop_sync(self, effect: StopSync) -> None:
+    async def _stop_sync(self, effect: effects.StopSync) -> None:
         """Stop the sync, and report `SyncStopped` only once all copying has ended.
 
         The report is queued behind the last `LimitSync`, which may need later work in the array's
@@ -644,10 +584,12 @@ class Executor:
             try:
                 await self._driver.stop_sync(effect.array)
                 break
-            except HungError as error:
+            except md.HungError as error:
                 if not hung:
                     hung = True
-                    self._feed(RangeSuspended(effect.array, 0, 0, False, error_text(error), hung))
+                    self._feed(
+                        events.RangeSuspended(effect.array, 0, 0, False, error_text(error), hung)
+                    )
             except EXPECTED_ERRORS as error:
                 log.error("array %s: cannot stop the resync: %s", effect.array, error_text(error))
             await asyncio.sleep(again_s)
@@ -655,23 +597,23 @@ class Executor:
         self._sync_start_errors.pop(effect.array, None)
 
         async def answer() -> None:
-            self._feed(SyncStopped(effect.array, effect.serial))
+            self._feed(events.SyncStopped(effect.array, effect.serial))
 
         self._queues.put((effect.array, "sync"), answer)
 
-    def _begin_fence(self, effect: Fence) -> None:
+    def _begin_fence(self, effect: effects.Fence) -> None:
         """Start fencing unless it is in progress. The core repeats `Fence` while it waits."""
         self._queue_unless_busy(("fence", effect.incarnation), partial(self._fence, effect))
 
-    def _begin_read_leave_records(self, effect: ReadLeaveRecords) -> None:
+    def _begin_read_leave_records(self, effect: effects.ReadLeaveRecords) -> None:
         async def read() -> None:
             disks = self._members
             records = await disks.leave_records.read(disks.arrays(), effect.incarnation)
-            self._feed(LeaveRecordsRead(records))
+            self._feed(events.LeaveRecordsRead(records))
 
         self._queue_unless_busy(("leave records", effect.incarnation), read)
 
-    async def _fence(self, effect: Fence) -> None:
+    async def _fence(self, effect: effects.Fence) -> None:
         """Fence a node. Report only after this call ends, or a retry would count as a duplicate."""
         said = await self._fencing.fence(effect)
         asyncio.get_running_loop().call_soon(self._feed, said)
@@ -707,7 +649,7 @@ class Executor:
             log.error("array %s: %s: %s", array, what, error_text(error))
 
 
-def why_writes_stay_blocked(status: ArrayStatus) -> str:
+def why_writes_stay_blocked(status: md.ArrayStatus) -> str:
     """Return the reason why the array's writes must stay blocked, or '' if there is none.
 
     md's write-pending state is no reason, since setting the array active ends that state. Neither

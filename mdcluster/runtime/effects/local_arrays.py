@@ -107,8 +107,7 @@ class LocalArrays:
         if slot is None:
             raise DriverError(f"array {state.name}: the commit lists no bitmap slot for this node")
         if stale or (state.uuid, slot.index) not in self._used_slots:
-            problem = await self._members.clear_own_slot(state, slot.index)
-            if problem:
+            if problem := await self._members.clear_own_slot(state, slot.index):
                 raise DriverError(f"array {state.name}: bitmap slot {slot.index}: {problem}")
             self._used_slots.add((state.uuid, slot.index))
         return slot_offset_sectors(state, slot.index)

@@ -70,12 +70,8 @@ class MemberReservations:
             devices = sorted(mine | reserved)
             self.problems = {d: why for d, why in self.problems.items() if d in devices}
             began_s, budget = time.monotonic(), PollBudget()
-            await asyncio.gather(
-                *(
-                    self._refresh_member(d, d in mine, users(d) if d in reserved else None)
-                    for d in devices
-                ),
-            )
+            work = ((d, d in mine, users(d) if d in reserved else None) for d in devices)
+            await asyncio.gather(*(self._refresh_member(*one) for one in work))
             period_s = budget.period_s(max(POLL_S, POLL_PER_MEMBER_S * len(devices)), _POLL_MAX_S)
             await asyncio.sleep(began_s + period_s - time.monotonic())
 

@@ -257,11 +257,9 @@ class ArrayDir:
     def write_count(self) -> int | None:
         """The number of writes that md has completed, or None if statistics are switched off."""
         counted = _numbers(_cached_join(self.path, "../stat"))
-        return (
-            counted[4]
-            if counted and any(_numbers(_cached_join(self.path, "../queue/iostats")))
-            else None
-        )
+        if counted and any(_numbers(_cached_join(self.path, "../queue/iostats"))):
+            return counted[4]
+        return None
 
     def member(self, name: str) -> MemberDir:
         return MemberDir(self.path / f"dev-{name}")

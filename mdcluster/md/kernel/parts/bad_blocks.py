@@ -44,11 +44,8 @@ class BadBlocks:
 
     def members_with_stale_entries(self) -> list[AttachedMember]:
         """Return the members whose bad block lists include blocks that are readable again."""
-        good = (
-            m
-            for m in self.table.with_role
-            if m.committed_in_sync and not m.dir.unacknowledged_bad_blocks
-        )
+        in_sync = (m for m in self.table.with_role if m.committed_in_sync)
+        good = (m for m in in_sync if not m.dir.unacknowledged_bad_blocks)
         return [
             m
             for m in good

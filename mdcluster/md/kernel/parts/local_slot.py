@@ -115,8 +115,7 @@ class LocalBitmapSlot:
 
     def set(self, lo_sectors: int, hi_sectors: int) -> None:
         """Durably set the bits of these array sectors, so that the next sync copies them."""
-        chunks = raw.chunks_covering(lo_sectors, hi_sectors, self._chunk_sectors)
-        if chunks:
+        if chunks := raw.chunks_covering(lo_sectors, hi_sectors, self._chunk_sectors):
             self._set_bits_in_md([(chunks.start, chunks.stop)])
 
     def merge(self, offsets_sectors: Iterable[int]) -> None:
@@ -132,9 +131,8 @@ class LocalBitmapSlot:
 
     def _is_on_disk(self, bits: bytes) -> bool:
         found = raw.union(filter(None, self._read(self.offset_sectors).values()))
-        return raw.count(raw.union((found, bits)), self._chunk_count) == raw.count(
-            found, self._chunk_count
-        )
+        merged = raw.union((found, bits))
+        return raw.count(merged, self._chunk_count) == raw.count(found, self._chunk_count)
 
     def merge_own(self) -> None:
         """Flag all dirty chunks of our bitmap for resync. They cover the writes a member missed."""
@@ -156,11 +154,8 @@ class LocalBitmapSlot:
     def mark_copied(self, lo_sectors: int, hi_sectors: int) -> None:
         """Record that md has copied [lo, hi). A chunk counts as copied once its end is reached."""
         first = lo_sectors // self._chunk_sectors
-        end = (
-            self._chunk_count
-            if hi_sectors >= self._array_sectors
-            else hi_sectors // self._chunk_sectors
-        )
+        to_the_end = hi_sectors >= self._array_sectors
+        end = self._chunk_count if to_the_end else hi_sectors // self._chunk_sectors
         if first < end:
             raw.clear_range(self._needed, first, end)
 

@@ -10,6 +10,7 @@ import threading
 import time
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
@@ -111,11 +112,7 @@ class MemberFailures:
         member.dir.write("state", "blocked")
         copies = self.md.geometry.copies
         if self.md.state.level == 10 and member.entry.role >= copies:
-            first = (
-                m
-                for m in self.table.members.values()
-                if 0 <= m.entry.role < copies and not m.failed
-            )
+            first = (m for m in self.table.with_role if m.entry.role < copies)
             if other := next(first, None):
                 other.blocked_as_proxy = True
                 self.record.save()
@@ -150,11 +147,8 @@ class MemberFailures:
     def fail_early(self, failed: frozenset[DeviceId], *, applied_everywhere: bool) -> None:
         """Stop waiting for failed members' I/O. With `applied_everywhere`, no node uses them."""
         members = [m for m in self.table.members.values() if m.device in failed]
-        gated = [
-            m
-            for m in members
-            if m.gate and _may_release(m.gate, applied_everywhere=applied_everywhere)
-        ]
+        may_release = partial(_may_release, applied_everywhere=applied_everywhere)
+        gated = [m for m in members if m.gate and may_release(m.gate)]
         if self.blocked.md_waits:  # md holds its lock, so a new `faulty` flag would block writes.
             self.release_awaited_gates(failed, applied_everywhere=applied_everywhere)
             if applied_everywhere or gated:

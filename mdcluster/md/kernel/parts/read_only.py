@@ -63,8 +63,7 @@ def make_readable(reads: ReadPolicy, member: AttachedMember) -> None:
             place.write("state", "insync")
             place.write("state", "re-add")
             array.wait_until(
-                lambda: place.slot == role or reads.blocked,
-                f"md did not take {member.path} back",
+                lambda: place.slot == role or reads.blocked, f"md did not take {member.path} back"
             )
     except DriverError:
         fail_member(array, member)  # The next attempt removes the member and starts afresh.

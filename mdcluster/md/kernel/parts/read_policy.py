@@ -44,11 +44,8 @@ class ReadPolicy:
     def _set_write_mostly(self) -> None:
         first = None
         if self.pinned and self.md.state.level == 1:
-            good = [
-                m
-                for m in self.table.members.values()
-                if m.committed_in_sync and "in_sync" in m.dir.flags
-            ]
+            members = self.table.members.values()
+            good = [m for m in members if m.committed_in_sync and "in_sync" in m.dir.flags]
             first = min(good, key=lambda m: m.entry.role, default=None)
         all_are = self.uses_failfast
         avoided = self.avoided if self.md.state.level == 1 and not self.pinned else ()
