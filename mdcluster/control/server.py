@@ -230,7 +230,7 @@ class _Client:
     def send_line(self, line: bytes) -> None:
         if self._dropped:
             return
-        if full := self._queued_bytes + len(line) > QUEUE_MAX_BYTES or self._lines.full():
+        if self._queued_bytes + len(line) > QUEUE_MAX_BYTES or self._lines.full():
             self.drop("it is not reading its replies")
             return
         self._queued_bytes += len(line)

@@ -26,7 +26,6 @@ from mdcluster.md.kernel.selftest_fixtures import (
     BITMAP_CHUNK_SECTORS,
     BLOCK,
     DATA_OFFSET_SECTORS,
-    SECTOR,
     SLOT_SECTORS,
     Fault,
     ParallelWrites,
@@ -39,6 +38,7 @@ from mdcluster.md.kernel.selftest_fixtures import (
 from mdcluster.md.kernel.sync import KernelSync
 from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata.bitmap_slot import strip_header
+from mdcluster.metadata.superblock import SECTOR
 
 SIZE_SECTORS: Final = 8192
 DISKS: Final = 2

@@ -330,7 +330,8 @@ class Executor:
         array, reshape = effect.array, not effect.claims
         changes = reshape or any(claim.nonce for claim in effect.claims)
         if changes and self._runs(array):
-            if why := await self._driver.why_not_change(array, reshape=reshape):
+            why = await self._driver.why_not_change(array, reshape=reshape)
+            if why:
                 return events.Prepared(effect.op, why, (), ())
         if effect.size_sectors and (
             why := await self._members.size_problem(array, effect.size_sectors)

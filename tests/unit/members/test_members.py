@@ -851,7 +851,7 @@ async def test_a_hanging_device_delays_only_itself(
             go.wait(30)
         return real(path, *args, **named)
 
-    monkeypatch.setattr("mdcluster.members.members.write_member", hang)
+    monkeypatch.setattr(area, "write_member", hang)
     try:
         written, failed = await host.members.write_superblocks(entry(state, 4))
         assert written == (kit.device(0),)

@@ -25,7 +25,6 @@ from mdcluster.md.kernel.selftest import TrialArray, start, stop
 from mdcluster.md.kernel.selftest_fixtures import (
     BLOCK,
     DATA_OFFSET_SECTORS,
-    SECTOR,
     SLOT_SECTORS,
     Fault,
     ParallelWrites,
@@ -36,6 +35,7 @@ from mdcluster.md.kernel.selftest_fixtures import (
 )
 from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata.bitmap_slot import strip_header
+from mdcluster.metadata.superblock import SECTOR
 
 SIZE_SECTORS = 32768
 END = DATA_OFFSET_SECTORS + SIZE_SECTORS

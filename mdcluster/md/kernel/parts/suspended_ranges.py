@@ -5,6 +5,7 @@
   Otherwise a write that fails meanwhile could be unblocked only after that wait.
 """
 
+import logging
 import threading
 import time
 from collections.abc import Iterator
@@ -21,6 +22,8 @@ from mdcluster.md.kernel.device.array_device import (
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.parts.admission import WriteAdmission, WritesBlockedError
 from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(eq=False)
