@@ -147,6 +147,7 @@ MODULES_THAT_WRITE = {
     "mdcluster/fence/process.py": "the process lock",
     "mdcluster/fence/watchdog.py": "the watchdog of this host",
     "mdcluster/control/server.py": "the lock beside the control socket",
+    "mdcluster/files.py": "write_synced, whose callers are listed here too",
     "mdcluster/hostfiles.py": "units, rules and manual pages, at installation",
     "daemon/_shutdown_guard.py": "the flags of network interfaces in sysfs",
     "daemon/mdstat/publisher.py": "the copy of /proc/mdstat in the run directory",
@@ -180,6 +181,8 @@ def _opens_for_writing(tree: ast.AST) -> bool:
         if isinstance(node, ast.Attribute) and node.attr in ("O_RDWR", "O_WRONLY", "O_APPEND"):
             return True
         if isinstance(node, ast.Attribute) and node.attr in ("write_bytes", "write_text"):
+            return True
+        if isinstance(node, ast.Call) and _name_of(node.func) == "write_synced":
             return True
         if isinstance(node, ast.Call) and _name_of(node.func) == "open":
             # The mode is the second argument of `open`, but the first of `Path.open`.
