@@ -309,7 +309,7 @@ _forward(
     last_request_ms is_fenced_or_preempted running_incarnations on_heartbeat_ack on_confirmed
     on_fence_started on_fence_timer on_fence_pending on_report fence_request storage_error_of
     confirm_fence end_term candidates successor needs_serial_suspend all_reported
-    successor_seen_ms""",
+    successor_seen_ms is_connected""",
 )
 
 # --- the node -------------------------------------------------------------------------------

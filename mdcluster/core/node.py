@@ -31,13 +31,7 @@ from mdcluster.core.local.responder import Responder
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.model.array import ArrayState, LeaveRecord
-from mdcluster.core.model.changes import (
-    Change,
-    FailureKind,
-    NoteBadSectors,
-    StartArray,
-    StopArray,
-)
+from mdcluster.core.model.changes import Change, FailureKind, NoteBadSectors, StartArray, StopArray
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone
 from mdcluster.core.model.features import required_level
 from mdcluster.core.model.ids import (
@@ -176,12 +170,11 @@ class Node:
             self._start_number,
             arrays_outlive_daemon=self.config.arrays_outlive_daemon,
         )
-        in_use = self.replica.in_use
         self.responder = Responder(
             env,
             self.departures,
             self.watchdog_deadline,
-            in_use=in_use,
+            in_use=self.replica.in_use,
             spectator=lambda: self.config.spectator,
         )
         self.read_pinning = ReadPinning(env)
@@ -686,10 +679,8 @@ class Node:
             self.election.step_down(self.election.ineligible_reason)
 
     def on_persist_recovered(self, _: events.PersistRecovered) -> None:
-        self.election.ineligible_reason, self.io_lease.storage_error = (
-            self.io_lease.reboot_reason,
-            "",
-        )
+        self.election.ineligible_reason = self.io_lease.reboot_reason
+        self.io_lease.storage_error = ""
 
     def on_shutdown(self, _: events.ShutdownRequested) -> None:
         if self.departures.shutting_down:

@@ -126,8 +126,7 @@ class Upgrade:
         """Return the nodes whose leases matter, with their names: voters and nodes with arrays."""
         stable_state = self._stable_state
         running_nodes = {
-            incarnation.node: self._env.name_of(incarnation.node)
-            for incarnation in stable_state.running_incarnations
+            x.node: self._env.name_of(x.node) for x in stable_state.running_incarnations
         }
         return running_nodes | {
             v.node: v.name for v in stable_state.cluster.voters if v.node is not None

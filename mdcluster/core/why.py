@@ -75,9 +75,8 @@ def waits(node: Parts) -> list[Wait]:
         out.append(Wait(node.env.me.node, WaitCause.LEASE, text, by, "the writer renews the lease"))
     for array in node.replica.catching_up:
         text = "writes are suspended while the restarted daemon catches up"
-        out.append(
-            Wait(array, WaitCause.CATCHING_UP, text, by, "this node has applied the latest commit")
-        )
+        ends = "this node has applied the latest commit"
+        out.append(Wait(array, WaitCause.CATCHING_UP, text, by, ends))
     for array in node.replica.unknown:
         text = "runs on this host but is unknown to the daemon; its writes are suspended"
         ends = "the writer sends the array's state, or you stop it with mdadm --stop"
@@ -97,11 +96,8 @@ def _no_writer(node: Parts) -> tuple[str, tuple[str, ...], str]:
     """Return the `text`, `by` and `ends` fields of the wait for a writer."""
     env, cluster = node.env, node.stable_state.cluster
     if node.election.ineligible_reason:
-        return (
-            node.election.ineligible_reason,
-            (env.name,),
-            "another node is elected, or this problem is fixed",
-        )
+        ends = "another node is elected, or this problem is fixed"
+        return node.election.ineligible_reason, (env.name,), ends
     up = {*node.connections.up, env.me.node}
     if not cluster.uuid:
         seen = {env.name_of(n) for n in up}
@@ -120,11 +116,8 @@ def _no_writer(node: Parts) -> tuple[str, tuple[str, ...], str]:
         text = (
             f"no quorum: {there} of {len(bound)} voters reachable; unreachable: {', '.join(gone)}"
         )
-        return (
-            text + short.cause,
-            gone,
-            Hint(f"{short.hosts} more voter(s) can be reached", short.ends),
-        )
+        ends = Hint(f"{short.hosts} more voter(s) can be reached", short.ends)
+        return text + short.cause, gone, ends
     if node.role == "spectator":
         text = "this spectator hears no writer: it is unreachable, or an election is in progress"
         return text, gone, "this node hears a writer"
@@ -169,9 +162,8 @@ def _too_many_voters(node: Parts) -> Iterator[Wait]:
     )
     if new and (why := voter_problem(len(cluster.voters) + 1, len(node.stable_state.entries) - 1)):
         text = f"cannot add {', '.join(new)}: {why}"
-        yield Wait(
-            CLUSTER_KEY, WaitCause.CLUSTERIPS, text, new, "the cluster has room for another voter"
-        )
+        ends = "the cluster has room for another voter"
+        yield Wait(CLUSTER_KEY, WaitCause.CLUSTERIPS, text, new, ends)
 
 
 def _not_running_here(node: Parts, writer: str) -> Iterator[Wait]:
@@ -183,13 +175,8 @@ def _not_running_here(node: Parts, writer: str) -> Iterator[Wait]:
     for state in node.replica.states.values():
         absent = state.is_started_on(me.node) and me not in state.running
         if state.running and absent and state.uuid not in left:
-            yield Wait(
-                state.uuid,
-                WaitCause.NOT_RUNNING,
-                text,
-                (node.env.name,),
-                "this node has joined the array",
-            )
+            ends = "this node has joined the array"
+            yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (node.env.name,), ends)
 
 
 # --- arrays -----------------------------------------------------------------------------------

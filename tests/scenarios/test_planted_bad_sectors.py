@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.core.leader import auto_re_add
-from mdcluster.core.leader.commit.round_planner import RoundPlanner
+from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.rounds import Rounds
 from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.leader.sync.runner import SyncRunner
@@ -53,8 +53,8 @@ BUGS = {
         "grow-enlarged-disks",
     ),
     "writable while read-only is committed": (
-        RoundPlanner,
-        "_awaits_readonly",
+        Commits,
+        "awaits_readonly",
         lambda *_: False,
         "readonly-slow-commit",
     ),

@@ -141,13 +141,9 @@ class DeferredFences:
     def is_unable_to_write(self, state: ArrayState, incarnation: Incarnation) -> bool:
         """Return whether writes may be unblocked before this incarnation applies `state`."""
         progress = self._progress_of(incarnation)
-        if (
-            progress is None
-            or not deferred_devices(state, incarnation)
-            or self._undeferred(state, incarnation)
-        ):
+        if progress is None or not deferred_devices(state, incarnation):
             return False
-        return self._cannot_write(state, progress)
+        return not self._undeferred(state, incarnation) and self._cannot_write(state, progress)
 
     def on_deferred(self, state: ArrayState) -> None:
         """Retry fencing at once, because a committed deferral leaves fewer members to fence."""
@@ -168,11 +164,7 @@ class DeferredFences:
     def reconcile(self) -> None:
         unfenced = self._stable_state.unfenced
         self._confirmed &= unfenced
-        self._attempts = {
-            incarnation: asked
-            for incarnation, asked in self._attempts.items()
-            if incarnation in unfenced
-        }
+        self._attempts = {x: asked for x, asked in self._attempts.items() if x in unfenced}
         for pipeline, state in self._commits.committed_arrays() if unfenced else ():
             for incarnation in sorted({incarnation for incarnation, _ in state.deferred_fences}):
                 if incarnation in self._confirmed or self._has_applied(pipeline, incarnation):

@@ -49,14 +49,7 @@ class FormerWriters:
         self.on_heartbeat(incarnation, writing=False)
 
     def next_step(self) -> ForgetWriter | None:
-        return next(
-            (
-                ForgetWriter(incarnation)
-                for incarnation in self._listed
-                if self._has_finished(incarnation)
-            ),
-            None,
-        )
+        return next(map(ForgetWriter, filter(self._has_finished, self._listed)), None)
 
     @property
     def unfinished(self) -> list[Incarnation]:
@@ -65,22 +58,14 @@ class FormerWriters:
     @property
     def answering(self) -> set[Incarnation]:
         incarnations = self._writing.intersection(self.unfinished)
-        return {
-            incarnation for incarnation in incarnations if not self._detector.is_silent(incarnation)
-        }
+        return {x for x in incarnations if not self._detector.is_silent(x)}
 
     def wait_reason(self, change: Change) -> str:
         """Return why the change must wait for a former writer, or ''."""
         if isinstance(change, ReleaseArray | EraseDevice):
             return self.fence_and_wait(self.unfinished)
         if isinstance(change, CreateArray | AdoptArray | AddMember):
-            return self.fence_and_wait(
-                [
-                    incarnation
-                    for incarnation in self.unfinished
-                    if incarnation not in self.answering
-                ]
-            )
+            return self.fence_and_wait([x for x in self.unfinished if x not in self.answering])
         return ""
 
     def fence_and_wait(self, incarnations: list[Incarnation]) -> str:
@@ -90,9 +75,7 @@ class FormerWriters:
                 self._detector.evict(incarnation)
         if not incarnations:
             return ""
-        names = " and ".join(
-            sorted({self._env.name_of(incarnation.node) for incarnation in incarnations})
-        )
+        names = " and ".join(sorted({self._env.name_of(x.node) for x in incarnations}))
         return Hint(
             f"the former writer {names} may still write to the disks; waiting until it answers or "
             "is fenced (only if its host is powered off: ",
@@ -102,11 +85,7 @@ class FormerWriters:
 
     @property
     def _listed(self) -> list[Incarnation]:
-        return [
-            incarnation
-            for incarnation in self._stable_state.cluster.writers
-            if incarnation != self._env.me
-        ]
+        return [x for x in self._stable_state.cluster.writers if x != self._env.me]
 
     def _has_finished(self, incarnation: Incarnation) -> bool:
         if incarnation in self._finished or incarnation in self._detector.fenced:

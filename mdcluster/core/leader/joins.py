@@ -13,10 +13,7 @@ from mdcluster.core.leader.commit.round_planner import MissingDevices
 from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.changes import (
-    AddRunningNode,
-    FailMember,
-)
+from mdcluster.core.model.changes import AddRunningNode, FailMember
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.rules.geometry import survives_without
 
@@ -132,11 +129,7 @@ class Joins:
         if members is None:
             return
         able = self._detector.candidates() - self.errors[state.uuid].keys()
-        tried = [
-            members.by_incarnation.get(incarnation, {})
-            for incarnation in able
-            if state.is_started_on(incarnation.node)
-        ]
+        tried = [members.by_incarnation.get(x, {}) for x in able if state.is_started_on(x.node)]
         missing = sorted(set.intersection(*(set(m) for m in tried)) if tried else ())
         wait_ms = self._env.config.degraded_wait_ms
         if state.uuid in self._degraded_wait_done:

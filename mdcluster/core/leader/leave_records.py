@@ -44,9 +44,7 @@ class LeaveRecords:
         if self._stable_state.cluster.level < LeaveRecord.SINCE:
             return
         absent = sorted(filter(self._is_absent, detector.running_incarnations()))
-        self._next_read_ms = {
-            incarnation: self._next_read_ms.get(incarnation, 0) for incarnation in absent
-        }
+        self._next_read_ms = {x: self._next_read_ms.get(x, 0) for x in absent}
         for incarnation in absent:
             if env.now_ms >= self._next_read_ms[incarnation]:
                 self._next_read_ms[incarnation] = env.now_ms + READ_AGAIN_MS
@@ -56,23 +54,15 @@ class LeaveRecords:
             detector.cancel_fencing(incarnation)
 
     def _is_absent(self, incarnation: Incarnation) -> bool:
-        detector = self._detector
-        connected = (
-            incarnation.node in detector.up
-            and detector.incarnations[incarnation.node] == incarnation
-        )
-        return not (connected or incarnation == self._env.me or incarnation in detector.fenced)
+        present = self._detector.is_connected(incarnation) or incarnation == self._env.me
+        return not (present or incarnation in self._detector.fenced)
 
     def on_read(self, ev: LeaveRecordsRead) -> None:
         commits = self._commits
         for record in ev.records if self._election.ready else ():
             pipeline = commits.pipelines.get(record.array)
-            state = committed_state(pipeline) if pipeline is not None else None
-            if (
-                pipeline is None
-                or not isinstance(state, ArrayState)
-                or not record.applies_to(state)
-            ):
+            state = committed_state(pipeline) if pipeline else None
+            if not (pipeline and isinstance(state, ArrayState) and record.applies_to(state)):
                 continue
             self._departed.add(record.incarnation)
             commits.note_leave_record(pipeline, record)

@@ -122,8 +122,7 @@ class Reconciler:
             and (state.sync, state.old_size_sectors, needs_sync(state)) == (None, None, None)
             and state.bitmap is not BitmapMode.PENDING
             and (state.repair_sectors, state.suspect_ranges) == (None, ())
-            and set(state.running)
-            == {incarnation for incarnation in able if state.is_started_on(incarnation.node)}
+            and set(state.running) == {x for x in able if state.is_started_on(x.node)}
             and self._detector.all_reported(state)
         )
 
@@ -205,7 +204,7 @@ class Reconciler:
         able = better_writers(
             (s for _, s in self._commits.committed_arrays() if self._detector.all_reported(s)),
             self._env.me.node,
-            {incarnation.node for incarnation in self._detector.candidates()},
+            {x.node for x in self._detector.candidates()},
             time_slice_over=now_ms >= self._next_transfer_ms + SYNC_TIME_SLICE_MS,
         )
         target = self._detector.successor(self._stable_state.cluster, able)

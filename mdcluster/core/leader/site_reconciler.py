@@ -73,18 +73,13 @@ class SiteReconciler:
             return None
         # Skip nodes that would give the role away again: a node that cannot run a pending sync, or
         # whose clusterips differs.
-        syncing = [
-            {incarnation.node for incarnation in s.running}
-            for s in states
-            if due_sync(s) is not None
-        ]
+        syncing = [{x.node for x in s.running} for s in states if due_sync(s) is not None]
         able = {
-            incarnation.node
-            for incarnation in detector.candidates() - {env.me}
-            if env.site_of(incarnation.node) in wanted
-            and detector.has_reported(incarnation)
-            and detector.peers[incarnation.node].clusterips_digest
-            == self._env.config.clusterips_digest
-            and all(incarnation.node in running_nodes for running_nodes in syncing)
+            x.node
+            for x in detector.candidates() - {env.me}
+            if env.site_of(x.node) in wanted
+            and detector.has_reported(x)
+            and detector.peers[x.node].clusterips_digest == self._env.config.clusterips_digest
+            and all(x.node in running_nodes for running_nodes in syncing)
         }
         return detector.successor(self._stable_state.cluster, able)

@@ -11,6 +11,7 @@ from mdcluster.core import events, messages
 from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.leader.commit.commits import SUPERBLOCK_TIMER, Commits
 from mdcluster.core.leader.commit.dry_run import DryRunner
+from mdcluster.core.leader.commit.evaluation import committed_state
 from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal
 from mdcluster.core.leader.commit.round_planner import RoundPlanner
 from mdcluster.core.leader.commit.rounds import TIMER as ROUND_TIMER
@@ -168,8 +169,8 @@ class WriterTerm:
         if CLUSTER_KEY not in newest:
             names = self._env.names
             seed = f"{self._env.me.node}/{self._env.me.boot_id}/{self._stable_state.term}"
-            first = self._bootstrap(bootstrap_entry(self._stable_state.cluster, names, seed))
-            newest = {**newest, CLUSTER_KEY: first}
+            first = bootstrap_entry(self._stable_state.cluster, names, seed)
+            newest = {**newest, CLUSTER_KEY: self._bootstrap(first)}
         cluster = newest[CLUSTER_KEY].state
         assert isinstance(cluster, ClusterState)
         predecessor, term = self._election.transferred or (None, 0)
@@ -370,11 +371,10 @@ class WriterTerm:
         """
         if isinstance(proposal.change, TransferWriter):
             return self._begin_transfer(proposal.change)
-        state = pipeline.committed.state if pipeline.committed else None
-        stops_here = (
-            isinstance(proposal.change, StopArray) and proposal.change.node == self._env.me.node
-        )
-        stops_here |= self._env.me in nodes_to_stop(state, proposal.change)
+        state = committed_state(pipeline)
+        me, change = self._env.me, proposal.change
+        stops_here = isinstance(change, StopArray) and change.node == me.node
+        stops_here |= me in nodes_to_stop(state, change)
         if is_activation(proposal.change, state):
             return self._begin_activation(pipeline, proposal)
         if stops_here or Policy.STOPS_SYNC in policy_of(proposal.change):

@@ -69,8 +69,8 @@ class UpgradeReconciler:
         """Return whether `node` has acknowledged the committed timings, and resend them if not."""
         pipeline = self._cluster_pipeline()
         stored = node in pipeline.stored_by or any(
-            incarnation.node == node and version >= self._changed_at
-            for incarnation, version in pipeline.applied_by.items()
+            x.node == node and version >= self._changed_at
+            for x, version in pipeline.applied_by.items()
         )
         if not stored and self._detector.alive(node):
             self._catch_up(node)

@@ -10,12 +10,7 @@ from mdcluster.core.env import Env
 from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.leader.commit.pipeline import Stage
 from mdcluster.core.liveness.failure_detector import FailureDetector
-from mdcluster.core.model.changes import (
-    AddVoter,
-    BindVoter,
-    RemoveVoter,
-    TransferWriter,
-)
+from mdcluster.core.model.changes import AddVoter, BindVoter, RemoveVoter, TransferWriter
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.quorum.stable_state import StableState, is_quorum

@@ -112,24 +112,15 @@ class WriterWaits:
             if not self._detector.has_reported(incarnation):
                 yield self._silent(state.uuid, incarnation)
         members, there = self._joins.missing_members.get(state.uuid), self._detector.candidates()
-        there = {
-            incarnation
-            for incarnation in there
-            if state.is_started_on(incarnation.node) or not state.active
-        }
+        there = {x for x in there if state.is_started_on(x.node) or not state.active}
         for incarnation, missing in sorted(members.by_incarnation.items()) if members else ():
             if incarnation in there:  # a node's current incarnation may find the members
                 yield from _missing_members(state, self._env.name_of(incarnation.node), missing)
         for incarnation, why in sorted(self._joins.errors.get(state.uuid, {}).items()):
             if incarnation in there:
                 name = self._env.name_of(incarnation.node)
-                yield Wait(
-                    state.uuid,
-                    WaitCause.NOT_RUNNING,
-                    f"{name} cannot run the array: {why}",
-                    (name,),
-                    WHEN_FIXED,
-                )
+                text = f"{name} cannot run the array: {why}"
+                yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (name,), WHEN_FIXED)
         yield from self._sync_elsewhere(state)
         yield from _idle_spares(state)
         if state.running and not free_slots(state):
@@ -202,18 +193,14 @@ def fencing_hint(name: str) -> str:
 def _release_wait(state: ArrayState) -> Wait:
     """Return the wait of a released array whose superblocks are not all plain md yet."""
     devices = tuple(m.device for m in state.writable)
-    return Wait(
-        state.uuid,
-        WaitCause.RELEASE,
-        "is being released: converting its superblocks to plain md",
-        devices,
-        Hint(
-            "all superblocks are written; if a member is lost for good, ",
-            mdcadm(state.name, "--fail", "detached"),
-            "; if all are, ",
-            mdcadm("--forget", state.name, risky=True),
-        ),
+    text = "is being released: converting its superblocks to plain md"
+    ends = Hint(
+        "all superblocks are written; if a member is lost for good, ",
+        mdcadm(state.name, "--fail", "detached"),
+        "; if all are, ",
+        mdcadm("--forget", state.name, risky=True),
     )
+    return Wait(state.uuid, WaitCause.RELEASE, text, devices, ends)
 
 
 def _idle_spares(state: ArrayState) -> Iterator[Wait]:

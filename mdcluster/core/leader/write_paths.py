@@ -58,9 +58,7 @@ class WritePathFinder:
 
         def probed(round_: Round, _why: str) -> None:
             self._probing.discard(array)
-            able = sorted(
-                incarnation for incarnation, reply in round_.replies.items() if not reply.problem
-            )
+            able = sorted(x for x, reply in round_.replies.items() if not reply.problem)
             if able and me not in able:
                 self._transfer(able[0].node)
             else:

@@ -292,16 +292,15 @@ class FailureDetector:
         These are the suspects plus every node that runs an array and has not
         reported in this term. A report from a later incarnation of the node does not count.
         """
-        silent = {
-            incarnation.node
-            for incarnation in self.running_incarnations()
-            if not self.has_reported(incarnation)
-        }
+        silent = {x.node for x in self.running_incarnations() if not self.has_reported(x)}
         return self.suspects | silent
 
+    def is_connected(self, incarnation: Incarnation) -> bool:
+        return self._connections.is_connected(incarnation)
+
     def is_silent(self, incarnation: Incarnation) -> bool:
-        connected = self._connections.is_connected(incarnation)
-        return not connected or incarnation.node in self.suspects or incarnation in self.fenced
+        suspect = incarnation.node in self.suspects
+        return suspect or incarnation in self.fenced or not self.is_connected(incarnation)
 
     def died_after_leaving(self, incarnation: Incarnation) -> bool:
         """Return whether `incarnation` fell silent after leaving all arrays. A commit may wait for it."""
@@ -364,11 +363,8 @@ class FailureDetector:
         peer = self.peers.get(incarnation.node)
         if peer is None:
             return self._term_began_ms
-        return (
-            peer.last_ack_ms
-            if self.incarnations.get(incarnation.node) == incarnation
-            else peer.since_ms
-        )
+        is_current = self.incarnations.get(incarnation.node) == incarnation
+        return peer.last_ack_ms if is_current else peer.since_ms
 
     def evict(self, incarnation: Incarnation) -> None:
         """Start to fence `incarnation`. Work that waits for it continues once the fence is confirmed."""
@@ -397,10 +393,8 @@ class FailureDetector:
         closed = incarnation.node in self._connections.daemon_exited
         delay_ms = self._delay_left_ms(incarnation)
         restart = self._stable_state.cluster.restart_of(incarnation)
-        heard_ms, restart_ms = (
-            self.last_request_ms(incarnation),
-            restart.window_ms if restart else 0,
-        )
+        heard_ms = self.last_request_ms(incarnation)
+        restart_ms = restart.window_ms if restart else 0
         return Fence(
             incarnation, name, heard_ms, succeeded_ms, closed, delay_ms, deferred, restart_ms
         )
@@ -501,7 +495,7 @@ class FailureDetector:
         out.extend(self._connections.waiting())
         preempted = dict.fromkeys(self._locked_out, "its reservation key is preempted")
         for incarnation, how in sorted((preempted | self.fenced).items()):
-            if self._connections.is_connected(incarnation):
+            if self.is_connected(incarnation):
                 name = self._env.name_of(incarnation.node)
                 text = (
                     f"{name}: is still connected but was declared fenced ({how}); its writes are "

@@ -30,6 +30,5 @@ class BlockSizes:
         for change in list(self._waiting.values()):
             if required_level(change) <= self._stable_state.cluster.level:
                 del self._waiting[change.array]
-                self._proposer.propose_internal(
-                    change, lambda *_: None
-                )  # after a refusal, the next apply retries
+                # After a refusal, the next apply retries.
+                self._proposer.propose_internal(change, lambda *_: None)

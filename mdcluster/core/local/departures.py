@@ -122,16 +122,14 @@ class Departures:
         self.left: dict[ArrayId, str] = {}  # arrays that this node stays out of, and why
         self._rejoin: dict[ArrayId, Rejoin] = {}
         self._leaving: set[ArrayId] = set()  # arrays that md is stopping
-        self._departure_committed: set[ArrayId] = (
-            set()
-        )  # arrays that a commit has shown without this node
+        # Arrays that a commit has shown without this node.
+        self._departure_committed: set[ArrayId] = set()
         self._adopted: set[ArrayId] = set()  # arrays being left as another cluster adopted a member
         self._prepared: dict[ArrayId, None] = {}  # arrays prepared for a join, oldest first
         self._uncommitted: dict[ArrayId, LeaveRecord] = {}
         self.leave_records: dict[ArrayId, LeaveRecord] = {}  # leave records of earlier daemons
-        self._refused_requests: dict[
-            ArrayId, tuple[MemberFailed, int]
-        ] = {}  # last refused I/O, and when
+        # Last refused I/O, and when.
+        self._refused_requests: dict[ArrayId, tuple[MemberFailed, int]] = {}
         self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # evidence of foreign writes
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # sent with `FailMember`
         self.may_record: Callable[[], bool] = lambda: False
@@ -190,9 +188,8 @@ class Departures:
         """Handle a refused member failure: leave the array, retry, or fail the blocked writes."""
         array, device = change.array, change.device
         again = (FAILED_TIMER, array, device, change.why, kind.value)
-        useless = (
-            kind is FailureKind.MISSED_WRITES
-        )  # md has dropped the member, so no later state can apply
+        # Md has dropped the member, so no later state can apply.
+        useless = kind is FailureKind.MISSED_WRITES
         state = self._replica.newest(array) if useless else self._replica.states.get(array)
         member = state.member(device) if state else None
         if array in self._replica.catching_up and not useless:
@@ -417,9 +414,8 @@ class Departures:
         for array in self._prepared:
             if array not in running and array not in self.left:
                 self.left[array] = DAEMON_STOPPING
-                self._stop(
-                    array, force=not self._arrays_outlive_daemon
-                )  # md may be starting the array now
+                # Md may be starting the array now.
+                self._stop(array, force=not self._arrays_outlive_daemon)
 
     def on_shutdown_timer(self) -> None:
         left = tuple(self._uncommitted.values()) if self.may_record() else ()

@@ -39,9 +39,8 @@ class PendingProposal:
     changes: tuple[Change, ...]  # only a dry run can have more than one change
     force: bool
     since_ms: int
-    on_outcome: (
-        OnOutcome | None
-    )  # None for a client's proposal, which gets an `ClientReply` instead
+    # None for a client's proposal, which gets an `ClientReply` instead.
+    on_outcome: OnOutcome | None
     dry_run: bool = False
     sent: bool = False
     wait_ms: int = 0

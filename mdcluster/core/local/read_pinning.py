@@ -68,5 +68,5 @@ def must_pin(state: ArrayState, suspects: frozenset[NodeId]) -> bool:
         or state.repair_sectors is not None
         or any(slot.dirty for slot in state.slots)
         or (state.sync is not None and state.sync.kind is not SyncKind.RECOVER)
-        or any(incarnation.node in suspects for incarnation in state.running)
+        or any(x.node in suspects for x in state.running)
     )

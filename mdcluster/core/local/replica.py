@@ -83,29 +83,24 @@ class Replica:
         self._changed: list[str] = []  # the keys of `states` that changed since `take_changed`
         self.problems: dict[str, str] = {}
         self._applying: dict[str, Entry] = {}  # the newest entry handed to the driver
-        self._blocking_members: dict[
-            str, set[DeviceId]
-        ] = {}  # failed members that still block writes
+        # Failed members that still block writes.
+        self._blocking_members: dict[str, set[DeviceId]] = {}
         self._unblock_up_to: dict[str, CommitVersion] = {}
         self._clean_samples: dict[str, int] = {}  # clean samples so far, for arrays being unblocked
-        self._samples_in_flight: dict[
-            str, int
-        ] = {}  # the number of unanswered `SampleMemberStates` effects
+        # The number of unanswered `SampleMemberStates` effects.
+        self._samples_in_flight: dict[str, int] = {}
         # The non-faulty members of superseded states, which the driver may have started to use.
         self._superseded_members: dict[str, set[DeviceId]] = {}
         self._leaving: set[str] = set()  # arrays that the driver is stopping
-        self._starting: set[str] = (
-            set()
-        )  # newly started arrays, whose writes wait for `UnblockWrites`
+        # Newly started arrays, whose writes wait for `UnblockWrites`.
+        self._starting: set[str] = set()
         self._inherited: set[str] = set()  # arrays from an earlier daemon, until the first apply
-        self._inherited_blocked: set[str] = (
-            set()
-        )  # arrays from an earlier daemon, until the first `UnblockWrites`
+        # Arrays from an earlier daemon, until the first `UnblockWrites`.
+        self._inherited_blocked: set[str] = set()
         self._waiting_since_ms: dict[str, int] = {}  # when each array's writes began to block
         self._digest: int | None = None
-        self._tombstones: dict[
-            str, CommitVersion
-        ] = {}  # the version up to which a released array is void
+        # The version up to which a released array is void.
+        self._tombstones: dict[str, CommitVersion] = {}
 
     def inherit(self, arrays: Iterable[ArrayId]) -> None:
         """Record the arrays that md was already running when this daemon started."""

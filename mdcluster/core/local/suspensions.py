@@ -80,12 +80,10 @@ class Suspensions:
         self._env = env
         self._serial_suspend = serial_suspend
         self._requests: dict[ArrayId, _Request] = {}
-        self._last_ended_sync: dict[
-            ArrayId, int
-        ] = {}  # the serial of the last sync known to have ended
-        self._moves_in_flight: dict[
-            ArrayId, int
-        ] = {}  # the number of unanswered `SetSuspendedRange` effects
+        # The serial of the last sync known to have ended.
+        self._last_ended_sync: dict[ArrayId, int] = {}
+        # The number of unanswered `SetSuspendedRange` effects.
+        self._moves_in_flight: dict[ArrayId, int] = {}
         self._ranges: dict[ArrayId, tuple[int, int, int]] = {}  # start, end and time of suspension
         self._activity: defaultdict[ArrayId, WriteActivity] = defaultdict(WriteActivity)
 

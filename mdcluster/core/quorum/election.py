@@ -32,13 +32,7 @@ from enum import StrEnum
 
 from mdcluster.core.effects import CloseWriteGate, OpenWriteGate
 from mdcluster.core.env import Env
-from mdcluster.core.messages import (
-    PreVote,
-    PreVoteReply,
-    RequestVote,
-    Transfer,
-    Vote,
-)
+from mdcluster.core.messages import PreVote, PreVoteReply, RequestVote, Transfer, Vote
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion, Incarnation, NodeId
 from mdcluster.core.quorum import vote_parts

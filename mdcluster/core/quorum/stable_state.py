@@ -37,9 +37,8 @@ class StableState:
         self._running_incarnations: frozenset[Incarnation] | None = (
             None  # cache of `running_incarnations`
         )
-        self._array_counts: Counter[Incarnation] = (
-            Counter()
-        )  # arrays per incarnation, cached with `_running_incarnations`
+        # Arrays per incarnation, cached with `_running_incarnations`.
+        self._array_counts: Counter[Incarnation] = Counter()
         self._unfenced: frozenset[Incarnation] | None = None
         self.on_cluster: Callable[[], None] = lambda: None
 
@@ -77,9 +76,7 @@ class StableState:
         """Every incarnation that may write to some array. It is cached, as every step needs it."""
         if self._running_incarnations is None:
             states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
-            self._array_counts = Counter(
-                incarnation for state in states for incarnation in state.running
-            )
+            self._array_counts = Counter(x for state in states for x in state.running)
             self._running_incarnations = frozenset(self._array_counts)
         return self._running_incarnations
 
@@ -88,9 +85,7 @@ class StableState:
         """Every incarnation whose fence is deferred for a member. The result is cached."""
         if self._unfenced is None:
             states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
-            self._unfenced = frozenset(
-                incarnation for state in states for incarnation, _ in state.deferred_fences
-            )
+            self._unfenced = frozenset(x for state in states for x, _ in state.deferred_fences)
         return self._unfenced
 
     def has_deferred_fence(self, incarnation: Incarnation) -> bool:

@@ -99,11 +99,7 @@ class Waiver:
         """Acknowledge locally stored entries for the peer, without counting it as having a copy."""
         for pipeline in list(commits.pipelines.values()):
             stored = pipeline.stage is Stage.REPLICATING and self._env.me.node in pipeline.acks
-            if (
-                stored
-                and pipeline.entry is not None
-                and self._covers(commits.previous_voters(pipeline))
-            ):
+            if stored and pipeline.entry and self._covers(commits.previous_voters(pipeline)):
                 ack = ReplicateAck(self._stable_state.term, pipeline.key, pipeline.entry.version)
                 commits.on_replicate_ack(peer, ack)
                 pipeline.stored_by.discard(peer)

@@ -34,11 +34,8 @@ def _is_responsive(env: Env, detector: FailureDetector, incarnation: Incarnation
     """
     if incarnation == env.me:
         return True
-    connected = (
-        incarnation.node in detector.up
-        and detector.incarnations.get(incarnation.node) == incarnation
-    )
-    if not (connected and detector.has_reported(incarnation) and detector.alive(incarnation.node)):
+    answers = detector.has_reported(incarnation) and detector.alive(incarnation.node)
+    if not answers or detector.is_silent(incarnation):
         return False
     silent_ms = env.now_ms - detector.peers[incarnation.node].last_ack_ms
-    return incarnation not in detector.fenced and silent_ms <= 2 * env.timing.heartbeat_ms
+    return silent_ms <= 2 * env.timing.heartbeat_ms

@@ -38,11 +38,8 @@ class ApplyProgress:
             running_nodes = _running_nodes(pipeline)
             proves = sender in running_nodes or not running_nodes
             for commit in pipeline.unapplied:
-                if (
-                    proves
-                    and commit.first_applied_ms is None
-                    and msg.version >= commit.entry.version
-                ):
+                is_first = proves and commit.first_applied_ms is None
+                if is_first and msg.version >= commit.entry.version:
                     commit.first_applied_ms = self._env.now_ms
         if pipeline.committed is not None and pipeline.committed.version == msg.version:
             pipeline.stored_by.add(sender.node)
@@ -65,10 +62,10 @@ class ApplyProgress:
     def lagging(self, pipeline: Pipeline, commit: UnappliedCommit) -> list[Incarnation]:
         """Return the incarnations that must still apply this commit and are not fenced."""
         return sorted(
-            incarnation
-            for incarnation in commit.must_apply
-            if incarnation not in self._detector.fenced
-            and pipeline.applied_by.get(incarnation, ZERO_VERSION) < commit.entry.version
+            x
+            for x in commit.must_apply
+            if x not in self._detector.fenced
+            and pipeline.applied_by.get(x, ZERO_VERSION) < commit.entry.version
         )
 
     def missed_stop(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
@@ -91,16 +88,8 @@ class ApplyProgress:
         self, pipeline: Pipeline, node: NodeId, harmless: Container[Incarnation] = ()
     ) -> PeerProgress:
         """Summarise the progress of all nodes except `node` and the `harmless` incarnations."""
-        behind = {
-            incarnation
-            for commit in pipeline.unapplied
-            for incarnation in self.lagging(pipeline, commit)
-        }
-        others = [
-            incarnation
-            for incarnation in behind
-            if incarnation.node != node and incarnation not in harmless
-        ]
+        behind = {x for commit in pipeline.unapplied for x in self.lagging(pipeline, commit)}
+        others = [x for x in behind if x.node != node and x not in harmless]
         newest = pipeline.committed.version if pipeline.committed else ZERO_VERSION
         if any(pipeline.applying.get(incarnation, ZERO_VERSION) < newest for incarnation in others):
             return PeerProgress.BEHIND
@@ -130,9 +119,7 @@ class ApplyProgress:
     def why_late(self, pipeline: Pipeline) -> str:
         """Return a message for the proposer about late or failing nodes, or ''."""
         missing = self.lagging(pipeline, pipeline.unapplied[0]) if pipeline.unapplied else []
-        if (
-            missing and pipeline.unapplied[0].first_applied_ms is None
-        ):  # no deadline runs, so no node is fenced
+        if missing and pipeline.unapplied[0].first_applied_ms is None:  # no deadline runs yet
             failing = [
                 self._wait_record(pipeline, x, "").text for x in missing if x in pipeline.problems
             ]

@@ -386,10 +386,8 @@ class Commits:
         before = committed_state(pipeline)
         if result is before and Policy.RECORD_NOOP not in policy_of(proposal.change):
             if isinstance(before, ArrayState) and before.released:
-                pipeline.proposal, pipeline.awaiting_tombstone = (
-                    None,
-                    [*pipeline.awaiting_tombstone, proposal][-QUEUE_MAX:],
-                )
+                pipeline.proposal = None
+                pipeline.awaiting_tombstone = [*pipeline.awaiting_tombstone, proposal][-QUEUE_MAX:]
             else:
                 self._finish_uncommitted(pipeline, "done", "")
             return True
@@ -442,12 +440,8 @@ class Commits:
         proposal: Proposal | None,
     ) -> None:
         pipeline.stage = Stage.REPLICATING
-        pipeline.entry, pipeline.before, pipeline.proposal, pipeline.acks = (
-            entry,
-            before,
-            proposal,
-            set(),
-        )
+        pipeline.entry, pipeline.before = entry, before
+        pipeline.proposal, pipeline.acks = proposal, set()
         self._stable_state.store(entry)
         # The runtime delivers this message after the journal write, so only a durable copy counts.
         self._env.send(
@@ -510,11 +504,7 @@ class Commits:
         must: set[Incarnation] = set()
         for state in (before, entry.state):
             if isinstance(state, ArrayState):
-                must.update(
-                    incarnation
-                    for incarnation in state.running
-                    if pipeline.awaits(incarnation, state)
-                )
+                must.update(x for x in state.running if pipeline.awaits(x, state))
         removed = None if proposal is None else _removed_devices(before, entry.state)
         commit = UnappliedCommit(entry, frozenset(must), proposal, removed)
         if len(pipeline.unapplied) > 1 and all(
@@ -552,15 +542,11 @@ class Commits:
         self._env.timers.cancel(("commit", pipeline.key))
         self._env.timers.cancel((SUPERBLOCK_TIMER, pipeline.key))
         for proposal in self._pending_proposals(pipeline):
-            late = _is_still_queued(proposal, pipeline)
-            self.answer(
-                proposal,
-                *(
-                    ("refused", Reason(Code.NOT_FOUND, "the array no longer exists"))
-                    if late
-                    else ("done", "")
-                ),
-            )
+            if _is_still_queued(proposal, pipeline):
+                gone = Reason(Code.NOT_FOUND, "the array no longer exists")
+                self.answer(proposal, "refused", gone)
+            else:
+                self.answer(proposal, "done", "")
 
     # --- superblock writes ----------------------------------------------------------------
 
@@ -865,11 +851,7 @@ class Commits:
         A node that is stuck in the oldest commit may need the other nodes to apply the newest.
         """
         return sorted(
-            {
-                incarnation
-                for one in pipeline.unapplied
-                for incarnation in self.applied.lagging(pipeline, one)
-            }
+            {x for one in pipeline.unapplied for x in self.applied.lagging(pipeline, one)}
         )
 
     def awaits_readonly(self, array: ArrayId, incarnation: Incarnation) -> bool:

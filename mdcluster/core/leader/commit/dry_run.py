@@ -95,9 +95,8 @@ class DryRunner:
 
         if (stop := self._stop_before(change)) is not None and stop.node == change.node:
             runner = tuple(x for x in self._detector.candidates() if x.node == stop.node)
-            to(
-                self._plan(pipeline, proposer, OpenResult(runner, ()))
-            )  # the node has all members open already
+            # The node has all members open already.
+            to(self._plan(pipeline, proposer, OpenResult(runner, ())))
             return
         if proposer[0].proposal_id in self._opening:
             return
@@ -157,12 +156,7 @@ class DryRunner:
         if isinstance(after, Refused):
             early = self._commits.evaluation.apply_wait(pipeline, proposal.change)
             return Reason(Code.BUSY, early) if early else after.why
-        must = {
-            incarnation
-            for s in (before, after)
-            if isinstance(s, ArrayState)
-            for incarnation in s.running
-        }
+        must = {x for s in (before, after) if isinstance(s, ArrayState) for x in s.running}
         return PlannedChange(before, after, str(kind), tuple(sorted(asked)), tuple(sorted(must)))
 
     def _stop_before(self, change: Change) -> StopArray | None:

@@ -294,11 +294,11 @@ class ProposalEvaluator:
         an exclusive array counts even if it is silent.
         """
         return any(
-            incarnation not in commit.entry.state.running
-            and (commit.entry.state.exclusive or self._detector.alive(incarnation.node))
+            x not in commit.entry.state.running
+            and (commit.entry.state.exclusive or self._detector.alive(x.node))
             for commit in pipeline.unapplied
             if isinstance(commit.entry.state, ArrayState)
-            for incarnation in self._lagging(pipeline, commit)
+            for x in self._lagging(pipeline, commit)
         )
 
     def _may_use(self, pipeline: Pipeline, device: DeviceId) -> bool:

@@ -68,21 +68,17 @@ class Pipeline:
     before: ArrayState | ClusterState | None = None
     acks: set[NodeId] = field(default_factory=set)
     committed: Entry | None = None  # the newest entry committed in this term
-    stored_by: set[NodeId] = field(
-        default_factory=set
-    )  # the nodes known to have stored `committed`
+    # The nodes known to have stored `committed`.
+    stored_by: set[NodeId] = field(default_factory=set)
     unapplied: list[UnappliedCommit] = field(default_factory=list)
-    awaiting_tombstone: list[Proposal] = field(
-        default_factory=list
-    )  # answered when the array is forgotten
+    # Answered when the array is forgotten.
+    awaiting_tombstone: list[Proposal] = field(default_factory=list)
     applied_by: dict[Incarnation, CommitVersion] = field(default_factory=dict)
     problems: dict[Incarnation, str] = field(default_factory=dict)
-    applying: dict[Incarnation, CommitVersion] = field(
-        default_factory=dict
-    )  # the commit each node is applying
-    progress_reported_ms: dict[Incarnation, int] = field(
-        default_factory=dict
-    )  # time of each node's progress report
+    # The commit each node is applying.
+    applying: dict[Incarnation, CommitVersion] = field(default_factory=dict)
+    # Time of each node's progress report.
+    progress_reported_ms: dict[Incarnation, int] = field(default_factory=dict)
     unblocked: CommitVersion = ZERO_VERSION
     blocks_writes: bool = False  # a node may suspend writes until all open commits are applied
     rewrite_superblocks: bool = False
@@ -92,13 +88,11 @@ class Pipeline:
     resend_ms: int = 0  # current backoff for resending messages
     # For each member that failed in this term, the commit that failed it.
     failed_at: dict[DeviceId, CommitVersion] = field(default_factory=dict)
-    sent: dict[Incarnation, CommitVersion] = field(
-        default_factory=dict
-    )  # the newest commit sent to each node
+    # The newest commit sent to each node.
+    sent: dict[Incarnation, CommitVersion] = field(default_factory=dict)
     leave_records: dict[Incarnation, LeaveRecord] = field(default_factory=dict)
-    superblock_errors: tuple[
-        tuple[DeviceId, str], ...
-    ] = ()  # errors of the latest superblock writes
+    # Errors of the latest superblock writes.
+    superblock_errors: tuple[tuple[DeviceId, str], ...] = ()
 
     def awaits(self, incarnation: Incarnation, state: ArrayState) -> bool:
         """Return False if a leave record shows that the incarnation has stopped the array."""
@@ -119,11 +113,7 @@ class Pipeline:
         self.failed_at |= {
             m.device: entry.version for m in before.in_sync if m.device in known & was
         }
-        self.sent = {
-            incarnation: at
-            for incarnation, at in self.sent.items()
-            if incarnation in before.running
-        }
+        self.sent = {x: at for x, at in self.sent.items() if x in before.running}
 
     @property
     def is_distributed(self) -> bool:

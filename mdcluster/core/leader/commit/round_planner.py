@@ -303,9 +303,7 @@ class RoundPlanner:
         def done(round_: Round, why: str) -> None:
             self._rounds.abandon(round_)
             replies = sorted(round_.replies.items())
-            found = [
-                (incarnation, device) for incarnation, reply in replies for device, _ in reply.found
-            ]
+            found = [(x, device) for x, reply in replies for device, _ in reply.found]
             problem = why or next((reply.problem for _, reply in replies if reply.problem), "")
             if found:
                 incarnation, device = found[0]
@@ -390,10 +388,7 @@ class RoundPlanner:
     ) -> "OpenResult | str":
         """Turn the replies of an open round into an `OpenResult`, or into the reason for a refusal."""
         unlisted = _unlisted(change, state)
-        found = {
-            incarnation: unlisted | lacks
-            for incarnation, lacks in self._missing(round_, force).items()
-        }
+        found = {x: unlisted | lacks for x, lacks in self._missing(round_, force).items()}
         able = tuple(sorted(incarnation for incarnation, missing in found.items() if not missing))
         if able and isinstance(change, StartArray) and state.running and not state.exclusive:
             return OpenResult((), ())  # `Joins` adds the node later, between two sync windows
@@ -444,8 +439,8 @@ class RoundPlanner:
     def _missing(self, round_: Round, force: bool) -> dict[Incarnation, MissingDevices]:
         """Return the members that each node lacks, omitting nodes that replied with an error."""
         return {
-            incarnation: self._unusable_members(round_, reply, force)
-            for incarnation, reply in sorted(round_.replies.items())
+            x: self._unusable_members(round_, reply, force)
+            for x, reply in sorted(round_.replies.items())
             if not reply.problem
         }
 
@@ -535,9 +530,7 @@ class RoundPlanner:
         in_sync = any(member.device == change.device for member in state.in_sync)
 
         def probed(round_: Round, why: str) -> None:
-            users = {
-                incarnation for incarnation, reply in round_.replies.items() if not reply.problem
-            }
+            users = {x for x, reply in round_.replies.items() if not reply.problem}
             fine = not why and bool(users) and len(users) == len(round_.replies)
             if users and change.unreachable and in_sync and not last:
                 self._ties.find_stranded(state, change.device, users, lambda x: decide(fine, x))
@@ -625,8 +618,8 @@ def _failures(state: ArrayState, gone: MissingDevices) -> tuple[FailMember, ...]
 
 def _describe_missing(missing: dict[Incarnation, MissingDevices], env: Env) -> str:
     parts = [
-        f"node {env.name_of(incarnation.node)} is missing {device} ({why})"
-        for incarnation, gone in sorted(missing.items())
+        f"node {env.name_of(x.node)} is missing {device} ({why})"
+        for x, gone in sorted(missing.items())
         for device, why in sorted(gone.items())
     ]
     return "; ".join(parts[:4])

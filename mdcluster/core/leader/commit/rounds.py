@@ -131,9 +131,7 @@ class Rounds:
         `named_on` is the node on which the user gave the paths. With `adopt`, the devices must
         still be the members of the plain array that it describes.
         """
-        round_ = self._new(
-            RoundKind.CLAIM, array, incarnations, done, self._env.timing.prepare_deadline_ms
-        )
+        round_ = self._new(RoundKind.CLAIM, array, incarnations, done)
         paths = {m.device: m.path for m in members}
         round_.claims = tuple(DeviceClaim(d, p, b"") for d, p in paths.items())
         round_.named_on = named_on
@@ -149,9 +147,7 @@ class Rounds:
         scan_only: bool = False,
     ) -> None:
         """Ask `incarnations` to open known members. With `scan_only`, nodes that left also answer."""
-        round_ = self._new(
-            RoundKind.OPEN, array, incarnations, done, self._env.timing.prepare_deadline_ms
-        )
+        round_ = self._new(RoundKind.OPEN, array, incarnations, done)
         claims = tuple(DeviceClaim(d, "", b"") for d in devices)
         self._send_to_all(
             round_, Prepare(self._term, round_.op, array, claims, paths_are_local=scan_only)
@@ -165,69 +161,54 @@ class Rounds:
         size_sectors: int = 0,
     ) -> None:
         """Ask `incarnations` whether the array can be reshaped, and the members fit `size_sectors`."""
-        round_ = self._new(
-            RoundKind.RESHAPE, array, incarnations, done, self._env.timing.prepare_deadline_ms
-        )
+        round_ = self._new(RoundKind.RESHAPE, array, incarnations, done)
         self._send_to_all(
             round_, Prepare(self._term, round_.op, array, (), size_sectors=size_sectors)
         )
 
     def split(self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
         """Ask `incarnations` to confirm that no write is stuck on a member."""
-        round_ = self._new(
-            RoundKind.SPLIT, array, incarnations, done, self._env.timing.prepare_deadline_ms
-        )
+        round_ = self._new(RoundKind.SPLIT, array, incarnations, done)
         self._send_to_all(round_, Prepare(self._term, round_.op, array, ()))
 
     def check_unused(
         self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone
     ) -> None:
         """Ask `incarnations` whether the array is open, without changing anything."""
-        round_ = self._new(
-            RoundKind.UNUSED, array, incarnations, done, self._env.timing.prepare_deadline_ms
-        )
+        round_ = self._new(RoundKind.UNUSED, array, incarnations, done)
         self._send_to_all(round_, Prepare(self._term, round_.op, array, (), check_unused=True))
 
     def stop(self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
-        round_ = self._new(
-            RoundKind.STOP, array, incarnations, done, self._env.timing.prepare_deadline_ms
-        )
+        round_ = self._new(RoundKind.STOP, array, incarnations, done)
         self._send_to_all(round_, Prepare(self._term, round_.op, array, (), stopping=True))
 
     def make_readonly(
         self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone
     ) -> None:
         """Ask `incarnations` to admit no more writes to the array."""
-        round_ = self._new(
-            RoundKind.READONLY, array, incarnations, done, self._env.timing.prepare_deadline_ms
-        )
+        round_ = self._new(RoundKind.READONLY, array, incarnations, done)
         self._send_to_all(round_, Prepare(self._term, round_.op, array, (), readonly=True))
 
     def probe(
         self, array: ArrayId, device: DeviceId, incarnations: set[Incarnation], done: OnRoundDone
     ) -> None:
         """Ask `incarnations` to test whether they can still write and read a member."""
-        round_ = self._new(
-            RoundKind.PROBE, array, incarnations, done, self._env.timing.probe_deadline_ms
-        )
+        round_ = self._new(RoundKind.PROBE, array, incarnations, done)
         self._send_to_all(round_, Probe(self._term, round_.op, array, device))
 
     def erase(self, change: EraseDevice, force: bool, me: Incarnation, done: OnRoundDone) -> None:
         """Erase a device's metadata on the writer itself."""
         array, device, path = change.array, change.device, change.path
-        round_ = self._new(RoundKind.ERASE, array, {me}, done, self._env.timing.prepare_deadline_ms)
+        round_ = self._new(RoundKind.ERASE, array, {me}, done)
         self._env.emit(EraseSuperblock(round_.op, array, device, path, force))
 
     def _new(
-        self,
-        kind: RoundKind,
-        array: ArrayId,
-        incarnations: set[Incarnation],
-        done: OnRoundDone,
-        deadline_ms: int,
+        self, kind: RoundKind, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone
     ) -> Round:
         self._op += 1
-        wait_ms = 4 * self._env.timing.retry_min_ms
+        timing, is_probe = self._env.timing, kind is RoundKind.PROBE
+        deadline_ms = timing.probe_deadline_ms if is_probe else timing.prepare_deadline_ms
+        wait_ms = 4 * timing.retry_min_ms
         round_ = Round(
             self._op, kind, array, set(incarnations), done, self._env.now_ms + deadline_ms, wait_ms
         )
@@ -343,18 +324,17 @@ class Rounds:
         del self.rounds[round_.op]
         self._env.timers.cancel((TIMER, str(round_.op)))
         if round_.kind is RoundKind.READONLY:
-            self._remember_ended(
-                round_.op, round_.array
-            )  # a much later reply will get an `Abandon`
+            # A much later reply will get an `Abandon`.
+            self._remember_ended(round_.op, round_.array)
         round_.done(round_, why)
 
     def awaited(self, array: str) -> list[str]:
         """Return the names of the nodes that have not replied in this array's rounds."""
         incarnations = {
-            incarnation
+            x
             for round_ in self.rounds.values()
             if round_.array == array
-            for incarnation in round_.participants - set(round_.replies)
+            for x in round_.participants - set(round_.replies)
         }
         return sorted(self._env.name_of(incarnation.node) for incarnation in incarnations)
 

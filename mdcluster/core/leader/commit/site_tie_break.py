@@ -40,9 +40,7 @@ class SiteTieBreaker:
         """Probe the member's mirrors from these nodes. A silent node does not count as stranded."""
         groups = _mirrors(state, device)
         pending = set[DeviceId]().union(*groups)
-        lacks: dict[Incarnation, set[DeviceId]] = {
-            incarnation: set() for incarnation in incarnations
-        }
+        lacks: dict[Incarnation, set[DeviceId]] = {x: set() for x in incarnations}
 
         def probed(mirror: DeviceId, round_: Round) -> None:
             for incarnation, reply in round_.replies.items():
@@ -51,13 +49,7 @@ class SiteTieBreaker:
             pending.discard(mirror)
             if not pending:
                 lost = {x: [group for group in groups if group <= lacks[x]] for x in incarnations}
-                done(
-                    {
-                        incarnation: frozenset().union(*found)
-                        for incarnation, found in lost.items()
-                        if found
-                    }
-                )
+                done({x: frozenset().union(*found) for x, found in lost.items() if found})
 
         for mirror in sorted(pending):
             on_done = lambda replies, _, m=mirror: probed(m, replies)  # noqa: E731

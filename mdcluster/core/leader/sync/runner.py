@@ -12,9 +12,7 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.messages import SuspendedRangeReport, SuspendRangeAck
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.changes import (
-    Checkpoint,
-)
+from mdcluster.core.model.changes import Checkpoint
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import sync_end_sectors

@@ -44,11 +44,7 @@ def better_writers(
     states: Iterable[ArrayState], writer: NodeId, others: set[NodeId], *, time_slice_over: bool
 ) -> set[NodeId]:
     """Return the best successors in `others`, or an empty set if the writer should stay."""
-    due = [
-        (rank, {incarnation.node for incarnation in state.running})
-        for state in states
-        if (rank := _urgency(state))
-    ]
+    due = [(rank, {x.node for x in state.running}) for state in states if (rank := _urgency(state))]
 
     def only_on(node: NodeId, other: NodeId) -> int:
         return max((rank for rank, on in due if node in on and other not in on), default=0)
