@@ -78,7 +78,11 @@ def test_troubleshooting_names_every_cause_of_waiting() -> None:
     assert [cause for cause in WaitCause if f"`{cause}`" not in text] == []
 
 
-def test_architecture_names_every_file_of_the_core() -> None:
+def test_architecture_names_every_package_and_only_paths_that_exist() -> None:
     text = (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8")
-    files = {p.name for p in (ROOT / "mdcluster/core").rglob("*.py")} - {"__init__.py"}
-    assert sorted(f for f in files if f"`{f}`" not in text) == []
+    packages = [*ROOT.glob("mdcluster/*/__init__.py"), *ROOT.glob("mdcluster/core/*/__init__.py")]
+    assert [p.parent.name for p in packages if f"`{p.parent.name}/`" not in text] == []
+    tops = ("mdcluster", "daemon", "tools", "tests", "docs")
+    paths = [f"{p}{'/' * p.is_dir()}" for top in tops for p in (ROOT / top, *(ROOT / top).rglob("*"))]
+    named = set(re.findall(r"`([\w/]+(?:/|\.py))`", text))
+    assert [name for name in named if not any(p.endswith(f"/{name}") for p in paths)] == []
