@@ -36,8 +36,6 @@ class _Backoff:
 
 
 class ReAdder:
-    """Schedules the automatic re-adds of all arrays."""
-
     def __init__(self, env: Env) -> None:
         self._env = env
         self._backoffs: dict[DeviceId, _Backoff] = {}
@@ -45,7 +43,7 @@ class ReAdder:
     def next_attempt(
         self, state: ArrayState, *, unowned: bool = False
     ) -> ReAddMember | FailMember | None:
-        """Return the proposal that is due now, if any, and count it as an attempt."""
+        """Return the re-add or replacement that is due now, if any, and count it as an attempt."""
         if state.sync_blocked or not (state.running or unowned):
             return None
         now_ms = self._env.now_ms
@@ -62,7 +60,7 @@ class ReAdder:
                 return FailMember(state.uuid, member.device, "a spare replaces it")
             if backoff.due_ms is not None and now_ms >= backoff.due_ms:
                 backoff.retry_ms = min(2 * backoff.retry_ms, RETRY_MAX_MS)
-                # Without bitmap coverage, try only once: the refusal advises the administrator.
+                # If no bitmap covers its absence, try once: the refusal advises the administrator.
                 backoff.due_ms = now_ms + backoff.retry_ms if member.bitmap_covered else None
                 return ReAddMember(state.uuid, member.device, "", automatic=True)
         return None

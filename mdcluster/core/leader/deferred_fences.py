@@ -40,15 +40,13 @@ OUTAGE_POLL_MS = 500
 
 @dataclass(slots=True)
 class _FenceProgress:
-    """The fence providers' latest result. It is valid until the node is heard from again."""
+    """The fence providers' latest result for a node, valid until that node answers again."""
 
     answer: FencePending
     unreachable_since_ms: dict[DeviceId, int]  # when each member's continuous outage began
 
 
 class DeferredFences:
-    """Defers and later completes fences."""
-
     def __init__(
         self,
         env: Env,
@@ -66,7 +64,7 @@ class DeferredFences:
         self._replica = replica
         self._progress: dict[Incarnation, _FenceProgress] = {}
         self._confirmed: set[Incarnation] = set()
-        self._attempts: dict[Incarnation, tuple[int, str]] = {}  # next time, and the last result
+        self._attempts: dict[Incarnation, tuple[int, str]] = {}  # next fence attempt, last error
 
     # --- deferring a fence -------------------------------------------------------------------
 
@@ -129,7 +127,7 @@ class DeferredFences:
         return self._env.now_ms - since_ms >= (self._env.config.path_retry_ms or 0)
 
     def _undeferred(self, state: ArrayState, incarnation: Incarnation) -> set[DeviceId]:
-        """Return the failed members that the node may still write to and that have no deferral."""
+        """Return the failed members that the node may write to and that have no deferred fence."""
         in_use = {member.device for member in state.writable}
         return members_at_risk(self._replica, state) - in_use - deferred_devices(state, incarnation)
 
@@ -146,7 +144,7 @@ class DeferredFences:
         return not self._undeferred(state, incarnation) and self._cannot_write(state, progress)
 
     def on_deferred(self, state: ArrayState) -> None:
-        """Retry fencing at once, because a committed deferral leaves fewer members to fence."""
+        """Retry fencing at once, since the commit has left fewer members to fence the node from."""
         for incarnation in sorted({incarnation for incarnation, _ in state.deferred_fences}):
             self._detector.retry_fence_in(incarnation, 0)
 

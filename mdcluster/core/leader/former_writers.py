@@ -31,8 +31,6 @@ from mdcluster.core.quorum.stable_state import StableState
 
 
 class FormerWriters:
-    """Decides when a former writer can have no metadata write in flight."""
-
     def __init__(self, env: Env, stable_state: StableState, detector: FailureDetector) -> None:
         self._env = env
         self._stable_state = stable_state
@@ -61,7 +59,6 @@ class FormerWriters:
         return {x for x in incarnations if not self._detector.is_silent(x)}
 
     def wait_reason(self, change: Change) -> str:
-        """Return why the change must wait for a former writer, or ''."""
         if isinstance(change, ReleaseArray | EraseDevice):
             return self.fence_and_wait(self.unfinished)
         if isinstance(change, CreateArray | AdoptArray | AddMember):
@@ -69,7 +66,7 @@ class FormerWriters:
         return ""
 
     def fence_and_wait(self, incarnations: list[Incarnation]) -> str:
-        """Fence the silent incarnations in `incarnations`. Return the reason to wait, or '' if empty."""
+        """Fence those former writers that are silent. Return the reason to wait, or '' if none."""
         for incarnation in incarnations:
             if self._detector.died_after_leaving(incarnation):
                 self._detector.evict(incarnation)
@@ -91,7 +88,7 @@ class FormerWriters:
         if incarnation in self._finished or incarnation in self._detector.fenced:
             return True
         if (succeeded_ms := self._detector.successor_seen_ms(incarnation)) != NEVER:
-            # An incarnation may be a whole boot, whose last writes can still be in the fabric.
+            # The node has restarted, but writes from before a reboot can still be in the SAN.
             landed_ms = (
                 self._env.timing.write_settle_ms if self._env.config.arrays_outlive_daemon else 0
             )

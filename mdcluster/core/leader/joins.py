@@ -1,7 +1,7 @@
 """The writer's proposals to run an array on more nodes, or to start it without a missing member.
 
-* A node joins an array only if a listed incarnation has answered in this term, or none is listed.
-  It never joins while an earlier incarnation of the same node is listed.
+* A node joins only if no incarnation runs the array, or one that does has answered in this term.
+  It never joins while an earlier incarnation of the same node is still recorded as running it.
 * A member that no node finds is failed if the other members have all the data, so that the array
   can start. The writer first waits `degraded_wait_ms`, since storage may come up after the hosts.
 """
@@ -21,13 +21,10 @@ JOINING = "a node is joining"
 
 
 class MissingMembers:
-    """The members that each node misses, for an array that cannot start yet.
-
-    `since_ms` is when a degraded start became possible, or None while too many members are missing.
-    """
+    """The members that each node cannot find, for an array that cannot start yet."""
 
     def __init__(self, since_ms: int) -> None:
-        self.since_ms: int | None = since_ms
+        self.since_ms: int | None = since_ms  # when a degraded start became possible, if it is
         self.by_incarnation: dict[Incarnation, MissingDevices] = {}
 
 
@@ -42,7 +39,7 @@ class Joins:
         self.missing_members: dict[ArrayId, MissingMembers] = {}
         self.errors: dict[ArrayId, dict[Incarnation, str]] = {}  # why a node cannot run an array
         self._next_join_ms: dict[tuple[ArrayId, Incarnation], tuple[int, int]] = {}
-        self._degraded_wait_done: set[ArrayId] = set()  # arrays that have waited once already
+        self._degraded_wait_done: set[ArrayId] = set()  # arrays that waited `degraded_wait_ms`
 
     def is_steady(self, array: ArrayId) -> bool:
         return not (array in self.missing_members or self.errors.get(array))
@@ -53,8 +50,8 @@ class Joins:
 
     def reconcile(self, state: ArrayState, able: set[Incarnation]) -> None:
         if state.running and not any(map(self._detector.has_reported, state.running)):
-            return  # all listed nodes are silent, so the array's state is unknown
-        listed = {x.node for x in state.running}  # includes nodes' earlier incarnations
+            return  # all nodes that run the array are silent, so its state is unknown
+        listed = {x.node for x in state.running}  # includes nodes that have since restarted
         absent = (x for x in able if state.is_started_on(x.node) and x.node not in listed)
         wanted = [x for x in absent if self._may_join(state, x)]
         if wanted and not self._paused_for_join(state.uuid):
@@ -71,7 +68,6 @@ class Joins:
             self._start_degraded(state)
 
     def reset_backoff(self, array: ArrayId) -> None:
-        """Reset the array's join backoff, so that all nodes try to open its members again."""
         kept = {key: due for key, due in self._next_join_ms.items() if key[0] != array}
         self._next_join_ms = kept
 
@@ -80,7 +76,7 @@ class Joins:
         return self._detector.has_reported(incarnation) and self._env.now_ms >= due_ms
 
     def _paused_for_join(self, array: ArrayId) -> bool:
-        """Pause the sync, because a joining node writes at once. Return whether it is idle."""
+        """Pause any sync, since a joining node writes at once. Return whether copying has ended."""
         sync = self._syncs.jobs.get(array)
         if sync is None:
             return True
@@ -95,7 +91,7 @@ class Joins:
     def note_missing(
         self, array: str, incarnation: Incarnation, missing: MissingDevices, problem: str
     ) -> None:
-        """Record a node's reply to an open round: its missing members, or a general `problem`."""
+        """Record the members that a node could not open, or a `problem` with the whole array."""
         unable = self.errors.setdefault(ArrayId(array), {})
         if problem:
             unable[incarnation] = problem
@@ -108,7 +104,6 @@ class Joins:
             self.missing_members.pop(ArrayId(array), None)
 
     def clear_missing(self, state: ArrayState) -> None:
-        """Drop the records of missing members for the nodes that now run the array."""
         if state.running or not state.active:
             self._degraded_wait_done.discard(state.uuid)
         members = self.missing_members.get(state.uuid)
@@ -124,7 +119,7 @@ class Joins:
         self.reset_backoff(array)
 
     def _start_degraded(self, state: ArrayState) -> None:
-        """Fail the members that no node finds, one at a time, once the wait for them is over."""
+        """Fail the members that no node finds, one at a time, after `degraded_wait_ms`."""
         members, now_ms = self.missing_members.get(state.uuid), self._env.now_ms
         if members is None:
             return

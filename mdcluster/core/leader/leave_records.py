@@ -19,7 +19,7 @@ from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
 
 READ_AGAIN_MS = 2000
-"""Interval between reads of the leave records, since disks may appear later than hosts."""
+"""Interval between searches of the disks for a `LeaveRecord`. Disks may appear after the hosts."""
 
 
 class LeaveRecords:

@@ -21,5 +21,5 @@ class WriterMemory:
         self.member_waits: dict[ArrayId, tuple[str, int]] = {}
         # For each array that the writer's site cannot reach: when that was first and last seen.
         self.site_outages: dict[ArrayId, tuple[int, int]] = {}
-        # The latest term's abandoned rounds map to None, and its read-only rounds to their array.
+        # Round number -> None if the round was abandoned, or the array that it made read-only.
         self.ended_rounds: dict[int, ArrayId | None] = {}

@@ -1,9 +1,9 @@
 """The writer's automatic proposals for arrays.
 
 * `EndIncarnation` is proposed only for a fenced incarnation, which can no longer write.
-* A sync starts or resumes only after every listed incarnation has answered in this term or been
-  fenced, because a former writer's kernel may still be copying.
-* A resize is settled once every node has the new size, and before any sync starts.
+* A sync starts or resumes only after every incarnation that runs the array has answered in this
+  term or been fenced, because a former writer's kernel may still be copying.
+* A resize is completed once every node has the new size, and before any sync starts.
 """
 
 from mdcluster.core.env import Env
@@ -37,8 +37,6 @@ TRANSFER_WAIT_MS = 10_000
 
 
 class Reconciler:
-    """Proposes the changes that each array needs, and starts its syncs."""
-
     def __init__(
         self,
         env: Env,
@@ -65,7 +63,7 @@ class Reconciler:
         self._steady_nodes: tuple[set[Incarnation], ...] = ()
 
     def recheck(self, array: str | None = None) -> None:
-        """Stop skipping this array, or all arrays, as steady."""
+        """Make the next `reconcile` examine this array, or all arrays, even if unchanged."""
         if array is None:
             self._steady = {}
         else:
@@ -130,7 +128,7 @@ class Reconciler:
         self, pipeline: Pipeline, state: ArrayState, able: set[Incarnation]
     ) -> None:
         if state.exclusive:
-            self._syncs.check_quiesced(state.uuid)  # an activation must not wait for an ending sync
+            self._syncs.check_quiesced(state.uuid)  # `--activate` may be waiting for a sync to end
         if state.released and pipeline.committed is not None:
             self._syncs.drop(state.uuid)
             forget = ForgetArray(state.uuid, pipeline.committed.version, state.last_sync_serial)
@@ -200,7 +198,7 @@ class Reconciler:
         now_ms = self._env.now_ms
         if now_ms < max(self._next_transfer_ms, self._next_comparison_ms) or not state.running:
             return
-        self._next_comparison_ms = now_ms + 1  # one comparison covers all arrays
+        self._next_comparison_ms = now_ms + 1  # the search below covers all arrays, so run it once
         able = better_writers(
             (s for _, s in self._commits.committed_arrays() if self._detector.all_reported(s)),
             self._env.me.node,

@@ -35,7 +35,7 @@ class SiteReconciler:
         self._detector = detector
         self._commits = commits
         self._memory = memory
-        self._transfer_candidate: tuple[NodeId | None, int] = None, 0  # a better writer, since when
+        self._transfer_candidate: tuple[NodeId | None, int] = None, 0  # next writer, time chosen
 
     def reconcile(self) -> None:
         now_ms = self._env.now_ms
@@ -71,8 +71,8 @@ class SiteReconciler:
             wanted = set(env.sites.values()) - lacking
         if not here or here in wanted or detector.fencing:
             return None
-        # Skip nodes that would give the role away again: a node that cannot run a pending sync, or
-        # whose clusterips differs.
+        # Skip nodes that would pass the writer role on: they cannot run a pending sync, or their
+        # clusterips file differs.
         syncing = [{x.node for x in s.running} for s in states if due_sync(s) is not None]
         able = {
             x.node

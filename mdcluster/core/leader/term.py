@@ -66,12 +66,12 @@ from mdcluster.core.rules.sync.unowned import needs_stopped
 from mdcluster.core.upgrade import Upgrade
 
 REFRESH_INTERVAL_MS = 60_000
-"""How often the writer refreshes each array's superblocks, which a late write may have undone.
-A copy of a member can be mistaken for the member only if it was made since the last refresh."""
+"""How often the writer rewrites each array's superblocks, which a former writer's late write may
+have reverted. Only a clone made since the last rewrite can be mistaken for the member itself."""
 
 
 class WriterTerm:
-    """All state of a writer, except `WriterMemory`."""
+    """The writer's state for one term. State that outlives the term is in `WriterMemory`."""
 
     def __init__(
         self,
@@ -230,8 +230,7 @@ class WriterTerm:
         self._schedule_refresh()
 
     def _schedule_refresh(self) -> None:
-        """Schedule the next refresh. Arrays take turns, because the replies for all arrays at once
-        could delay the heartbeat acknowledgements that renew the writer's lease."""
+        """Stagger the arrays' superblock refreshes, so that replies do not delay heartbeats."""
         arrays = len(self.commits.pipelines) - 1
         self._env.set_timer_in(
             ("patrol",), REFRESH_INTERVAL_MS * self._refresh_batch_size() // max(arrays, 1)
@@ -252,13 +251,13 @@ class WriterTerm:
             self.commits.on_gate_opened()
 
     def check_behind(self, node: NodeId) -> None:
-        """Resend commits and `UnblockWrites` to `node` if its digest shows that it lacks any."""
+        """Resend commits and `UnblockWrites` to `node` if its heartbeat shows that it lacks any."""
         commits, peer = self.commits, self.detector.peers[node]
         commits.on_digest(node, peer.digest)
         peer.caught_up = peer.caught_up or commits.has_caught_up(peer.digest)
 
     def on_first_report(self, incarnation: Incarnation) -> None:
-        """Rewrite all superblocks, as the report proves that the node has no late write left."""
+        """Rewrite all superblocks: a node that reports in this term has no old write in flight."""
         self.reconciler.recheck()
         self.syncs.on_report(incarnation)
         self.joins.on_report(incarnation)
@@ -325,7 +324,7 @@ class WriterTerm:
             return
         if isinstance(change, ArrayChange) and Policy.NEEDS_IDLE in policy_of(change):
             self._memory.repairs.defer(change.array)
-        self.commits.propose(proposal)  # only an adoption can end the term here
+        self.commits.propose(proposal)  # this can end the term, but only for `AdoptArray`
         if isinstance(change, FailMember):
             self.rounds.interrupt_for_failure(change.array)
             self.syncs.failure_proposed(change.array)
@@ -340,7 +339,7 @@ class WriterTerm:
         if not (self._env.config.uses_reservations and isinstance(msg.change, FailMember)):
             return False
         state = self._stable_state.array(msg.change.array)
-        automatic = msg.proposal.startswith(f"{sender.boot_id}:")  # `Proposer.propose_internal`
+        automatic = msg.proposal.startswith(f"{sender.boot_id}:")  # the ID of a daemon's proposal
         return automatic and state is not None and sender not in state.running
 
     def on_dry_run(self, sender: Incarnation, msg: messages.DryRun) -> None:
@@ -348,7 +347,7 @@ class WriterTerm:
             self.dry_runner.on_dry_run(sender, msg)
 
     def stop_unowned_sync(self, proposal: Proposal) -> str:
-        """Stop an unowned array's sync if `proposal` needs that. Return why it must wait, or ''."""
+        """Stop an exclusive array that runs only for a sync, if needed. Return any wait reason."""
         commits = self.commits
         pipeline = commits.pipelines.get(getattr(proposal.change, "array", ""))
         state = pipeline.committed.state if pipeline and pipeline.committed else None
@@ -365,10 +364,7 @@ class WriterTerm:
         return ""
 
     def start_round(self, pipeline: Pipeline, proposal: Proposal) -> bool:
-        """Start the round that the proposal needs, and return False if it needs none.
-
-        The round ends by calling `Commits.round_done` or `Commits.round_failed`.
-        """
+        """Start the proposal's round, if it needs one. `Commits` is told when the round ends."""
         if isinstance(proposal.change, TransferWriter):
             return self._begin_transfer(proposal.change)
         state = committed_state(pipeline)
@@ -384,7 +380,7 @@ class WriterTerm:
         return self.planner.start(pipeline, proposal)
 
     def _begin_activation(self, pipeline: Pipeline, proposal: Proposal) -> bool:
-        """Quiesce any sync first, since a second owner writes as soon as the commit is made."""
+        """Quiesce any sync first, since a node that activates the array writes to it at once."""
         syncs, array = self.syncs, ArrayId(pipeline.key)
 
         def rested() -> None:
@@ -396,7 +392,7 @@ class WriterTerm:
         return syncs.quiesce(array, rested, idle=True) or self.planner.start(pipeline, proposal)
 
     def _on_quiesced(self, pipeline: Pipeline, proposal: Proposal) -> None:
-        """Continue the proposal if the sync has quiesced. A member failure may have cut in."""
+        """Continue the proposal if the sync has quiesced, which a member failure can prevent."""
         if pipeline.proposal is not proposal:
             return
         if not self.syncs.is_quiesced(ArrayId(pipeline.key)):
@@ -464,6 +460,6 @@ class WriterTerm:
         return True
 
     def on_transfer_timer(self, _: TimerKey) -> None:
-        """Step down with the write gate closed, because a gated write has not returned in time."""
+        """Step down, because a metadata or sync write has delayed the transfer for too long."""
         if self._election.transfer_target is not None:
             self._election.step_down("the transfer of the writer role timed out")

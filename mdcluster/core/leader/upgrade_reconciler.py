@@ -32,7 +32,7 @@ class UpgradeReconciler:
         self.refusal = upgrade.refusal
         self._stored: tuple[object, ...] = ()  # the timings of the newest cluster entry
         self._changed_at = ZERO_VERSION  # the first cluster entry of this term with these timings
-        self._old_leases_end_ms: int | None = None  # when leases from before the joint timings end
+        self._old_leases_end_ms: int | None = None  # when leases granted under the old timings end
 
     def on_cluster(self) -> None:
         cluster, version = self._stable_state.cluster, self._stable_state.version(CLUSTER_KEY)

@@ -1,7 +1,7 @@
 """The writer's automatic changes of the voter set.
 
 * The voter set follows clusterips, one voter at a time, once a quorum has read the same file.
-* A revoked voter that the witness could elect loses its vote at once, and is not bound again.
+* A voter whose key is revoked loses its vote at once if the witness could elect it.
 """
 
 from dataclasses import replace
@@ -52,8 +52,8 @@ class VoterReconciler:
                 self._commits.catch_up(node)
 
     def _bind(self, cluster: ClusterState) -> BindVoter | None:
-        """Return a `BindVoter` for the first unbound voter whose node is connected, if any."""
-        # A replaced node UUID counts as alive until it is suspected, so require a connection too.
+        """Return a change that records the UUID of a connected voter known only by name, if any."""
+        # A reinstalled node's old UUID counts as alive until it times out, so require a connection.
         connected = self._detector.up | {self._env.me.node}
         by_name = {self._env.name_of(n): n for n in sorted(connected) if self._detector.alive(n)}
         for voter in cluster.voters:

@@ -1,4 +1,4 @@
-"""The waits of commits, arrays and syncs, which only the writer knows. See `why.py`."""
+"""The reasons, for `mdcadm --why`, why commits, arrays and syncs are stuck on the writer."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -114,7 +114,7 @@ class WriterWaits:
         members, there = self._joins.missing_members.get(state.uuid), self._detector.candidates()
         there = {x for x in there if state.is_started_on(x.node) or not state.active}
         for incarnation, missing in sorted(members.by_incarnation.items()) if members else ():
-            if incarnation in there:  # a node's current incarnation may find the members
+            if incarnation in there:  # ignore reports from nodes that have since left or restarted
                 yield from _missing_members(state, self._env.name_of(incarnation.node), missing)
         for incarnation, why in sorted(self._joins.errors.get(state.uuid, {}).items()):
             if incarnation in there:
@@ -149,7 +149,6 @@ class WriterWaits:
             yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (), activate)
 
     def _no_free_slot(self, state: ArrayState) -> Iterator[Wait]:
-        """Yield a wait for the nodes that cannot join because no bitmap slot is free."""
         listed = {incarnation.node for incarnation in state.running}
         there = (x.node for x in self._detector.candidates() if state.is_started_on(x.node))
         out = tuple(sorted(self._env.name_of(x) for x in there if x not in listed))
@@ -191,7 +190,6 @@ def fencing_hint(name: str) -> str:
 
 
 def _release_wait(state: ArrayState) -> Wait:
-    """Return the wait of a released array whose superblocks are not all plain md yet."""
     devices = tuple(m.device for m in state.writable)
     text = "is being released: converting its superblocks to plain md"
     ends = Hint(

@@ -20,14 +20,13 @@ from mdcluster.core.model.reasons import Code, reason_of
 def has_unrecorded_failure(
     state: ArrayState, written: Collection[DeviceId], on_members: CommitVersion
 ) -> bool:
-    """Return whether a member's failure is missing from the superblocks of all in-sync members."""
     failed = (m for m in (*state.members, *state.removed) if m.state is MemberState.FAULTY)
     recorded = any(member.device in written for member in state.in_sync)
     return not recorded and any(member.version_at_failure >= on_members for member in failed)
 
 
 def awaits_path(pipeline: Pipeline, state: ArrayState, ev: SuperblocksWritten) -> bool:
-    """Return whether an unrecorded failure should wait for a survivor to become reachable."""
+    """Return whether a commit that fails a member must wait until another member is reachable."""
     away = {device for device, why in ev.failed if reason_of(why).code == Code.UNAVAILABLE}
     may_return = any(member.device in away for member in state.in_sync)
     is_new = ev.version in pipeline.failed_at.values()
@@ -42,7 +41,7 @@ class WritePathFinder:
         self._rounds = rounds
         self._transfer = transfer
         self._probing: set[ArrayId] = set()
-        self._no_better_writer: dict[ArrayId, CommitVersion] = {}  # commits probed in vain
+        self._no_better_writer: dict[ArrayId, CommitVersion] = {}  # no other node could write these
 
     def find_better_writer(
         self,
@@ -51,7 +50,7 @@ class WritePathFinder:
         others: set[Incarnation],
         retry: Callable[[], None],
     ) -> bool:
-        """Probe for a better writer among `others`. Return whether the commit has to wait."""
+        """Seek a node that can write superblocks. Return whether the commit has to wait."""
         array, me = state.uuid, self._env.me
         if not others or self._no_better_writer.pop(array, None) == version:
             return False

@@ -9,7 +9,6 @@ from mdcluster.core.rules.exclusive import is_activation
 
 
 def activation_wait(env: Env, detector: FailureDetector, state: object, change: Change) -> str:
-    """Return why an activation can be neither granted nor refused yet, or ''."""
     if not (is_activation(change, state) and isinstance(state, ArrayState) and change.node):
         return ""
     for incarnation in state.running:
@@ -28,10 +27,7 @@ def activation_wait(env: Env, detector: FailureDetector, state: object, change: 
 
 
 def _is_responsive(env: Env, detector: FailureDetector, incarnation: Incarnation) -> bool:
-    """Return whether the node answered within two heartbeats.
-
-    This is stricter than the failure detector, so an early failover waits and is not refused.
-    """
+    """Be stricter than the failure detector, so that an early failover waits and is not refused."""
     if incarnation == env.me:
         return True
     answers = detector.has_reported(incarnation) and detector.alive(incarnation.node)

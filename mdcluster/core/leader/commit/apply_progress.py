@@ -20,19 +20,16 @@ from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules.geometry import needs_sync
 
 APPLY_EXTENSION_MAX_MS = 600_000
-"""Longest time for which progress reports extend a deadline. Drivers give up before this."""
+"""Longest extension of a node's deadline to apply a commit. Drivers give up before this."""
 
 
 class ApplyProgress:
-    """Tracks each node's progress in applying the commits of this term."""
-
     def __init__(self, env: Env, detector: FailureDetector) -> None:
         self._env = env
         self._detector = detector
         self._restarted_ms: dict[Incarnation, int] = {}
 
     def on_apply_ack(self, pipeline: Pipeline, sender: Incarnation, msg: ApplyAck) -> None:
-        """Record the progress or the error that an `ApplyAck` reports."""
         if msg.version > pipeline.applied_by.get(sender, ZERO_VERSION):
             pipeline.applied_by[sender] = msg.version
             running_nodes = _running_nodes(pipeline)
@@ -53,7 +50,6 @@ class ApplyProgress:
             pipeline.applying[sender] = msg.in_progress
 
     def on_restarted(self, incarnation: Incarnation, pipelines: Iterable[Pipeline]) -> None:
-        """Forget the progress of a daemon that has restarted, and restart its deadline."""
         self._restarted_ms[incarnation] = self._env.now_ms
         for pipeline in pipelines:
             pipeline.applied_by.pop(incarnation, None)
@@ -87,7 +83,7 @@ class ApplyProgress:
     def progress_of_others(
         self, pipeline: Pipeline, node: NodeId, harmless: Container[Incarnation] = ()
     ) -> PeerProgress:
-        """Summarise the progress of all nodes except `node` and the `harmless` incarnations."""
+        """Summarise how far nodes have applied the commits, omitting `node` and `harmless`."""
         behind = {x for commit in pipeline.unapplied for x in self.lagging(pipeline, commit)}
         others = [x for x in behind if x.node != node and x not in harmless]
         newest = pipeline.committed.version if pipeline.committed else ZERO_VERSION
@@ -96,7 +92,7 @@ class ApplyProgress:
         return PeerProgress.APPLYING if others else PeerProgress.DONE
 
     def is_late(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
-        """Return whether the incarnation has missed its deadline for the oldest open commit."""
+        """Return whether the incarnation has missed its deadline for the oldest pending commit."""
         if not pipeline.unapplied or incarnation not in self.lagging(
             pipeline, pipeline.unapplied[0]
         ):
@@ -111,15 +107,15 @@ class ApplyProgress:
         return now_ms - max(since_ms, heard_ms) > self._env.timing.apply_deadline_ms
 
     def must_be_evicted(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
-        """Return whether the incarnation is late, and is dead or delays a critical commit."""
+        """Return whether the incarnation is late, and is dead or delays I/O or further commits."""
         if not self.is_late(pipeline, incarnation):
             return False
         return _is_critical(pipeline) or self._detector.died_after_leaving(incarnation)
 
     def why_late(self, pipeline: Pipeline) -> str:
-        """Return a message for the proposer about late or failing nodes, or ''."""
+        """Describe the nodes that are late or fail to apply a commit, or return ''."""
         missing = self.lagging(pipeline, pipeline.unapplied[0]) if pipeline.unapplied else []
-        if missing and pipeline.unapplied[0].first_applied_ms is None:  # no deadline runs yet
+        if missing and pipeline.unapplied[0].first_applied_ms is None:  # so nobody is late yet
             failing = [
                 self._wait_record(pipeline, x, "").text for x in missing if x in pipeline.problems
             ]
@@ -133,7 +129,6 @@ class ApplyProgress:
         return f"{told}; {ends}"
 
     def waits(self, pipeline: Pipeline, commit: UnappliedCommit) -> list[Wait]:
-        """Return a `--why` record for each incarnation that has not applied this commit."""
         waits = []
         for incarnation in self.lagging(pipeline, commit):
             has_deadline = commit.first_applied_ms is not None and _is_critical(pipeline)
@@ -170,7 +165,7 @@ def blocks_writes(before: ArrayState | ClusterState | None, commit: UnappliedCom
 
 
 def _is_critical(pipeline: Pipeline) -> bool:
-    """Return whether the open commits delay writes or a sync, or have reached `UNAPPLIED_MAX`."""
+    """Return whether the unapplied commits delay writes or a sync, or number `UNAPPLIED_MAX`."""
     state = pipeline.committed.state if pipeline.committed else None
     repair = (
         isinstance(state, ArrayState) and not state.sync_blocked and needs_sync(state) is not None

@@ -10,18 +10,17 @@ Safety:
   current term count as committed, so the writer commits each again before it accepts proposals.
 * A voter change keeps that overlap. It moves one vote, so a quorum of either the old or the new set
   may commit it. It starts only after the cluster entry has been committed in this term.
-* No node reads an outdated member. Blocked writes wait for `UnblockWrites`, which is sent only when every
-  incarnation that runs the array has applied the commit or is fenced. A restarted daemon has to
+* No node reads an outdated member. Blocked writes wait for `UnblockWrites`, which is sent only when
+  every incarnation that runs the array has applied the commit or is fenced. A restarted daemon must
   apply the newest commit again. Spectators and nodes that do not run the array delay nothing.
-* A proposal takes effect once. Each entry lists the IDs of its last `RECENT_PROPOSALS_MAX` proposals. The
+* A proposal takes effect once. Each entry lists its last `RECENT_PROPOSALS_MAX` proposal IDs. The
   writer also remembers its refusals, because a retry may cross the refusal on the network.
 * Event counts never decrease. If an adopted array's count is too high for this term, the writer
   steps down, and the proposer retries in a higher term.
 
 A failed superblock write fails the member, not the commit (but see `former_writers.py` and
-`write_paths.py`). Messages are resent with backoff until they are answered. An array that is being
-converted to plain md gets no `UnblockWrites` message, and the command returns only when the cluster entry
-has a tombstone for the array.
+`write_paths.py`). Messages are resent with backoff until they are answered. A released array gets
+no `UnblockWrites`, and `--release` returns only when the cluster entry has the array's tombstone.
 """
 
 from bisect import bisect_right
@@ -127,8 +126,6 @@ class CommitHooks(Protocol):
 
 
 class Commits:
-    """The commit pipelines of all entries, for one term."""
-
     def __init__(
         self,
         env: Env,
@@ -161,7 +158,7 @@ class Commits:
         self._next_catch_up_ms: dict[NodeId, int] = {}
         self._digest: int | None = None  # cache for `expected_digest`
         self._unblocked: dict[str, CommitVersion] = {}  # the versions that `_digest` covers
-        # For each node, the value of `_unblocked` when the node's digest last matched.
+        # For each node, the value of `_unblocked` when its heartbeat last showed it up to date.
         self._confirmed: dict[NodeId, dict[str, CommitVersion]] = {}
 
     # --- start and end of a term ----------------------------------------------------------
@@ -216,7 +213,6 @@ class Commits:
         return any(isinstance(a.change, kind) for a in self._pending_proposals(pipeline))
 
     def propose(self, proposal: Proposal) -> None:
-        """Queue a proposal, or answer at once if its outcome is already known."""
         if not self._election.ready:
             return  # the proposer will retry
         key = key_of(proposal.change)
@@ -230,7 +226,7 @@ class Commits:
             self.answer(proposal, "refused", self._memory.refused[proposal.proposal_id])
             return
         if term := self.evaluation.term_needed(proposal.change):
-            # Only a writer of a higher term can give the array commit versions above its events.
+            # The array's next commit version must exceed its event count, which needs a later term.
             self._election.raise_term(
                 term, f"adopting an array whose event count needs a term above {term}"
             )
@@ -243,7 +239,6 @@ class Commits:
         self.advance(pipeline)
 
     def capacity_refusal(self, pipeline: Pipeline | None) -> str:
-        """Return a refusal if the queue is full or a new array would exceed the limit, else ''."""
         if pipeline is None and len(self.pipelines) > ARRAYS_MAX:
             return Reason(Code.LIMIT, f"a cluster can have at most {ARRAYS_MAX} arrays")
         if pipeline is not None and len(pipeline.queue) >= QUEUE_MAX:
@@ -251,10 +246,7 @@ class Commits:
         return ""
 
     def _was_done_before(self, proposal: Proposal, pipeline: Pipeline | None) -> bool:
-        """Return whether this is a retry of a proposal that succeeded before its array's removal.
-
-        `_inherited_ids` keeps such IDs in the cluster entry, so they survive a new adoption as well.
-        """
+        """Detect a retry of a proposal that succeeded before its array was forgotten."""
         if key_of(proposal.change) == CLUSTER_KEY:
             return False
         if pipeline is None and isinstance(proposal.change, ReleaseArray):
@@ -266,7 +258,7 @@ class Commits:
         return proposal.proposal_id in recent
 
     def _is_retry(self, pipeline: Pipeline, proposal: Proposal) -> bool:
-        """Return whether the proposal is known. If so, the reply goes to the latest sender."""
+        """Return whether the proposal is pending or committed. Its latest sender gets the reply."""
         for known in self._pending_proposals(pipeline):
             if known.proposal_id == proposal.proposal_id:
                 known.origin = proposal.origin
@@ -283,7 +275,6 @@ class Commits:
         return True
 
     def _why_slow(self, pipeline: Pipeline) -> str:
-        """Return the reason for a long delay in replication or superblock writes, or ''."""
         storing = pipeline.stage in (Stage.REPLICATING, Stage.WRITING_SUPERBLOCKS)
         if not storing or pipeline.resend_ms < self._env.timing.retry_max_ms:
             return ""
@@ -345,7 +336,6 @@ class Commits:
         return why or self._writer.former_writers.wait_reason(change)
 
     def _finish_uncommitted(self, pipeline: Pipeline, state: str, text: str) -> None:
-        """Answer the current proposal without committing anything."""
         proposal, pipeline.proposal = pipeline.proposal, None
         if proposal is not None:
             self.answer(proposal, state, text)
@@ -391,7 +381,7 @@ class Commits:
             else:
                 self._finish_uncommitted(pipeline, "done", "")
             return True
-        proposal.force = proposal.force and result is not before  # a no-op overrides no check
+        proposal.force = proposal.force and result is not before  # a no-op has forced nothing
         recent = pipeline.committed.recent_proposals if pipeline.committed else ()
         if Policy.NO_RETRY_RECORD not in policy_of(proposal.change):
             recent = (*recent, *self._inherited_ids(proposal.change), proposal.proposal_id)[
@@ -417,7 +407,7 @@ class Commits:
         return settle_old_copies(state, self._stable_state.version_on_members(state.uuid))
 
     def _inherited_ids(self, change: Change) -> tuple[str, ...]:
-        """Return the proposal IDs to keep when an array is forgotten, because retries may come."""
+        """Return a forgotten array's proposal IDs, which the cluster entry keeps for retries."""
         pipeline = self.pipelines.get(change.array) if isinstance(change, ForgetArray) else None
         if pipeline is None or pipeline.committed is None:
             return ()
@@ -451,7 +441,6 @@ class Commits:
         self._backoff(pipeline, restart=True)
 
     def previous_voters(self, pipeline: Pipeline) -> ClusterState:
-        """Return the voter set from before the change that is being replicated."""
         if pipeline.key == CLUSTER_KEY and isinstance(pipeline.before, ClusterState):
             return pipeline.before
         return self._stable_state.cluster
@@ -464,7 +453,6 @@ class Commits:
                 self._env.send(node, Replicate(self._stable_state.term, entry))
 
     def _voters(self) -> set[NodeId]:
-        """Return the nodes that vote in the old or the new voter set."""
         pipeline = self.pipelines.get(CLUSTER_KEY)
         sets = [self._stable_state.cluster]
         if pipeline and isinstance(pipeline.before, ClusterState):
@@ -488,11 +476,7 @@ class Commits:
         self._try_commit(pipeline, pipeline.entry)
 
     def _try_commit(self, pipeline: Pipeline, entry: Entry) -> None:
-        """Commit the entry if a quorum of the old or the new voters has stored it.
-
-        The writer's lease already depends on the new voters. If only the old set could commit,
-        the loss of an old voter could block the cluster entry for the rest of the term.
-        """
+        """Either quorum commits, or the loss of an old voter could block a change of voters."""
         sets = self.previous_voters(pipeline), self._stable_state.cluster
         if any(is_quorum(voters, pipeline.acks, self._env.names) for voters in sets):
             self._on_committed(pipeline, entry)
@@ -510,7 +494,7 @@ class Commits:
         if len(pipeline.unapplied) > 1 and all(
             c.is_version_bump for c in (*pipeline.unapplied[-2:], commit)
         ):
-            pipeline.unapplied.pop()  # bounds the list during a silence; older commits keep the deadline
+            pipeline.unapplied.pop()  # bounds the list while a node is silent
         pipeline.unapplied.append(commit)
         pipeline.blocks_writes |= blocks_writes(before, commit)
         if isinstance(before, ArrayState):
@@ -532,7 +516,6 @@ class Commits:
     # --- forgetting an array --------------------------------------------------------------
 
     def _forget(self, tombstone: Tombstone) -> None:
-        """Drop the pipeline of a forgotten array, and answer its remaining proposals."""
         pipeline = self.pipelines.get(tombstone.array)
         newest = pipeline.entry or pipeline.committed if pipeline else None
         if pipeline is None or newest is None or newest.version > tombstone.version:
@@ -551,7 +534,7 @@ class Commits:
     # --- superblock writes ----------------------------------------------------------------
 
     def _begin_superblock_writes(self, pipeline: Pipeline, entry: Entry) -> None:
-        """Write a commit to the members' rings and superblocks. The cluster entry skips this."""
+        """Write a commit to the commit rings and superblocks. The cluster entry skips this."""
         if not isinstance(entry.state, ArrayState):
             self._distribute(pipeline)
             return
@@ -579,7 +562,7 @@ class Commits:
         self._env.emit(WriteSuperblocks(pipeline.entry, on_members, bool(late)))
 
     def _takes_old_copies(self, pipeline: Pipeline) -> bool:
-        """Return whether this commit is a forced start below level 5, which stores no record."""
+        """Detect a forced start with outdated members, which feature levels < 5 cannot record."""
         proposal = pipeline.unapplied[-1].proposal if pipeline.unapplied else None
         return (
             proposal is not None
@@ -588,7 +571,6 @@ class Commits:
         )
 
     def on_gate_opened(self) -> None:
-        """Resume the superblock writes that were waiting for the write gate."""
         for pipeline in list(self.pipelines.values()):
             if pipeline.stage is Stage.WRITING_SUPERBLOCKS:
                 self._write_superblocks(pipeline)
@@ -614,10 +596,9 @@ class Commits:
             pipeline.stall_reason = why
             return
         due = self.outages.members_to_fail(entry.state, ev.failed, self._env.now_ms)
+        # A long backoff could make two short outages of a member look like one.
         if self.outages.in_retry_time(entry.state.uuid, self._env.now_ms):
-            pipeline.superblock_retry_ms = (
-                0  # a long backoff could make two short outages look like one
-            )
+            pipeline.superblock_retry_ms = 0
         if ev.failed:
             self._retry_superblocks_later(pipeline)
         else:
@@ -677,7 +658,7 @@ class Commits:
         )
         if incarnation is not None and incarnation not in self._detector.fenced:
             if node in self._detector.suspects:
-                return  # sending nothing proves that a suspect node has missed this commit
+                return  # the node seems dead; `pipeline.sent` then proves that it missed the commit
             pipeline.sent[incarnation] = entry.version
         on_members = self._stable_state.on_members.get(pipeline.key, ZERO_VERSION)
         progress = self.applied.progress_of_others(pipeline, node, self._unable_to_write(pipeline))
@@ -695,7 +676,7 @@ class Commits:
         self._try_unblock(pipeline)
 
     def _try_unblock(self, pipeline: Pipeline) -> None:
-        """Finish the open commits that all nodes have applied. After the last, unblock writes."""
+        """Finish the commits that all nodes have applied. Unblock writes when none is left."""
         while pipeline.unapplied and not self.applied.lagging(pipeline, pipeline.unapplied[0]):
             if pipeline.committed is None or self._is_writing_superblocks(
                 pipeline, pipeline.unapplied[0]
@@ -749,13 +730,11 @@ class Commits:
         )
 
     def on_sync_quiesced(self, array: ArrayId) -> None:
-        """Finish the commits that were waiting for the array's sync to stop copying."""
         pipeline = self.pipelines.get(array)
         if pipeline is not None and pipeline.unapplied:
             self._try_unblock(pipeline)
 
     def on_fenced(self) -> None:
-        """Finish the commits that were waiting for an incarnation that is now fenced."""
         for pipeline in list(self.pipelines.values()):
             self._try_unblock(pipeline)
 
@@ -770,7 +749,6 @@ class Commits:
         self._try_unblock(pipeline)
 
     def rewrite_all_superblocks(self) -> None:
-        """Rewrite all superblocks, which a former writer's late write may have overwritten."""
         for pipeline in list(self.pipelines.values()):
             self._rewrite_superblocks(pipeline)
 
@@ -832,7 +810,6 @@ class Commits:
         self._backoff(pipeline, restart=False)
 
     def _resend_or_evict(self, pipeline: Pipeline) -> None:
-        """Resend the commit to lagging nodes, and mark overdue nodes for fencing."""
         oldest = pipeline.unapplied[0]
         for incarnation in self._awaited(pipeline):
             if incarnation.node in self._detector.up or incarnation == self._env.me:
@@ -846,10 +823,7 @@ class Commits:
                 self._detector.mark_for_fencing(incarnation)
 
     def _awaited(self, pipeline: Pipeline) -> list[Incarnation]:
-        """Return the incarnations that have yet to apply any of the open commits.
-
-        A node that is stuck in the oldest commit may need the other nodes to apply the newest.
-        """
+        """Cover all commits, as a node stuck in the oldest may need others to apply the newest."""
         return sorted(
             {x for one in pipeline.unapplied for x in self.applied.lagging(pipeline, one)}
         )
@@ -868,7 +842,6 @@ class Commits:
         return pipeline is not None and self.applied.missed_stop(pipeline, incarnation)
 
     def on_restarted(self, incarnation: Incarnation) -> None:
-        """Make a restarted daemon apply the newest commits again."""
         self.applied.on_restarted(incarnation, self.pipelines.values())
         for pipeline in list(self.pipelines.values()):
             newest = pipeline.committed
@@ -886,7 +859,7 @@ class Commits:
             self._send_apply(pipeline, incarnation.node)
 
     def expected_digest(self) -> int:
-        """Return the state digest that a fully caught-up node reports."""
+        """Return the hash of commit versions that an up-to-date node sends with its heartbeats."""
         if self._digest is None:
             applied = {k: t.committed.version for k, t in self.pipelines.items() if t.committed}
             self._unblocked = {
@@ -896,7 +869,7 @@ class Commits:
         return self._digest
 
     def has_caught_up(self, reported: int) -> bool:
-        """Return whether the digest is current and no change is being prepared or replicated."""
+        """Return whether a node's state hash is current and no change is about to be committed."""
         if not self._election.ready or reported != self.expected_digest():
             return False
         return all(
@@ -914,14 +887,14 @@ class Commits:
             self._confirmed[node] = self._unblocked
 
     def catch_up(self, node: NodeId) -> None:
-        """Resend the commits and `UnblockWrites` messages that a node may lack, at a limited rate."""
+        """Resend the commits and `UnblockWrites` that a node may lack, at a limited rate."""
         due_ms = self._next_catch_up_ms.get(node, 0)
         if not self._election.ready or self._env.now_ms < due_ms:
             return
         pause_ms = max(2 * self._env.timing.heartbeat_ms, self._backlog_ms())
         pause_ms += REPLY_ALLOWANCE_MS * max(len(self.pipelines) - SMALL_ARRAYS_MAX, 0)
-        # With many arrays a heartbeat often crosses a commit, so a first mismatch repeats only the
-        # unconfirmed `UnblockWrites` messages. A second mismatch repeats all of them.
+        # With many arrays a heartbeat often crosses a commit. So a node that seems behind for the
+        # first time gets only the `UnblockWrites` sent since it was up to date, and next time all.
         confirmed = self._confirmed.pop(node, {})
         self._next_catch_up_ms[node] = self._env.now_ms + pause_ms
         incarnation = self._detector.incarnations.get(node)
@@ -938,13 +911,13 @@ class Commits:
 
 
 def _end_incarnation_is_next(pipeline: Pipeline) -> bool:
-    """Return whether an `EndIncarnation` commit comes next, which will write the superblocks anyway."""
+    """Return whether `EndIncarnation` commits next, which will write the superblocks anyway."""
     ends_incarnation = bool(pipeline.queue) and isinstance(pipeline.queue[0].change, EndIncarnation)
     return ends_incarnation and len(pipeline.unapplied) < UNAPPLIED_MAX
 
 
 def _is_still_queued(proposal: Proposal, pipeline: Pipeline) -> bool:
-    """Return whether the proposal is still queued, and so is refused if the array is forgotten."""
+    """Return whether the proposal is queued. A queued `ReleaseArray` counts as carried out."""
     return proposal in pipeline.queue and not isinstance(proposal.change, ReleaseArray)
 
 
@@ -957,5 +930,4 @@ def _removed_devices(
 
 
 def key_of(change: Change) -> str:
-    """Return the key of the entry that a change modifies."""
     return CLUSTER_KEY if isinstance(change, ClusterChange) else change.array

@@ -37,8 +37,6 @@ DryRunCallback = Callable[[DryRunPlan | str], None]
 
 
 class DryRunner:
-    """Answers dry-run requests. `waiting` returns the writer's current `--why` records."""
-
     def __init__(
         self,
         env: Env,
@@ -52,10 +50,9 @@ class DryRunner:
         self._planner = planner
         self._detector = detector
         self._waiting = waiting
-        self._opening: set[str] = set()  # IDs of the dry runs whose open round is running
+        self._opening: set[str] = set()  # IDs of the dry runs for which nodes are opening members
 
     def on_dry_run(self, sender: Incarnation, msg: DryRun) -> None:
-        """Answer a dry-run request. A start is answered after the nodes have opened the members."""
 
         def advise(found: DryRunPlan | str) -> None:
             plan, refusal = (None, found) if isinstance(found, str) else (found, "")
@@ -160,7 +157,7 @@ class DryRunner:
         return PlannedChange(before, after, str(kind), tuple(sorted(asked)), tuple(sorted(must)))
 
     def _stop_before(self, change: Change) -> StopArray | None:
-        """Return the stop that must precede the change if the array runs only for a sync."""
+        """If the array runs only for a sync, return the stop that must precede the change."""
         pipeline = self._commits.pipelines.get(getattr(change, "array", ""))
         state = committed_state(pipeline) if pipeline else None
         if isinstance(state, ArrayState) and state.sync_only and needs_stopped(change):
@@ -168,7 +165,6 @@ class DryRunner:
         return None
 
     def _waits(self, pipeline: Pipeline, proposer: list[Proposal]) -> list[str]:
-        """Describe everything that the first change would have to wait for."""
         waits = [wait.text for wait in self._waiting() if wait.key == pipeline.key]
         busy = len(pipeline.queue) + (pipeline.stage is not Stage.IDLE)
         if busy:

@@ -79,8 +79,6 @@ _SELF_CONTAINED = (
 
 
 class ProposalEvaluator:
-    """Computes the outcome of a proposal from the current state of the writer's pipelines."""
-
     def __init__(
         self,
         env: Env,
@@ -110,7 +108,7 @@ class ProposalEvaluator:
         prepared: tuple[Incarnation, ...],
         preceding: Iterable[Change] = (),
     ) -> ArrayState | ClusterState | Refused:
-        """Return the proposal's new state or its refusal. `preceding` lists preceding changes."""
+        """Return the proposal's new state or its refusal, assuming the changes in `preceding`."""
         preceding = tuple(preceding)
         after = self._outcome(pipeline, proposal, prepared, preceding)
         if isinstance(after, Refused):
@@ -233,7 +231,7 @@ class ProposalEvaluator:
         )
 
     def _with_crash_details(self, pipeline: Pipeline, change: ArrayChange) -> ArrayChange:
-        """Add to an `EndIncarnation` whether the node may have lost bits, and the failures it missed."""
+        """Add whether the dead node may have lost bitmap bits, and the failures that it missed."""
         cluster = committed_state(self._pipelines()[CLUSTER_KEY])
         assert isinstance(cluster, ClusterState)
         if not isinstance(change, EndIncarnation) or cluster.level < 5:
@@ -309,7 +307,6 @@ class ProposalEvaluator:
         )
 
     def retry_reason(self, pipeline: Pipeline, change: Change) -> str:
-        """Return why the proposer must retry later, or '' if the change can be decided now."""
         state = committed_state(pipeline)
         if isinstance(state, ClusterState):
             return self._voter_change_wait(state, change) or self._forget_wait(change)
@@ -323,7 +320,6 @@ class ProposalEvaluator:
         )
 
     def _silent_node_wait(self, state: ArrayState | None, change: Change) -> str:
-        """Return why a start must wait for an answer from a node, or ''."""
         node = change.node if isinstance(change, StartArray) else None
         if node is not None and node in self._detector.up and not self._detector.alive(node):
             return f"waiting for a heartbeat from {self._env.name_of(node)}"
@@ -338,10 +334,7 @@ class ProposalEvaluator:
         )
 
     def term_needed(self, change: Change) -> int:
-        """Return the term that the next writer must exceed for this change, or 0 if none.
-
-        An adopted array needs commit versions above its event count.
-        """
+        """Return the term to exceed so that commit versions pass an adopted event count, or 0."""
         if not isinstance(change, AdoptArray):
             return 0
         if change.array in self._pipelines() and not keeps_other_half(change):
@@ -373,7 +366,6 @@ class ProposalEvaluator:
         return Refused(why) if given_up else state
 
     def _forget_wait(self, change: Change) -> str:
-        """Return why `--forget` of a stopped or released array must wait, or ''."""
         if not (isinstance(change, ForgetArray) and change.lost):
             return ""
         pipeline = self._pipelines().get(change.array)
@@ -450,7 +442,7 @@ class ProposalEvaluator:
         return ""
 
     def _fenced_endings(self, state: ArrayState | None) -> list[EndIncarnation]:
-        """Return an `EndIncarnation` for each fenced incarnation, so that no stop counts it as clean."""
+        """End the fenced incarnations first, so that no stop counts their shutdown as clean."""
         running = state.running if state is not None else ()
         return [
             EndIncarnation(state.uuid, x) for x in running if x in self._detector.fenced and state
@@ -485,7 +477,6 @@ class ProposalEvaluator:
 
 
 def _resize_wait(state: ArrayState | None, change: Change) -> str:
-    """Return why the change must wait until the current resize has reached every node, or ''."""
     if state is None or state.old_size_sectors is None:
         return ""
     if Policy.NEEDS_SETTLED_SIZE not in policy_of(change):
@@ -513,7 +504,6 @@ def _widen_last_stop(
 
 
 def _bitmap_resync_wait(state: ArrayState | None, change: Change) -> str:
-    """Return why a pause or `--readonly` must wait for a bitmap resync (see `arrays.py`), or ''."""
     stills = Policy.STOPS_SYNC in policy_of(change)
     if not stills or state is None or not has_merged_bits(state):
         return ""
@@ -521,7 +511,6 @@ def _bitmap_resync_wait(state: ArrayState | None, change: Change) -> str:
 
 
 def _repair_wait(state: ArrayState | None, change: Change) -> str:
-    """Return why the change must wait until `Reconciler` has interrupted a background repair, or ''."""
     if state is None or not is_repairing(state) or Policy.NEEDS_IDLE not in policy_of(change):
         return ""
     return f"{state.name}: interrupting the background repair"

@@ -15,14 +15,14 @@ from mdcluster.core.rules.geometry import survives_without
 
 
 class SuperblockOutages:
-    """Times members' outages. Without error gates errors count at once."""
+    """Times how long members are unreachable. Without error gates, an error fails them at once."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
         self._since_ms: dict[ArrayId, dict[DeviceId, int]] = {}
 
     def in_retry_time(self, array: ArrayId, now_ms: int) -> bool:
-        """Return whether a member of the array is unreachable but still within its retry time."""
+        """Return whether a member has been unreachable, but for less than `path_retry_ms`."""
         since_ms = self._since_ms.get(array, {}).values()
         retry_ms = self._env.config.path_retry_ms or 0
         return any(now_ms - began_ms < retry_ms for began_ms in since_ms)
@@ -33,8 +33,8 @@ class SuperblockOutages:
         """Return the members to fail, given the errors of one attempt to write all superblocks."""
         before = self._since_ms.pop(state.uuid, {})
         codes = {device: reason_of(why).code for device, why in failed}
-        # Overwritten members (`Code.INVALID`) are left to the header poll. It reports them
-        # together, because one of them may have to stay in the array.
+        # Overwritten members (`Code.INVALID`) are left to the periodic superblock check. It reports
+        # them together, because one of them may have to stay in the array.
         others = [device for device, code in codes.items() if code != Code.INVALID]
         if (retry_ms := self._env.config.path_retry_ms) is None:
             return dict.fromkeys(others, FailureKind.NONE)

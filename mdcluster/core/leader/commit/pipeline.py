@@ -19,8 +19,6 @@ UNAPPLIED_MAX = 64
 
 @dataclass(slots=True)
 class Proposal:
-    """A proposal that the writer has received or made."""
-
     proposal_id: str
     change: Change
     force: bool
@@ -37,18 +35,13 @@ class Stage(StrEnum):
 
 @dataclass(slots=True)
 class UnappliedCommit:
-    """A committed entry that not every node has applied yet.
-
-    `must_apply` lists the incarnations that have to apply it. `removed` lists the devices that it takes
-    out of the array, or is None if they are unknown. `first_applied_ms` is when the first node applied
-    it. While that is None, the commit may be impossible to apply, so no deadline runs.
-    """
+    """A committed entry that not every node has applied yet."""
 
     entry: Entry
     must_apply: frozenset[Incarnation]
     proposal: Proposal | None
-    removed: frozenset[DeviceId] | None = None
-    first_applied_ms: int | None = None
+    removed: frozenset[DeviceId] | None = None  # the members that it removes; None if unknown
+    first_applied_ms: int | None = None  # starts the other nodes' deadline to apply the commit
 
     @property
     def is_version_bump(self) -> bool:
@@ -58,8 +51,6 @@ class UnappliedCommit:
 
 @dataclass(slots=True)
 class Pipeline:
-    """The commit pipeline of one entry."""
-
     key: str
     queue: deque[Proposal] = field(default_factory=deque)
     stage: Stage = Stage.IDLE
@@ -68,34 +59,32 @@ class Pipeline:
     before: ArrayState | ClusterState | None = None
     acks: set[NodeId] = field(default_factory=set)
     committed: Entry | None = None  # the newest entry committed in this term
-    # The nodes known to have stored `committed`.
-    stored_by: set[NodeId] = field(default_factory=set)
+    stored_by: set[NodeId] = field(default_factory=set)  # nodes known to have stored `committed`
     unapplied: list[UnappliedCommit] = field(default_factory=list)
-    # Answered when the array is forgotten.
+    # Proposals for a released array, which are answered once its tombstone is committed.
     awaiting_tombstone: list[Proposal] = field(default_factory=list)
     applied_by: dict[Incarnation, CommitVersion] = field(default_factory=dict)
     problems: dict[Incarnation, str] = field(default_factory=dict)
-    # The commit each node is applying.
+    # The commit that each node is applying.
     applying: dict[Incarnation, CommitVersion] = field(default_factory=dict)
-    # Time of each node's progress report.
+    # When each node last reported that it is still applying a commit.
     progress_reported_ms: dict[Incarnation, int] = field(default_factory=dict)
     unblocked: CommitVersion = ZERO_VERSION
-    blocks_writes: bool = False  # a node may suspend writes until all open commits are applied
+    blocks_writes: bool = False  # a node may suspend writes until `unapplied` is empty
     rewrite_superblocks: bool = False
     superblock_retry_ms: int = 0  # current backoff for retrying failed superblock writes
-    writing_superblocks: bool = False  # superblocks are being written
-    stall_reason: str = ""  # the reason why the superblock writes are stalled
+    writing_superblocks: bool = False
+    stall_reason: str = ""  # why the superblock writes are stalled
     resend_ms: int = 0  # current backoff for resending messages
     # For each member that failed in this term, the commit that failed it.
     failed_at: dict[DeviceId, CommitVersion] = field(default_factory=dict)
     # The newest commit sent to each node.
     sent: dict[Incarnation, CommitVersion] = field(default_factory=dict)
     leave_records: dict[Incarnation, LeaveRecord] = field(default_factory=dict)
-    # Errors of the latest superblock writes.
-    superblock_errors: tuple[tuple[DeviceId, str], ...] = ()
+    superblock_errors: tuple[tuple[DeviceId, str], ...] = ()  # from the latest attempt
 
     def awaits(self, incarnation: Incarnation, state: ArrayState) -> bool:
-        """Return False if a leave record shows that the incarnation has stopped the array."""
+        """Return False if the incarnation has recorded on disk that it stopped the array."""
         return incarnation not in self.leave_records or not self.leave_records[
             incarnation
         ].applies_to(state)

@@ -72,8 +72,6 @@ class OpenResult:
 
 
 class RoundPlanner:
-    """Starts the round that a proposal needs, and reports the result to `Commits`."""
-
     def __init__(
         self,
         env: Env,
@@ -109,7 +107,6 @@ class RoundPlanner:
     def required_round(
         self, change: Change, state: ArrayState | None
     ) -> tuple[RoundKind, set[Incarnation]] | None:
-        """Return the kind of round that the change needs and its participants, or None."""
         if isinstance(change, CreateArray | AdoptArray):
             return RoundKind.CLAIM, self._detector.candidates()
         if isinstance(change, EraseDevice):
@@ -135,8 +132,8 @@ class RoundPlanner:
             return RoundKind.OPEN, {self._env.me}
         if isinstance(change, SplitMember | CompleteSplit) and self._running(state):
             return RoundKind.SPLIT, self._running(state)
-        # `TrustBitmap` needs the round because a node that left uncleanly still acknowledges
-        # commits, but refuses a reshape.
+        # `TrustBitmap` needs the round because a node that left the array uncleanly acknowledges
+        # commits without adding the bitmap, but refuses a `RESHAPE` round.
         reshapes = isinstance(
             change, SetRaidDisks | CompactRoles | SetSize | SetBitmap | TrustBitmap
         )
@@ -208,7 +205,7 @@ class RoundPlanner:
         return {x for x in state.running if x not in self._detector.fenced}
 
     def _users(self, state: ArrayState) -> set[Incarnation]:
-        """Return the incarnations that run the array, or all candidates if none does."""
+        """Return the incarnations that run the array, or else all that are able to run it."""
         return self._running(state) or self._detector.candidates()
 
     # --- claiming, erasing and searching for devices --------------------------------------
@@ -252,7 +249,6 @@ class RoundPlanner:
         return set() if incarnation is None else {incarnation}
 
     def _problem(self, round_: Round) -> str:
-        """Return the first error in the round's replies, with the node's name, or ''."""
         if round_.named_on and round_.named_on not in {
             incarnation.node for incarnation in round_.replies
         }:
@@ -277,8 +273,8 @@ class RoundPlanner:
                 if device == member.device and version < member.version_at_failure:
                     cause = (
                         f"{change.path or device} is an old copy of the member: it has events "
-                        f"{version.events}, but the member had events {member.version_at_failure.events} when "
-                        "it failed"
+                        f"{version.events}, but the member had events "
+                        f"{member.version_at_failure.events} when it failed"
                     )
                     return Hint(needs_add_refusal(pipeline.committed.state, device, cause))
         return ""
@@ -347,7 +343,6 @@ class RoundPlanner:
         self._rounds.open(state.uuid, _openable(state), incarnations, done)
 
     def _wait_for_members(self, ask: Proposal, found: OpenResult) -> str:
-        """Return why the start still waits for missing members (`degraded_wait_ms`), or ''."""
         change, now_ms = ask.change, self._env.now_ms
         if not isinstance(change, StartArray) or change.run or not change.run_after_wait:
             return ""
@@ -386,7 +381,7 @@ class RoundPlanner:
     def _open_result(
         self, change: Change, state: ArrayState, round_: Round, why: str, force: bool
     ) -> "OpenResult | str":
-        """Turn the replies of an open round into an `OpenResult`, or into the reason for a refusal."""
+        """Evaluate the replies of the nodes that opened the members. A string is a refusal."""
         unlisted = _unlisted(change, state)
         found = {x: unlisted | lacks for x, lacks in self._missing(round_, force).items()}
         able = tuple(sorted(incarnation for incarnation, missing in found.items() if not missing))
@@ -445,7 +440,6 @@ class RoundPlanner:
         }
 
     def _unusable_members(self, round_: Round, reply: RoundReply, force: bool) -> MissingDevices:
-        """Return the members that a node cannot use. Outdated members count, unless `force`."""
         missing = dict(reply.missing)
         for device, version in reply.found:
             if version < round_.on_members and not force:
@@ -475,7 +469,7 @@ class RoundPlanner:
         return check
 
     def _split_round(self, proposal: Proposal) -> StartRound:
-        """Return a split round that records the longest write suspension in `CompleteSplit`."""
+        """Wrap `Rounds.split` to record in `CompleteSplit` the longest time that writes paused."""
 
         def begin(array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
             def answered(round_: Round, why: str) -> None:
@@ -511,7 +505,6 @@ class RoundPlanner:
     # --- probing a failed member ----------------------------------------------------------
 
     def _probers(self, state: ArrayState, change: FailMember) -> set[Incarnation]:
-        """Return the other nodes that should probe the member before it is failed, if any."""
         member = state.member(change.device)
         if change.seen_by is None or member is None or member.state is MemberState.FAULTY:
             return set()
@@ -561,7 +554,7 @@ class RoundPlanner:
     ) -> None:
         """Refuse to fail a member that the writer's site needs as its last copy.
 
-        After `path_retry_ms`, fail the `lost` mirrors instead, which an idle site would not report.
+        After `path_retry_ms`, fail the mirrors that this site has `lost`, since it may be idle.
         """
         name = self._env.name_of(referee.node)
         if self._ties.note_tie(state.uuid) >= (self._env.config.path_retry_ms or 0):

@@ -77,9 +77,8 @@ class Round:
     claims: tuple[DeviceClaim, ...] = ()
     named_on: NodeId | None = None
     replies: dict[Incarnation, RoundReply] = field(default_factory=dict)
-    on_members: CommitVersion = (
-        ZERO_VERSION  # the superblocks' version at the start; commits continue in a dry run
-    )
+    # The superblocks' version when the round began. Commits may raise it during a dry run.
+    on_members: CommitVersion = ZERO_VERSION
 
 
 OnRoundDone = Callable[[Round, str], None]
@@ -87,8 +86,6 @@ OnRoundDone = Callable[[Round, str], None]
 
 
 class Rounds:
-    """The writer's rounds in progress, indexed by operation number (`op`)."""
-
     def __init__(
         self,
         env: Env,
@@ -100,7 +97,7 @@ class Rounds:
     ) -> None:
         self._env = env
         self._term = term
-        self._op = term << 32  # no two writers share an operation number
+        self._op = term << 32  # no two writers use the same number for a round
         self._abandoned = ended  # see `WriterMemory.ended_rounds`
         self.version_on_members = version_on_members
         self.missed_stop = missed_stop
@@ -146,7 +143,7 @@ class Rounds:
         *,
         scan_only: bool = False,
     ) -> None:
-        """Ask `incarnations` to open known members. With `scan_only`, nodes that left also answer."""
+        """Have nodes open the members. With `scan_only`, nodes that left the array answer too."""
         round_ = self._new(RoundKind.OPEN, array, incarnations, done)
         claims = tuple(DeviceClaim(d, "", b"") for d in devices)
         self._send_to_all(
@@ -160,21 +157,19 @@ class Rounds:
         done: OnRoundDone,
         size_sectors: int = 0,
     ) -> None:
-        """Ask `incarnations` whether the array can be reshaped, and the members fit `size_sectors`."""
+        """Ask nodes whether the array can be reshaped, and its members fit `size_sectors`."""
         round_ = self._new(RoundKind.RESHAPE, array, incarnations, done)
         self._send_to_all(
             round_, Prepare(self._term, round_.op, array, (), size_sectors=size_sectors)
         )
 
     def split(self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
-        """Ask `incarnations` to confirm that no write is stuck on a member."""
         round_ = self._new(RoundKind.SPLIT, array, incarnations, done)
         self._send_to_all(round_, Prepare(self._term, round_.op, array, ()))
 
     def check_unused(
         self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone
     ) -> None:
-        """Ask `incarnations` whether the array is open, without changing anything."""
         round_ = self._new(RoundKind.UNUSED, array, incarnations, done)
         self._send_to_all(round_, Prepare(self._term, round_.op, array, (), check_unused=True))
 
@@ -185,19 +180,16 @@ class Rounds:
     def make_readonly(
         self, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone
     ) -> None:
-        """Ask `incarnations` to admit no more writes to the array."""
         round_ = self._new(RoundKind.READONLY, array, incarnations, done)
         self._send_to_all(round_, Prepare(self._term, round_.op, array, (), readonly=True))
 
     def probe(
         self, array: ArrayId, device: DeviceId, incarnations: set[Incarnation], done: OnRoundDone
     ) -> None:
-        """Ask `incarnations` to test whether they can still write and read a member."""
         round_ = self._new(RoundKind.PROBE, array, incarnations, done)
         self._send_to_all(round_, Probe(self._term, round_.op, array, device))
 
     def erase(self, change: EraseDevice, force: bool, me: Incarnation, done: OnRoundDone) -> None:
-        """Erase a device's metadata on the writer itself."""
         array, device, path = change.array, change.device, change.path
         round_ = self._new(RoundKind.ERASE, array, {me}, done)
         self._env.emit(EraseSuperblock(round_.op, array, device, path, force))
@@ -221,7 +213,7 @@ class Rounds:
         round_.message = message
         for incarnation in sorted(round_.participants):
             self._send(round_, incarnation, message)
-        # The timer ends a round without participants, as `done` must not run before this returns.
+        # A round without participants ends by its timer: callers expect `done` to run later.
         if round_.participants:
             self._end_if_complete(round_)
 
@@ -268,7 +260,7 @@ class Rounds:
             array = self._abandoned[op]
             # `Abandon` would make a node admit writes just before it applies the read-only commit.
             if array is None or not self.awaits_readonly(array, sender):
-                self._env.send(sender.node, Abandon(self._term, op))  # in case the first was lost
+                self._env.send(sender.node, Abandon(self._term, op))  # an earlier one may be lost
 
     def on_fenced(self, incarnation: Incarnation) -> None:
         self._skip(incarnation, list(self.rounds.values()))
@@ -287,7 +279,7 @@ class Rounds:
                     self._end_if_complete(round_)
 
     def on_peer_down(self, node: NodeId) -> None:
-        """End the `OPEN` rounds that only this node takes part in. It can join when it is back."""
+        """End the `OPEN` rounds in which only this node takes part. The node can join later."""
         for round_ in list(self.rounds.values()):
             if round_.kind is RoundKind.OPEN and {
                 incarnation.node for incarnation in round_.participants
@@ -295,7 +287,6 @@ class Rounds:
                 self._end(round_, f"node {self._env.name_of(node)} disconnected")
 
     def on_timer(self, op: int) -> None:
-        """Resend the request with backoff, or end the round if its deadline has passed."""
         round_ = self.rounds.get(op)
         if round_ is None:
             return
@@ -324,12 +315,11 @@ class Rounds:
         del self.rounds[round_.op]
         self._env.timers.cancel((TIMER, str(round_.op)))
         if round_.kind is RoundKind.READONLY:
-            # A much later reply will get an `Abandon`.
+            # Remember the round, so that a node that replies much later is told to undo it.
             self._remember_ended(round_.op, round_.array)
         round_.done(round_, why)
 
     def awaited(self, array: str) -> list[str]:
-        """Return the names of the nodes that have not replied in this array's rounds."""
         incarnations = {
             x
             for round_ in self.rounds.values()

@@ -23,7 +23,7 @@ class SiteTieBreaker:
         self._outages = outages
 
     def writer_site_node(self, incarnations: Collection[Incarnation]) -> Incarnation | None:
-        """Return the incarnation in `incarnations` that represents the writer's site, if any."""
+        """Return the writer if it is in `incarnations`, else any of them at its site, or None."""
         env = self._env
         if env.me in incarnations:
             return env.me
@@ -37,7 +37,7 @@ class SiteTieBreaker:
         incarnations: set[Incarnation],
         done: Callable[[StrandedNodes], None],
     ) -> None:
-        """Probe the member's mirrors from these nodes. A silent node does not count as stranded."""
+        """Find the nodes for which `device` is the last reachable copy, ignoring silent nodes."""
         groups = _mirrors(state, device)
         pending = set[DeviceId]().union(*groups)
         lacks: dict[Incarnation, set[DeviceId]] = {x: set() for x in incarnations}
@@ -56,7 +56,7 @@ class SiteTieBreaker:
             self._rounds.probe(state.uuid, mirror, incarnations, on_done)
 
     def note_tie(self, array: ArrayId) -> int:
-        """Record that the writer's site is stranded, and return for how many ms it has been."""
+        """Record that the writer's site has lost a mirror. Return the outage's length in ms."""
         now_ms, timing = self._env.now_ms, self._env.timing
         gap_ms = 2 * timing.retry_max_ms
         for over in [a for a, (_, seen_ms) in self._outages.items() if now_ms - seen_ms > gap_ms]:
