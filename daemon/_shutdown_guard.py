@@ -39,8 +39,6 @@ _IFF_UP: Final = 1
 
 
 class PresenceTimer:
-    """Measures how long items have been present in consecutive samples."""
-
     def __init__(self) -> None:
         self._since_s: dict[Hashable, float] = {}
 
@@ -50,7 +48,6 @@ class PresenceTimer:
 
 
 def guard_shutdown(watchdog: Path | None) -> None:
-    """Guard the shutdown until no array is running or SIGTERM arrives."""
     if _system_state() != "stopping":
         raise MdclusterError(
             "this host is not shutting down; mdcluster-shutdown.service runs --guard-shutdown"
@@ -130,7 +127,7 @@ def _killable_processes() -> Iterator[Path]:
 
 
 def _kill_programs() -> None:
-    """Kill all programs, so that none of them sees the I/O errors that the guard causes next."""
+    """Kill all programs, so that none sees I/O errors when the arrays' I/O is failed next."""
     programs, end_s = [*_killable_processes()], time.monotonic() + KILL_DELAY_S
     for process in programs:
         with suppress(ProcessLookupError):
@@ -153,7 +150,7 @@ def _fail_all_io(watchdog: Path | None, sigterm: threading.Event) -> None:
     failure, rounds_left = ForcedIoFailure(external_arrays(METADATA_TYPE)), 3
     while rounds_left:
         if failure.advance() and watchdog is not None:
-            # No write can reach a member now, and a reset would turn a power-off into a reboot.
+            # No write can reach a member now. A watchdog reset would turn power-off into reboot.
             with suppress(MdclusterError, OSError):  # The daemon may still have the watchdog open.
                 WatchdogDevice(watchdog, 0).close(stop=True)
                 watchdog = None

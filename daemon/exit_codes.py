@@ -32,7 +32,6 @@ _CODES: tuple[tuple[type[Exception], int], ...] = (
 
 
 def exit_code(error: BaseException) -> int:
-    """Return the exit code for an error. `mdclusterd --help` lists the codes."""
     cause = error.__cause__
     if isinstance(cause, OSError) and cause.errno in (errno.ENOSPC, errno.EDQUOT):
         return EXIT_STATE_FULL  # Unlike other state directory errors, a full disk may clear up.

@@ -43,7 +43,7 @@ class _FenceObserver(FenceObserver):
 
 
 class ReloadableChain(FenceChain):
-    """The fence providers of the current `[fence]` settings, and the agent's monitor task."""
+    """The fencing methods that `[fence]` configures, and a task that monitors the fence agent."""
 
     def __init__(
         self,
@@ -100,7 +100,7 @@ async def start_fencing(
     feed: Callable[[Event], None],
     addresses: Callable[[str], Iterable[Address]] = lambda _: (),
 ) -> tuple[ReloadableChain, MemberReservations | None]:
-    """Set up fencing. Call this before the mesh starts. Closing `owned` cancels its tasks."""
+    """Call this before connecting to other nodes. Closing `owned` cancels the fencing tasks."""
     observer = _FenceObserver(feed)
     reservations = reservation = None
     registrations: Registrations | None = None

@@ -45,16 +45,16 @@ class ServiceControl(Reloader, Protocol):
 
 
 class Frontend:
-    """Builds the handlers of control requests, and supplies the facts that only `daemon` has."""
+    """Connects the handlers of `mdcadm` requests to the daemon's other parts."""
 
     def __init__(
         self, live: LiveConfig, core: Core, effects: EffectParts, network: Network
     ) -> None:
         self._live, self._core, self._effects, self._network = live, core, effects, network
-        self._streams: tuple[observe.EventStream, ...] = ()  # Signals hold only weak references.
+        self._streams: tuple[observe.EventStream, ...] = ()  # `observe` holds only weak references.
 
     async def start(self, owned: AsyncExitStack, service: ServiceControl) -> MdstatCopy:
-        """Start the mesh and the control socket, and with them all input from outside the node."""
+        """Start accepting input: connections from other nodes, and requests from `mdcadm`."""
         live, core, peers = self._live, self._core, self._network.peers
         node, runtime, driver, disks = core.node, core.runtime, core.driver, core.disks
         journal, history, sampler = core.journal, core.history, self._effects.sampler

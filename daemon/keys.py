@@ -1,4 +1,4 @@
-"""Administration of mesh keys: `--keygen`, key checks during a reload, and warnings."""
+"""The keys that secure links between nodes: `--keygen`, checks during a reload, and warnings."""
 
 import ipaddress
 import json
@@ -29,7 +29,6 @@ def plain_text_warnings(file: ClusterFile) -> Iterator[str]:
 
 
 def key_change_warnings(roster: Roster) -> Iterator[str]:
-    """Yield a warning for each link that still uses an old key or plain text."""
     outdated = {
         s.link.peer.spec.name: s.keys for s in roster.sessions() if roster.has_outdated_keys(s)
     }

@@ -15,7 +15,7 @@ log = logging.getLogger("mdcluster.daemon")
 async def write_leave_records(
     left: Sequence[LeaveRecord], store: Store, disks: MemberDisks
 ) -> None:
-    """Write the journal first, so that this host's next daemon knows what the members say."""
+    """Store the records in the journal, then on the members, so a restarted daemon knows them."""
     start = store.contents.start
     records = (*start.leave_records, *left)
     kept = {one.array: one for one in records if one.incarnation == left[0].incarnation}

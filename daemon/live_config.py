@@ -19,8 +19,6 @@ SECTORS_PER_KIB = 2
 
 @dataclass(frozen=True, slots=True)
 class DaemonConfig:
-    """This daemon's configuration, from its command line and its configuration files."""
-
     settings: Settings
     clusterips: Path
     cluster_file: ClusterFile

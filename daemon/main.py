@@ -136,7 +136,6 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _run_node(args: argparse.Namespace) -> int:
-    """Run `--keygen`, `--check` or the daemon, which all need this node's configuration."""
     settings_file = args.config or SETTINGS_FILE
     read_settings = partial(load_settings, settings_file, required=args.config is not None)
     try:
@@ -204,7 +203,6 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.N
 
 
 def _node_rows(file: ClusterFile) -> list[str]:
-    """Format one row per node, with the default values spelled out."""
     width = max(len(node.name) for node in file.nodes)
     rows = []
     for node in file.nodes:
@@ -218,8 +216,7 @@ def _node_rows(file: ClusterFile) -> list[str]:
 async def _check_addresses(
     file: ClusterFile, me: NodeLine
 ) -> tuple[list[str], list[MdclusterError]]:
-    """Resolve all node addresses and return (warnings, errors). Only this node's unusable address
-    is an error. Two nodes with one address, or a peer's unresolved name, give a warning."""
+    """Resolve all nodes' addresses. Return warnings, and errors for this node's own addresses."""
     named = [(node, address) for node in file.nodes for address in node.addresses]
     others = [address.host for node, address in named if node != me]
 

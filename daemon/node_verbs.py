@@ -1,4 +1,4 @@
-"""Control verbs that act on individual daemons and commit nothing."""
+"""`mdcadm` requests that act on individual daemons and commit nothing."""
 
 import asyncio
 from collections.abc import Callable
@@ -24,7 +24,7 @@ from mdcluster.runtime.remote import CallRequest, RemoteCalls
 from mdcluster.status import views
 
 CHECKUP_TIMEOUT_S = 2 * DEADLINE_MS / 1000 + 10
-"""Twice a checkup's deadline plus a margin, because it may queue behind another checkup."""
+"""Twice the time limit of a node's `--doctor` checks plus a margin, as two requests may queue."""
 FILE_TIMEOUT_S = 30.0
 CALL_TIMEOUT_S = 5.0
 COUNTERS_TIMEOUT_S = 0.5
@@ -39,8 +39,7 @@ def member_counters(driver: MdDriver) -> tuple[MemberCounters, ...]:
 
 
 class NodeVerbs:
-    """Answers the verbs that act on individual daemons. `set_speed` overrides
-    `[resync] speed_max_kib` on this node, or removes the override if it is given None."""
+    """`set_speed` overrides this node's `[resync] speed_max_kib`. None ends the override."""
 
     def __init__(
         self,
@@ -107,7 +106,6 @@ class NodeVerbs:
         return NodeCounters(self._view().name, member_counters(self._driver))
 
     def _connected_voters(self, args: SyncSpeedArgs) -> dict[str, NodeId]:
-        """Validate the request, and return the connected voters by name."""
         if not 0 <= (args.speed_max_kib or 0) <= SPEED_KIB_MAX:
             raise RequestError(Reason(Code.INVALID, f"the limit is 0 to {SPEED_KIB_MAX} KiB/s"))
         view = self._view()
@@ -117,7 +115,7 @@ class NodeVerbs:
         return {voter.name: self._connected_node(str(voter.node)) for voter in voters}
 
     async def _sync_speed(self, args: SyncSpeedArgs) -> str:
-        """Set the limit on all connected voters: the writer copies, and any may become writer."""
+        """Set the sync speed limit on all connected voters, since any may become the writer."""
         voters = self._connected_voters(args)
         speed = "" if args.speed_max_kib is None else str(args.speed_max_kib)
         calls = (self._remote.call(x, "sync_speed", speed, CALL_TIMEOUT_S) for x in voters.values())

@@ -1,4 +1,4 @@
-"""This node's mesh, its HELLO message, and the set of peers that it connects to.
+"""This node's connections to other nodes (the mesh), and the HELLO message that opens each.
 
 A node whose line was removed from clusterips remains a voter until a commit removes it, and keeps
 running its arrays until it stops them. If it were cut off at once, it could not leave cleanly and
@@ -30,8 +30,6 @@ DEPARTURE_POLL_S = 2.0
 
 
 class Peers:
-    """Owns the daemon's mesh and keeps its peer list in step with clusterips."""
-
     def __init__(
         self,
         hello: Hello,
@@ -42,7 +40,6 @@ class Peers:
         on_peer_up: Callable[[NodeId, str], None],
         key: KeyPair | None = None,
     ) -> None:
-        """`on_peer_up` is called with the ID and name of each peer that connects."""
         self._hello = hello
         self._runtime = runtime
         self._view = view
@@ -68,7 +65,6 @@ class Peers:
         self._runtime.peer_up(peer.node, peer.boot_id, peer.name, peer.boot_count, peer.versions[1])
 
     def _voter_name(self, node: str) -> str:
-        """Return the name of the voter with this node UUID, or '' if there is none."""
         voter = self._view().cluster.voter(NodeId(node))
         return voter.name if voter is not None else ""
 
@@ -76,7 +72,6 @@ class Peers:
         self._set_hello(dataclasses.replace(self._hello, cluster_uuid=self._runtime.cluster_uuid))
 
     def update_hello(self, change: Callable[[Hello], Hello]) -> None:
-        """Change the HELLO message that is sent on new connections."""
         self._set_hello(change(self._hello))
 
     def _set_hello(self, hello: Hello) -> None:
@@ -89,7 +84,7 @@ class Peers:
         return [name for name in renamed_or_moved(self._listed, peer_specs(file, me)) if name in up]
 
     def set_key(self, file: ClusterFile, me: NodeLine, path: Path, key: KeyPair | None) -> None:
-        """Install this node's key. No later step of a reload can fail, so call `reload` next."""
+        """Install this node's key: the last step of a reload that can fail. Call `reload` next."""
         keys.check_reload(self.mesh.roster, file, me, path)
         if key is not None:
             try:
@@ -98,7 +93,7 @@ class Peers:
                 raise ConfigError(str(error)) from None
 
     def add_mesh_status(self, status: ClusterStatus) -> ClusterStatus:
-        """Return `status` with the mesh's refusal counts and security warnings added."""
+        """Return `status` with counts of refused connections and warnings about keys added."""
         counts, latest = sorted(self.mesh.refusals.items()), self.mesh.latest_refusals
         return status._replace(
             keys=self.mesh.roster.key is not None,
@@ -168,8 +163,7 @@ def active_node_names(view: NodeView) -> set[str]:
 
 
 def renamed_or_moved(old: Iterable[PeerSpec], new: Iterable[PeerSpec]) -> list[str]:
-    """Return the names in `old` that `new` renames or moves to other addresses. A removed node is
-    included only if another node takes its address, since otherwise it can leave cleanly."""
+    """Return the names in `old` that `new` renames, moves, or replaces at the same address."""
     lines = {spec.name: set(spec.addresses) for spec in new}
     taken = {address for addresses in lines.values() for address in addresses}
 

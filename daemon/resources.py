@@ -16,7 +16,7 @@ MCL_ALL: Final = 1 | 2 | 4  # MCL_CURRENT, MCL_FUTURE, MCL_ONFAULT: asm-generic/
 M_ARENA_MAX: Final = -8  # mallopt(3)
 _PR_SET_IO_FLUSHER: Final = 57
 REALTIME_PRIORITY: Final = 2
-"""The daemon's real-time priority. Its own background work runs one level lower."""
+"""The daemon's SCHED_RR priority. Its background work runs one level lower."""
 
 
 def tune_process() -> None:

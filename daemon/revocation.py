@@ -34,13 +34,11 @@ TRANSFER_TIMEOUT_S = 10.0
 VOTE_REMOVAL_TIMEOUT_S = 5.0
 POLL_S = 0.1
 NAMES_FILE = "revoked.json"
-"""The names of revoked nodes. Fence agents need them, but the journal only has voters' names."""
+"""Stores revoked nodes' names for the fence agent, since the journal only has voters' names."""
 NAMES_MAX_BYTES = 1 << 16
 
 
 class Revocations:
-    """Tracks the peers that this daemon has disconnected because their keys were revoked."""
-
     def __init__(
         self, state_dir: Path, view: Callable[[], NodeView], feed: Callable[[Event], None]
     ) -> None:
@@ -125,7 +123,7 @@ class Revocations:
             witness = view.cluster.witness
             if view.role != "writer" or witness is None or not self._revoked:
                 return
-            # The witness's number of votes changes only after it has stored the removal of a voter.
+            # The witness's vote count is adjusted only after the witness stores a voter's removal.
             adjusted = next_step(view.cluster, witness) == witness
             if adjusted and not electable_revoked(view.cluster, self._revoked):
                 return
@@ -143,11 +141,9 @@ def rekeyed(old: ClusterFile, new: ClusterFile) -> set[str]:
 
 
 async def _refused_at_start(clusterips: Path, peers: Peers, driver: MdDriver) -> set[str]:
-    """Return the peers to revoke before this daemon stops.
-
-    A changed key or a deleted line counts only if arrays stay running, so that this node could be
-    fenced while it is down. Otherwise all daemons may be stopping for a planned change.
-    """
+    """Return the peers to revoke before this daemon stops. A changed key or deleted clusterips line
+    counts only if arrays stay running, so that this node could be fenced while it is down.
+    Otherwise all daemons may be stopping for a planned change."""
     try:
         file = load_cluster_file(clusterips)
     except ConfigError:

@@ -56,9 +56,7 @@ class Service:
 
     async def run(self) -> BaseException | None:
         """Run until a stop request or a fatal fault, and return the fault or None.
-
-        If start-up fails, release everything that was acquired and raise MdclusterError.
-        """
+        If start-up fails, release everything that was acquired and raise MdclusterError."""
         async with AsyncExitStack() as owned:
             await self._start(owned)
             runtime, view = self._core.runtime, self._core.node.view
@@ -80,7 +78,7 @@ class Service:
         self._network, self._can_reload = network, True
         self._frontend = Frontend(live, core, effects, network)
         effects.executor.on_applied = (await self._frontend.start(owned, self)).on_applied
-        # Record the start only now, or a start that keeps failing would flood the history.
+        # This event comes late, or a daemon that keeps failing to start would flood the event log.
         start, me = core.store.contents.start.start_count, core.runtime.me
         observe.notify("daemon_started", {"start": start, "version": VERSION})
         core.runtime.start()
@@ -96,7 +94,7 @@ class Service:
         log.info("node %s is %s in cluster %s, start %d, incarnation %s", *facts)
 
     def _forget_old_lease_later(self) -> None:
-        """Store the new, shorter lease time once any lease acknowledged earlier has expired."""
+        """If `lease_ms` was lowered, store it once the previous run's leases have expired."""
         core, timing = self._core, self._live.settings.timing
         if core.previous_lease_ms > timing.lease_ms:
             record = dataclasses.replace(core.store.contents.start, lease_ms=timing.lease_ms)
@@ -113,10 +111,8 @@ class Service:
             log.warning("%s", finding.text)
 
     async def _feed_systemd_watchdog(self, runtime: Runtime) -> None:
-        """Feed systemd's watchdog as long as the core still processes events.
-
-        A `Tick` forces a step, because an isolated non-voter has no events of its own.
-        """
+        """Feed systemd's watchdog while the core still processes events. A `Tick` forces a step,
+        because an isolated non-voter has no events of its own."""
         if not self._notifier.watchdog_s:
             return
         while True:
@@ -126,10 +122,7 @@ class Service:
                 self._notifier.notify("WATCHDOG=1")
             await asyncio.sleep(self._notifier.watchdog_s / 3)
 
-    # --- Reload ----------------------------------------------------------------------------
-
     def request_reload(self) -> None:
-        """Handle SIGHUP with a reload, which is deferred if start-up has not finished."""
         self._reload_deferred = not self._can_reload
         if self._reload_deferred:
             return
@@ -164,9 +157,7 @@ class Service:
 
     def reload(self) -> str:
         """Reload clusterips and the settings. Return warnings, such as changes that need a restart.
-
-        If either file is invalid, raise ConfigError and apply neither.
-        """
+        If either file is invalid, raise ConfigError and apply neither."""
         live, config = self._live, self._live.config
         try:
             settings, new, line, key = self._read_files()
@@ -203,8 +194,6 @@ class Service:
         self._live.cpu_is_scarce = is_scarce
         self._core.runtime.feed(events.LimitsChanged(self._live.sync_limits()))
 
-    # --- Shutdown --------------------------------------------------------------------------
-
     def request_stop(self) -> None:
         log.info("shutdown requested")
         self._stop.set()
@@ -214,7 +203,7 @@ class Service:
         self.request_stop()
 
     async def _until_stopped(self, runtime: Runtime, view: Callable[[], NodeView]) -> None:
-        """Wait until the core ends, or until the deadline that follows a stop request."""
+        """Wait until the core ends. After a stop request, allow it only a limited time."""
         requested = asyncio.create_task(self._stop.wait())
         ended = asyncio.create_task(runtime.ended.wait())
         await asyncio.wait([requested, ended], return_when=asyncio.FIRST_COMPLETED)

@@ -68,7 +68,7 @@ CLOSE_DEADLINE_S = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Core:
-    """The core with its event loop, journal and devices, before it has any input."""
+    """The protocol state machine, with the event loop, journal and devices that it runs on."""
 
     store: Store
     previous_lease_ms: int
@@ -95,8 +95,6 @@ class EffectParts:
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """The parts through which the core reaches other nodes and the witness."""
-
     peers: Peers
     revocations: Revocations
     witnesses: WitnessService
@@ -113,7 +111,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     driver, me = opened_driver.driver, Incarnation(uuid, opened_driver.boot_id)
     if driver.outlives_daemon:
         owned.enter_context(_helper.helper_process())
-    else:  # Embedded arrays end with this process, so a free lock proves that they are gone.
+    else:  # Embedded arrays end with this process, so a free `ProcessLock` proves they are gone.
         lock = ProcessLock.acquire(settings.paths.lock_dir, me)
         owned.callback(cleanup.release_process_lock, lock)
     owned.callback(gate.close)
@@ -241,7 +239,7 @@ def build_network(
 def _open_state_dir(
     owned: AsyncExitStack, settings: Settings, cleanup: "_Cleanup"
 ) -> tuple[NodeId, Store, int]:
-    """Lock the state directory. Return the node ID, the journal and the last run's lease."""
+    """Lock the state directory. Return the node ID, the journal and the last run's `lease_ms`."""
     lock = StateLock.acquire(settings.paths.state_dir)
     owned.callback(cleanup.release_unless_persisting, lock.release)
     identity = load_or_create(lock)
@@ -250,7 +248,7 @@ def _open_state_dir(
     if store.torn_warning:
         log.warning("%s", store.torn_warning)
     lease_before_ms = store.previous_lease_ms
-    # Acknowledged leases of the last run may still be valid, so keep the longer lease time.
+    # Leases that the previous daemon acknowledged may still be valid, so keep the longer time.
     lease_ms = max(lease_before_ms, starting_timing(settings, store).lease_ms)
     start = store.contents.start
     store.append([StartRecord(start.start_count + 1, lease_ms, start.leave_records)])

@@ -18,7 +18,7 @@ READ_AT_START = ("watchdog_ms", "write_deadline_ms", "hold_deadline_ms")
 
 
 def starting_timing(settings: Settings, store: Store) -> Timing:
-    """A cluster with none committed keeps feature level 2's defaults."""
+    """Use the defaults of feature level 2 if the cluster exists but has committed no timings."""
     record = store.contents.entries.get(CLUSTER_KEY)
     if record and isinstance(record.entry.state, ClusterState) and not record.entry.state.timing:
         return settings.level_2_timing

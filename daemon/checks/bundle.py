@@ -32,7 +32,7 @@ _COMMANDS = {
 
 
 class SupportBundle:
-    """Builds the bundle's files. `snapshot` returns this node's status and all array details."""
+    """Builds the files of `mdcadm --report`. `snapshot` returns the node and array statuses."""
 
     def __init__(
         self,

@@ -33,13 +33,12 @@ from mdcluster.version import VERSION
 from mdcluster.workers import IoTimeoutError, Workers
 
 DEADLINE_MS = 45_000
-"""The time limit for each group of checks. The groups run in parallel."""
+"""The time limit for each topic (host, witness, fence agent) that `mdcadm --doctor` checks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """A daemon's configuration. `running` holds the settings in force, and `loaded` the settings
-    that the file had at start-up or at the last reload."""
+    """`running` has the settings in force, and `loaded` those last read from the settings file."""
 
     running: Settings
     loaded: Settings
@@ -189,7 +188,6 @@ def _host_findings(config: Configuration) -> list[Finding]:
 
 
 def _unapplied_changes(config: Configuration) -> Iterator[Finding]:
-    """Yield findings about edits to the configuration files that are not yet in force."""
     try:
         settings, file = config.read_settings(), load_cluster_file(config.clusterips)
         check_names(settings, (node.name for node in file.nodes))

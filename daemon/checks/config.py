@@ -25,8 +25,7 @@ def configuration_findings(
     *,
     assume_stacks: bool = True,
 ) -> Iterator[Finding]:
-    """Yield the problems in this node's configuration. `assume_stacks` also warns about the default
-    timeouts of cluster software above the arrays that is not configured yet."""
+    """`assume_stacks` also checks the default timeouts of cluster software not yet configured."""
     yield from cluster_findings(settings, file.nodes)
     yield from _fencing_gaps(settings, file)
     yield from host.findings(settings, settings_file, assume_stacks=assume_stacks)

@@ -45,7 +45,7 @@ class BindMount:
         self._began_s = 0.0
 
     def start_child(self) -> None:
-        """Start the child, which removes stale mounts. Call this before opening the target."""
+        """Start the helper process, which removes stale mounts. Call before opening `target`."""
         command = [sys.executable, "-I", __file__, str(self.file), str(self._target)]
         pipe = subprocess.PIPE
         self._began_s = time.monotonic()
@@ -86,7 +86,7 @@ class BindMount:
         self._backoff_s = min(2 * self._backoff_s, RETRY_MAX_S)
 
     def close(self) -> None:
-        """Make the child unmount the file, and wait up to `CHILD_TIMEOUT_S` for it to exit."""
+        """Have the helper process unmount the file, and wait up to `CHILD_TIMEOUT_S` for that."""
         child, self._child = self._child, None
         if child is None:
             return
@@ -102,9 +102,6 @@ class BindMount:
             if pipe is not None:
                 with suppress(OSError):
                     pipe.close()
-
-
-# --- Code that runs in the child process ---------------------------------------------------------
 
 
 def run_mount_child(file: str, target: str) -> None:

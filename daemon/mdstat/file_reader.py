@@ -21,7 +21,7 @@ def read_all(fd: int) -> bytes:
 
 
 class ChildReader:
-    """A blocking handle to the child process, which exits when its input is closed."""
+    """Reads a file through a child process, which exits when its input closes. Calls block."""
 
     def __init__(self, fd: int) -> None:
         import subprocess  # noqa: PLC0415 - the child stays small without it

@@ -33,16 +33,15 @@ log = logging.getLogger("mdcluster.daemon")
 KERNEL_FILE: Final = Path("/proc/mdstat")
 REFRESH_S: Final = 1.0
 MAX_LOOP_SHARE: Final = 0.01
-"""The share of the event loop's time that refreshes may take when commits come in bursts."""
+"""The largest share of the event loop's time that rewriting the mdstat file may take."""
 DEADLINE_MS: Final = 15_000
 
 
 class MdstatCopy:
-    """Keeps the mdstat copies up to date. Call `run`, and `close` after cancelling it.
+    """Maintains the daemon's version of /proc/mdstat. Call `run`, and `close` after cancelling it.
 
-    `source` returns the cluster's arrays. `bind` is the kernel's file to read and mount over, or
-    None for no mount. With `has_error_gates`, a child process reads, since the read can hang.
-    """
+    `source` returns the cluster's arrays. `bind` is the kernel's file to mount over, if any. With
+    `has_error_gates`, a child process reads the kernel's file, since the read can hang."""
 
     def __init__(
         self,
@@ -82,11 +81,9 @@ class MdstatCopy:
                 await asyncio.wait_for(self._changed.wait(), REFRESH_S)
 
     async def on_applied(self, state: ArrayState) -> None:
-        """Refresh a bind-mounted copy before this node acknowledges a commit, so that the copy is
-        current when the command returns on any node.
-
-        Writes may await the acknowledgement, so wait at most `REFRESH_S`, or not at all if stalled.
-        """
+        """Update a bind-mounted mdstat before this node acknowledges a commit, so that the file is
+        current when `mdcadm` returns on any node. Writes may await the acknowledgement, so wait at
+        most `REFRESH_S`, and not at all if the last update timed out."""
         if self._mount is None or self._stalled:
             self._changed.set()
             return
@@ -100,12 +97,11 @@ class MdstatCopy:
             self.unreported_states.remove(state)
 
     async def show(self) -> None:
-        """Refresh the files now, waiting at most `REFRESH_S`."""
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(asyncio.shield(self._refresh()), REFRESH_S)
 
     async def _refresh(self, commit: int = 0) -> None:
-        """Refresh the files. Errors are logged once, not raised, since replies wait on this."""
+        """Rewrite the mdstat files. Log errors instead of raising, since commands wait on this."""
         async with self._lock:
             if self._closed or 0 < commit <= self._published_count:
                 return
@@ -130,12 +126,12 @@ class MdstatCopy:
             if self._mount is not None:
                 rewrite_in_place(self._mount.file, text.encode())
             self._text = text
-        # The mount hides the kernel's file, so that file must be open first.
+        # The bind mount hides the kernel's mdstat, so that file must be open first.
         if self._mount is not None and self._kernel.opened:
             self._mount.keep_mounted()
 
     async def close(self) -> None:
-        """Unmount and delete the copies, so that nobody reads a stale copy."""
+        """Unmount and delete the daemon's mdstat files, so that nobody reads stale status."""
         self._closed = True
         with contextlib.suppress(TimeoutError):  # A write in progress would recreate the files.
             await asyncio.wait_for(self._workers.idle(), REFRESH_S)
@@ -165,7 +161,7 @@ class _KernelFile:
         return self._fd >= 0
 
     def read(self) -> str:
-        """Return the text, or '' without a file. Raise OSError if our own copy hides the file."""
+        """Return the text, or '' if md is not loaded. Raise OSError if `bound_copy` hides it."""
         if self._fd < 0:
             try:
                 self._fd = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)

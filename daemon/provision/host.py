@@ -93,7 +93,7 @@ class LocalHost:
             ) from None
 
     def _daemon_may_own_port(self) -> bool:
-        """Return whether a daemon may own the port. A starting daemon has no control socket yet."""
+        """Check the lock file, because a daemon that is starting has no control socket yet."""
         return (self.settings.paths.state_dir / "lock").exists()
 
     def connect(self, host: str, port: int) -> None:

@@ -19,7 +19,7 @@ from mdcluster.files import sync_dir
 COMMAND_TIMEOUT_S: Final = 600
 UNITS: Final = ("mdclusterd.service", "mdcluster-monitor.service", "mdcluster-check.timer")
 SYSTEMD: Final = Path("/etc/systemd")
-# The unit loads softdog itself, because modules-load.d obeys some distributions' blacklist of it.
+# mdclusterd.service loads softdog, since modules-load.d obeys some distributions' blacklist of it.
 _SOFTDOG: Final = "[Service]\nExecStartPre=+modprobe softdog\n"
 _NO_REBOOT_WATCHDOG: Final = "[Manager]\nRebootWatchdogSec=off\n"
 
@@ -96,7 +96,7 @@ def start_units() -> None:
     except SetupError as error:
         log = run(["journalctl", "--unit", UNITS[0], "--lines=5", "--output=cat"]).out
         raise SetupError(f"{error}\n{log}") from None
-    run_checked("sync", "--file-system", "/etc")  # A fence drill could lose the unsynced links.
+    run_checked("sync", "--file-system", "/etc")  # A power cut could undo `systemctl enable`.
 
 
 def stop_units() -> None:

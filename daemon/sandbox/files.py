@@ -33,7 +33,6 @@ PORTS: Final = range(12_000, 17_000)
 
 @contextmanager
 def open_sandbox(directory: str, *, sites: bool = False) -> Iterator[Path]:
-    """Create or reopen a sandbox, lock it, and yield its absolute path."""
     root = Path(os.path.realpath(os.path.expanduser(directory)))
     _check_path(root)
     root.mkdir(mode=0o700, parents=True, exist_ok=True)

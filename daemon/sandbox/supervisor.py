@@ -53,8 +53,6 @@ Ctrl-C stops the sandbox. Arrays are kept for the next run, until you delete the
 
 
 class _SandboxNode:
-    """One node of the sandbox, run as a child process."""
-
     def __init__(self, root: Path, name: str) -> None:
         self._name = name
         self._home = root / name

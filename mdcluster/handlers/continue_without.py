@@ -25,7 +25,7 @@ DEADLINE_MS: Final = 10_000
 
 
 class ContinueWithoutRequest:
-    """One `--continue-without` request. Its methods raise RequestError to refuse it."""
+    """A request to run a two-node cluster without the peer. Methods refuse with RequestError."""
 
     def __init__(self, view: NodeView, registry: DeviceRegistry, args: ContinueWithoutArgs) -> None:
         self._view = view

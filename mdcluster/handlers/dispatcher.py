@@ -1,4 +1,4 @@
-"""The table of control verbs, with one row per verb: its answer and its dry run."""
+"""The table that maps each kind of `mdcadm` request (verb) to its handler and its dry run."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -26,14 +26,14 @@ from mdcluster.status import dry_run
 
 
 class Row(NamedTuple):
-    """How a verb is answered. `dry_run` returns a plan, or None if it has sent a refusal."""
+    """The handlers of one kind of request. `dry_run` returns None if it has sent a refusal."""
 
     answer: Callable[[Any, ReplySink], Awaitable[None]]
     dry_run: Callable[[Any, ReplySink], Awaitable[DryRunData | None]] | None = None
 
 
 class NodeVerbHandler(Protocol):
-    """The handler of the verbs that address individual daemons instead of the cluster's state."""
+    """The handler of requests that address individual daemons instead of the cluster's state."""
 
     async def answer(self, args: Args, sink: ReplySink) -> None: ...
 
@@ -83,7 +83,7 @@ class Dispatcher:
             Verb.RELOAD: Row(self._reload, self._plan_reload),
             Verb.SHUTDOWN: Row(self._shut_down, lambda _args, _sink: shutdown.plan()),
         }
-        for verb in BUILDERS:  # These verbs become proposals to the writer.
+        for verb in BUILDERS:  # These requests become proposals to the writer.
             propose, plan = partial(proposals.propose, verb), partial(proposals.dry_run, verb)
             self.rows[verb] = Row(propose, plan)
 

@@ -42,16 +42,16 @@ async def confirm_fencing(
 
 
 def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]:
-    """Return all nodes seen under this name, since a host may have been replaced, and the name."""
+    """Return the IDs seen under this name (several if the host was replaced), and the name."""
     names = views.names_of(view)
     found = find_nodes(names, node_name)
     nodes, name = [node for node in found if node != view.me.node], names[found[0]]
     if not nodes:
         raise RequestError("a node cannot declare itself fenced; run --fence-ack on another node")
-    # Only the writer knows whether it waits for an earlier incarnation of a node that answers.
+    # A node may answer while its earlier incarnation awaits fencing. Only the writer knows that.
     awaited = any(w.cause is WaitCause.FENCING and name in w.blocked_by for w in view.waiting)
     answers = any(node in view.up and node not in view.suspects for node in nodes)
-    # A follower can refuse too: the writer lists each node that awaits fencing in `suspects`.
+    # A follower can also tell that the node is alive: `suspects` has each node awaiting fencing.
     if (view.role == views.WRITER or view.writer is not None) and answers and not awaited:
         drill = mdcadm("--fence-drill", name, risky=True)
         hint = Hint("stop it first; to have the cluster fence it as a test, run ", drill)

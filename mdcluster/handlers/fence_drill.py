@@ -26,8 +26,8 @@ SILENCE_MAX_S = 3600
 
 
 class FenceDrill:
-    """Both sides of a fence drill. `limit_ms` returns the time allowed for fencing, or None if no
-    fencing is configured. `fall_silent` drops the core's messages for a number of seconds."""
+    """Tests fencing by making a node stop answering. `limit_ms` returns the time allowed, or None
+    without fencing. `fall_silent` drops this node's protocol messages for a number of seconds."""
 
     def __init__(
         self,

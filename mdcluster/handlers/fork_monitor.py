@@ -20,14 +20,14 @@ RESCAN_MAX_S: Final = 60
 
 
 class ForkMonitor:
-    """Only reports. The checks that keep a forked disk out of an array read the disk again."""
+    """Reports members that diverged in a split brain. Keeping them out does not rely on this."""
 
     def __init__(self, detector: ForkDetector) -> None:
         self._detector = detector
         self._found: tuple[ForkedMember, ...] = ()
 
     async def run(self) -> None:
-        """Scan for forks at startup, and then with backoff while an array lacks a member."""
+        """Scan for diverged members at start-up, then with backoff while an array lacks one."""
         before, pause_s, left_s = None, TICK_S, 0
         while True:
             await asyncio.sleep(TICK_S)
@@ -53,7 +53,7 @@ class ForkMonitor:
         }
 
     async def refresh(self) -> None:
-        """Scan for forked members. A device that cannot be read keeps its previous result."""
+        """Scan for diverged members. A device that cannot be read keeps its previous result."""
         states = self._states()
         known, found = {one.scan.path: one for one in self._found}, []
         for seen in await self._detector.scan(states) if states else ():
@@ -68,7 +68,7 @@ class ForkMonitor:
         self._found = tuple(found)
 
     def _forked_by_array(self) -> dict[str, list[ForkedMember]]:
-        """Return the forked members by array UUID, except forks resolved since the last scan."""
+        """Return the diverged members by array UUID, except any resolved since the last scan."""
         entries, halves = self._detector.entries(), dict[str, list[ForkedMember]]()
         for one in self._found:
             if (current := entries.get(one.commit.key)) and is_forked(one.commit, current):

@@ -33,7 +33,7 @@ HEALTH_INTERVAL_MAX_S: Final = PEER_WAITS_EXPIRY_S / 3
 
 
 class HealthMonitor:
-    """`disk_waits` returns the problems of the state directory's disk, given this node's name."""
+    """Rates the arrays' health. `disk_waits` returns the problems of the state directory's disk."""
 
     def __init__(
         self,
@@ -82,7 +82,6 @@ class HealthMonitor:
         return self._local_why(view).waiting
 
     async def why(self, _args: NoArgs, sink: ReplySink) -> None:
-        """Answer with the waits and problems of all connected nodes."""
         await self._node.registry.refresh()
         if self._forks:
             await self._forks.refresh()
@@ -99,7 +98,6 @@ class HealthMonitor:
         sink.done("", found._replace(problems=tuple(problems)[: health.PROBLEMS_MAX]))
 
     def _local_why(self, view: NodeView) -> WhyData:
-        """Return all of this node's waits, each with its age."""
         driver, registry = self._node.driver, self._node.registry
         problem = self._node.runtime.persist_problem
         found = views.why(view, problem, registry.owned, driver.strangers, self._refused_links())
@@ -127,5 +125,4 @@ class HealthMonitor:
 
 
 def _ratings(reports: Mapping[ArrayId, health.HealthReport]) -> dict[ArrayId, Health]:
-    """Return the health rating of each array that has problems."""
     return {array: one.health for array, one in reports.items() if one.problems}

@@ -19,7 +19,7 @@ RESCAN_MAX_S: Final = 30.0
 
 
 class HealthSampler:
-    """The latest health measurements of every array. Use it only from the event loop."""
+    """The latest error and latency measurements of every array. Use only from the event loop."""
 
     def __init__(
         self,

@@ -71,7 +71,6 @@ class NodeAccess:
         return found
 
     def names(self) -> DisplayNames:
-        """Return the current display names of nodes, devices and arrays."""
         view = self.brief_view()
         nodes = views.names_of(view)
         writer = self.runtime.me.node if view.role == views.WRITER else view.writer

@@ -42,7 +42,7 @@ FOLLOW_UP_S = 20.0
 
 
 class Proposals:
-    """`flush_mdstat` waits until the daemon's mdstat file shows the current state."""
+    """Submits changes to the writer. `flush_mdstat` brings the daemon's mdstat file up to date."""
 
     def __init__(
         self,
@@ -133,7 +133,7 @@ class Proposals:
                 raise _unfinished(f"{name} does not run on this node yet", hint)
 
     def _is_resized(self, change: SetSize, state: ArrayState) -> bool:
-        """Return whether the size is final and on all nodes, as `UnblockWrites` proves."""
+        """Return whether the resize is done and `UnblockWrites` shows that all nodes applied it."""
         view = self._node.brief_view()
         unblocked, applied = dict(view.unblocked).get(state.uuid, ZERO_VERSION), dict(view.applied)
         is_everywhere = not state.running or unblocked >= applied.get(state.uuid, ZERO_VERSION)
@@ -217,8 +217,8 @@ class Proposals:
         return requests
 
     def _without_committed_steps(self, args: Args) -> Args:
-        """Drop the steps that are already committed, whose devices may no longer match their names.
-        A request with a keyword such as `faulty` stays whole: it selects only remaining members."""
+        """Drop the committed steps of a retried multi-step request, since their device names may no
+        longer match. A keyword such as `faulty` matches only remaining members, so it is kept."""
         if not isinstance(args, ManageArgs) or _has_keywords(args):
             return args
         total = len(args.steps)
@@ -227,8 +227,8 @@ class Proposals:
         return args._replace(steps=args.steps[-left:])
 
     def _reply_data(self, args: Args, requests: Changes | None = None) -> Any:
-        """Return the reply's data: the completed member steps, or the status of a started array.
-        `requests` is None if the request's changes are no longer cached."""
+        """Return the completed steps or the started array's status. `requests` is None if the
+        request's changes are no longer cached."""
         if isinstance(args, ManageArgs):
             if requests is None:
                 return ManageResult(args.steps)

@@ -41,7 +41,7 @@ REFRESH_CPU_SHARE: Final = 0.02
 REFRESH_DELAY_S: Final = 0.1
 """The minimum delay between an event and the status refresh that it triggers."""
 STATUSES_AT_ONCE: Final = 32
-"""Reading sysfs for hundreds of arrays in one go would delay heartbeats."""
+"""How many arrays' sysfs status is read without yielding. Hundreds would delay heartbeats."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,7 +192,6 @@ class Queries:
         return newest
 
     def _observe(self, kind: str, facts: observe.EventFields) -> None:
-        """Schedule a status refresh after an event."""
         if kind == "health_changed":  # `_refresh_status` itself emits this event.
             return
         if kind == "node_down":
@@ -204,8 +203,7 @@ class Queries:
             asyncio.get_running_loop().call_later(self._refresh_delay_s, self._refresh_status)
 
     def _refresh_status(self) -> None:
-        """Update health, timestamps and sync speeds. One refresh covers a burst of events, because
-        with many arrays it takes milliseconds away from the core."""
+        """Update health, timestamps and sync speeds, once per burst of events to save CPU time."""
         self._refresh_scheduled = False
         if self._snapshots:
             self._snapshots.stop_ended()

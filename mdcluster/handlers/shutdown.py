@@ -48,7 +48,6 @@ class Shutdown:
         return tuple(found)
 
     async def plan(self) -> DryRunData:
-        """Return the shutdown plan. Raise RequestError if any node prevents the shutdown."""
         view = self._view()
         if view.cluster.level < ShutdownRequest.SINCE:
             cause = f"--shutdown needs feature level {ShutdownRequest.SINCE}"
@@ -65,7 +64,7 @@ class Shutdown:
         return DryRunData(view.name, (ChangePlan("Shutdown", nodes),), risks=risks)
 
     async def stop_peers(self) -> None:
-        """Call `stop_here` next, or the watchdog resets this host for lack of a quorum."""
+        """Stop the other daemons. Call `stop_here` next, or the watchdog resets this host."""
         if found := await self._ask_peers(confirmed=True):
             names = ", ".join(wait.subject for wait in found)
             cause = f"the shutdown was not confirmed by {names}"

@@ -1,7 +1,7 @@
 """Construction of the changes to propose, from a verb's arguments. This module does no I/O.
 
-The caller passes the scans of the devices from `devices_named` as `looks`. The writer validates
-every change again, so the checks here only give an early error with the names that the user typed.
+The caller passes in scans of the devices that `devices_named` returns. The writer validates every
+change again, so the checks here only give an early error with the names that the user typed.
 """
 
 from collections.abc import Callable, Container, Mapping, Sequence
@@ -77,7 +77,6 @@ def devices_named(
 
 
 def scan_of(name: str, looks: DeviceScans) -> DeviceScan:
-    """Return the scan result for this device. Raise RequestError if the device is unusable."""
     seen = looks.get(name)
     if seen is None:
         raise RequestError(f"{printable(name)} is not an absolute device path")
@@ -86,16 +85,12 @@ def scan_of(name: str, looks: DeviceScans) -> DeviceScan:
     return seen
 
 
-# --- changes to whole arrays -------------------------------------------------------------------
-
-
 def restore_before_start(
     args: AssembleArgs,
     arrays: Sequence[ArrayState],
     looks: DeviceScans,
     visible: DeviceScans | None = None,
 ) -> Changes:
-    """Return the changes that must precede `--assemble --force` of overwritten members."""
     return before_start(args, _array_to_start(args, arrays, looks), looks, visible or {})
 
 
@@ -199,9 +194,6 @@ def sync_action(
     return ChangeRequest(changes.BeginSync(array, SyncKind(args.action.value), now_s))
 
 
-# --- members -----------------------------------------------------------------------------------
-
-
 def add(
     args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, new_uuid: NewUuid = uuid4
 ) -> ChangeRequest:
@@ -275,10 +267,8 @@ def grow(
     args: GrowArgs, arrays: Sequence[ArrayState], looks: DeviceScans, new_uuid: NewUuid = uuid4
 ) -> Changes:
     """Build the changes for `--grow`, omitting the steps that an interrupted request completed.
-
     New members are added as spares before the device count changes. With a vacant role the order
-    is reversed, because a new member would begin a recovery, which prevents the reshape.
-    """
+    is reversed, because a new member would begin a recovery, which prevents the reshape."""
     state = find_array(arrays, args.array)
     given = (args.raid_disks is not None, args.size_sectors is not None, args.size_max)
     if args.bitmap is not None or args.bitmap_chunk_sectors is not None:
@@ -470,9 +460,6 @@ def members_in_set(state: ArrayState, word: str) -> list[Member]:
 def _faulty(state: ArrayState) -> list[Member]:
     faulty = (m for m in state.members if m.state is MemberState.FAULTY)
     return [m for m in faulty if not state.is_split(m.device)]
-
-
-# --- nodes -------------------------------------------------------------------------------------
 
 
 def transfer(

@@ -12,11 +12,8 @@ DeviceScans = Mapping[str, DeviceScan]
 
 @dataclass(frozen=True, slots=True)
 class ChangeRequest:
-    """One change to propose. `force` overrides the writer's safety checks.
-
-    `step` is the part of a multi-step request to report once the change is done. `warning`
-    describes the data that the change loses.
-    """
+    """One change to propose. `force` overrides the writer's safety checks. `step` is the `--fail`,
+    `--add` or similar option to report as done. `warning` describes any data that will be lost."""
 
     change: Change
     force: bool = False

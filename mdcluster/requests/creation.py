@@ -50,10 +50,8 @@ def create_or_replace(
     now_s: int,
     scope: Scope = Scope.CLUSTER,
 ) -> Changes:
-    """Build a `--create` that replaces a stopped array of the same name, if it reuses a member.
-
-    With `Scope.NODE`, a stopped array counts as absent, as in mdadm, so no reuse is required.
-    """
+    """Build a `--create`, which replaces a stopped array of the same name if it reuses a member.
+    With `Scope.NODE`, a stopped array counts as absent, as in mdadm, so no reuse is required."""
     old = next((state for state in arrays if state.name == array_name_of(args.name)), None)
     reused = old and any(seen.device and old.member(seen.device) for seen in looks.values())
     # `--force` without `--run` skips the confirmation, so it must not replace a stopped array.
@@ -223,7 +221,7 @@ def _disk_layout(
         plan = _with_offset(plan, args, min(former), "cannot keep the members' data offset")
 
     def room_on(seen: DeviceScan) -> int:
-        # Keep data off an old signature at the disk's end: a stalled writer may wipe it late.
+        # Keep data off an old signature at the disk's end, which a delayed wipe may still zero.
         exact = args.assume_clean or args.size_sectors is not None
         end_bytes = seen.size_bytes if exact else seen.tail_signature_bytes or seen.size_bytes
         return component_sectors(end_bytes // SECTOR - _data_offset_on(seen, args, plan), chunk)

@@ -29,7 +29,7 @@ from mdcluster.requests.errors import RequestError
 def before_start(
     args: AssembleArgs, state: ArrayState, named: DeviceScans, visible: DeviceScans
 ) -> Changes:
-    """`named` has the scans of the listed devices, and `visible` those of all members found."""
+    """`named` has scans of the devices on the command line, and `visible` of all members found."""
     given = _by_device(state, named)
     looks = _by_device(state, visible) | given
     listed = (m for m in state.writable if m.device in given)

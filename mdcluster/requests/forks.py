@@ -22,7 +22,7 @@ from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, printable
 
 _Steps = tuple[list[ArrayChange], list[DeviceScan]]
-"""The changes that reduce a forked array to one half, and the devices to add afterwards."""
+"""The changes that keep one side of a split brain, and the other side's devices to add anew."""
 
 
 async def resolve_fork(

@@ -37,10 +37,8 @@ def with_paths(
     paths: Mapping[DeviceId, str],
     former_paths: Mapping[DeviceId, str],
 ) -> str:
-    """Replace the device UUIDs in a message from the core with the devices' paths on this node.
-
-    A member that is missing on this node is shown with its former path and its number.
-    """
+    """Replace the device UUIDs in a message with the devices' paths on this node. A member that is
+    missing here is shown with its former path and its number."""
     if not _UUID.search(text):
         return text
     members = {member.device: member for state in arrays for member in state.members}
@@ -62,7 +60,6 @@ def with_paths(
 
 
 def find_snapshot(arrays: Iterable[ArrayState], text: str) -> tuple[ArrayState, Snapshot] | None:
-    """Return the array and its snapshot that has this name, path or UUID, or None."""
     for state in arrays:
         snapshot = state.snapshot
         if snapshot and (
@@ -113,10 +110,8 @@ def find_node(names: Mapping[NodeId, str], connected: Container[NodeId], text: s
 
 
 def find_nodes(names: Mapping[NodeId, str], text: str) -> tuple[NodeId, ...]:
-    """Return the node with this UUID, or all nodes that were seen under this name.
-
-    A host that was replaced, or has lost its state directory, keeps its name but gets a new UUID.
-    """
+    """Return the node with this UUID, or all nodes seen under this name. A host that was replaced,
+    or has lost its state directory, keeps its name but gets a new UUID."""
     uuid = parse_uuid(text)
     found = tuple(
         node
@@ -133,10 +128,8 @@ def find_nodes(names: Mapping[NodeId, str], text: str) -> tuple[NodeId, ...]:
 def find_member(
     state: ArrayState, text: str, paths: Mapping[DeviceId, str], seen: DeviceScan | None
 ) -> Member:
-    """Return the member with this path, device UUID or number.
-
-    `paths` has the members' paths on this node. `seen` is the scan of `text`, if that is a path.
-    """
+    """Return the member with this path, device UUID or number. `paths` has the members' paths on
+    this node. `seen` is the scan of `text`, if that is a path."""
     uuid = parse_uuid(text)
     for member in state.members:
         if uuid is not None and parse_uuid(member.device) == uuid:
@@ -157,7 +150,6 @@ def find_member(
 
 
 def describe_membership(seen: DeviceScan) -> str:
-    """Describe the array that the device belongs to, according to its metadata."""
     superblock, header = seen.superblock, seen.header
     if superblock is None:
         return seen.problem or f"it has {seen.md_problem or 'no superblock'}"

@@ -35,8 +35,8 @@ def new_paths(requests: Sequence[ChangeRequest]) -> Iterator[str]:
 def with_placement(
     request: ChangeRequest, placement: Placement, arrays: Sequence[ArrayState], *, force: bool
 ) -> ChangeRequest:
-    """Add sites and flags to the change. `force` is true only for `--force`, which overrides the
-    site rules. `request.force` cannot be used for that, because `--run` also sets it."""
+    """Add sites and write-mostly flags to the change. `force` (`--force`) skips the check that the
+    copies are spread over sites. `request.force` would not do, because `--run` also sets it."""
     change = request.change
     if isinstance(change, CreateArray):
         change = replace(change, members=tuple(map(placement.apply_to, change.members)))

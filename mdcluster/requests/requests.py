@@ -1,4 +1,4 @@
-"""Translation of verbs into changes: scans the devices in a request, then calls `build`."""
+"""Translation of `mdcadm` requests into changes: scans the named devices, then calls `build`."""
 
 import asyncio
 import time
@@ -80,17 +80,15 @@ class RequestBuilder:
         self._now_s = now_s
 
     async def build_changes(self, verb: Verb, args: Args) -> Changes:
-        """Return the changes to propose, in order, or no changes if there is nothing to do.
-
-        Raise RequestError if the arguments are invalid, or if the verb is not a change.
-        """
+        """Return the changes to propose, in order, if any. Raise RequestError if the arguments are
+        invalid, or if `verb` is not a change."""
         if verb not in BUILDERS:
             raise RequestError(f"{verb} is not a change")
         starts_or_stops = isinstance(args, verbs.AssembleArgs | verbs.StopArgs)
         if starts_or_stops and (requests := self._snapshot_changes(verb, args)):
             return requests
         requests = await BUILDERS[verb](self, verb, args)
-        if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # These two have asked the user already.
+        if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # These warn of data loss themselves.
             requests = tuple(map(self._with_warning, requests))
         if isinstance(args, _PlacingArgs):
             return await self._with_placement(requests, args)
@@ -212,7 +210,6 @@ class RequestBuilder:
         return (build.admit(args, view.cluster, names_of(view), alive(view)),)
 
     async def _visible(self, members: Iterable[Member]) -> list[str]:
-        """Return the paths of the members that this node can see now."""
         present = await self._devices.present()
         return [present[m.device] for m in members if m.device in present]
 
@@ -306,7 +303,7 @@ class RequestBuilder:
         return tuple(requests)
 
     def _reported_step(self, step: MemberStep, request: ChangeRequest) -> MemberStep:
-        """Return `step` for the reply: `attach` becomes add or re-add, and a keyword a device."""
+        """Return `step` as executed: `ATTACH` as add or re-add, and `faulty` etc. as a device."""
         if step.verb is Verb.ATTACH:
             verb = Verb.READD if isinstance(request.change, ReAddMember) else Verb.ADD
             step = step._replace(verb=verb)
@@ -317,13 +314,12 @@ class RequestBuilder:
 
     @property
     def _known_paths(self) -> Mapping[DeviceId, str]:
-        """The current or last known path of each member."""
         return {**self._devices.former_paths, **self._devices.paths}
 
     async def _members(
         self, verb: Verb, args: MemberArgs | ReplaceArgs, arrays: Sequence[ArrayState] | None = None
     ) -> Changes:
-        """Build one member step, against `arrays` if given and else against the current state."""
+        """Build one `--fail`, `--add` or similar step. `arrays` defaults to the current state."""
         arrays = self._states() if arrays is None else arrays
         looks = await self._devices.look(build.devices_named(args))
         if isinstance(args, ReplaceArgs):
@@ -342,7 +338,7 @@ class RequestBuilder:
         return requests
 
     async def _refuse_forked(self, requests: Sequence[ChangeRequest]) -> None:
-        """Refuse to re-add a forked member. The writer would first advise overwriting the disk."""
+        """Refuse to re-add a split brain's other half, before the writer advises overwriting it."""
         paths = [x.change.path for x in requests if isinstance(x.change, ReAddMember)]
         if self._forks is not None and paths:
             for seen in (await self._devices.look(paths)).values():
@@ -381,7 +377,7 @@ BUILDERS: Final[Mapping[Verb, Callable[[RequestBuilder, Verb, Any], Awaitable[Ch
     Verb.TRANSFER: RequestBuilder._transfer,
     Verb.ADMIT: RequestBuilder._admit,
 }
-"""The verbs that become proposals, each with the method that builds its changes."""
+"""The kinds of request that become proposals, each with the method that builds its changes."""
 
 
 def _expand_sets(

@@ -10,7 +10,6 @@ from mdcluster.requests.errors import RequestError
 
 
 def with_scope(request: ChangeRequest, scope: Scope, view: NodeView) -> ChangeRequest:
-    """Limit a start or stop to this node, unless the scope is the whole cluster."""
     if scope is Scope.CLUSTER or not isinstance(request.change, StartArray | StopArray):
         return request
     if view.cluster.voter(view.me.node) is None:

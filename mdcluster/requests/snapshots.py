@@ -22,7 +22,7 @@ Paths = Mapping[DeviceId, str]
 def split(
     args: SplitArgs, view: NodeView, looks: DeviceScans, paths: Paths, now_s: int
 ) -> ChangeRequest:
-    """Split off the member in the last role by default, since reads get pinned to the first."""
+    """Make a member a snapshot. Default to the last role, as single-copy reads use the first."""
     state = find_array(states_of(view), args.array)
     member = max(state.in_sync, key=lambda m: m.role)
     if args.device:
@@ -32,14 +32,12 @@ def split(
 
 
 def named_snapshot(args: Args, view: NodeView) -> tuple[ArrayState, Snapshot] | None:
-    """Return the array and the snapshot that this request names, or None."""
     if isinstance(args, AssembleArgs | StopArgs | RejoinArgs):
         return find_snapshot(states_of(view), args.array)
     return None
 
 
 def snapshot_change(verb: Verb, args: Args, view: NodeView, paths: Paths) -> ChangeRequest | None:
-    """Build the change for a request that names a snapshot. Return None for other requests."""
     found = named_snapshot(args, view)
     if found is None:
         if isinstance(args, RejoinArgs):

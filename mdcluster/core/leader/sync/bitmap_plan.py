@@ -13,10 +13,8 @@ from mdcluster.core.rules.geometry import awaits_re_add, vacant_roles
 
 
 class BitmapPlan:
-    """The bitmap decisions for one sync. `SyncJob` keeps `state` up to date.
-
-    `merge_all` means that an earlier writer began the sync, whose slot may hold merged bits.
-    """
+    """Decides which bitmap slots a sync merges into the writer's. `SyncJob` updates `state`.
+    `merge_all` means that an earlier writer began the sync, so its slot may hold merged bits."""
 
     def __init__(self, state: ArrayState, kind: SyncKind, me: Incarnation, merge_all: bool) -> None:
         self.state = state
@@ -24,8 +22,8 @@ class BitmapPlan:
         self._resyncs = kind is SyncKind.RESYNC
         dirty = tuple(slot for slot in state.slots if slot.dirty)
         self.dirty_slots = () if self._recovers else dirty
-        # The writer's own slot is merged too, because a write that the returning member missed may
-        # still be blocked. Its bit is on disk, but md marks the chunk only when the write ends.
+        # The writer's own slot is merged too: a write that a re-added member missed may still be
+        # blocked. That write's bit is on disk, but md marks the chunk only when the write ends.
         own_too = self._recovers and any(m.bitmap_covered for m in state.writable)
         every = tuple(slot for slot in state.slots if own_too or slot.incarnation != me)
         merged = every if merge_all or self._recovers else dirty
@@ -33,7 +31,7 @@ class BitmapPlan:
 
     @property
     def skips_clean(self) -> bool:
-        """Whether chunks that are clean in the merged bitmap need no copying."""
+        """Whether the sync copies only the chunks that some node's bitmap marks as dirty."""
         if self._recovers:
             return all(m.bitmap_covered for m in self._recovering)
         return bool(self.dirty_slots)
@@ -52,11 +50,8 @@ class BitmapPlan:
 
     @property
     def marks_own_writes(self) -> bool:
-        """Whether md also marks this node's new writes for copying.
-
-        It does while a role is vacant and, on newer kernels, while a member recovers
-        (drivers/md/md-bitmap.c, `bitmap_endwrite`).
-        """
+        """Whether md also marks this node's new writes for copying. It does while a role is vacant
+        and, on newer kernels, during a recovery (drivers/md/md-bitmap.c, `bitmap_endwrite`)."""
         return bool(self._recovering or vacant_roles(self.state))
 
     @property

@@ -3,10 +3,10 @@
 from mdcluster.core.env import Env
 
 IDLE_CHECKPOINT_INTERVALS = 5
-"""Multiplier of `checkpoint_ms` for large or infrequent windows, to avoid a commit per window."""
+"""With large or rare windows, sync progress is committed every this many `checkpoint_ms`."""
 
 PENDING_CHECKPOINT_INTERVALS = 10
-"""Multiplier of `checkpoint_ms` while the previous checkpoint is still uncommitted."""
+"""While a proposal of sync progress is uncommitted, the next waits this many `checkpoint_ms`."""
 
 
 class CheckpointSchedule:

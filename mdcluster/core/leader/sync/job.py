@@ -63,8 +63,7 @@ class SyncJob:
     """One sync operation, which the writer of `term` runs from `start_sectors` to the end.
 
     `others` are the other unfenced incarnations that run the array. `propose` submits a change, and
-    must tolerate repeats. `BitmapPlan` and `SuspendCoordinator` explain the other arguments.
-    """
+    must tolerate repeats. `BitmapPlan` and `SuspendCoordinator` explain the other arguments."""
 
     def __init__(
         self,
@@ -91,7 +90,7 @@ class SyncJob:
         self._bitmap = BitmapPlan(state, self.kind, env.me, merge_all)
         self._slots_to_zero = list(self._bitmap.dirty_slots)
         self._bitmap_requests = 0
-        self._awaits_merge = False  # `SetBits` is done or needless, but `MergeBits` is not
+        self._awaits_merge = False  # other nodes' bitmaps have yet to be merged into the writer's
 
         self._span = sync.span
         self._end = geometry.sync_end_sectors(state)
@@ -100,7 +99,7 @@ class SyncJob:
         self._complete = max(start_sectors, sync.position_sectors)
         self._marked_from = max(self._complete, self._bitmap.resume_sectors)
         if self._slots_to_zero:
-            self._complete = 0  # dead nodes may have left dirty chunks below the checkpoint
+            self._complete = 0  # dead nodes may have left dirty chunks in the part already synced
         self._mismatched = state.mismatched_sectors if scrubs else 0  # counted up to `_complete`
         self._unreadable: Ranges = ()  # the unreadable sectors found in the range under repair
         self._checkpoints = CheckpointSchedule(env, sync.position_sectors)
@@ -111,7 +110,7 @@ class SyncJob:
         self._pace = WindowPacer(env, limits, background=sync.background, optional=scrubs)
         self._activity = WriteActivity()
         self._copying: tuple[int, int] | None = None
-        self._lead_to = 0  # how far md may run ahead of the copy in flight; 0 means not at all
+        self._lead_to = 0  # md may copy past the current window up to this sector; 0 forbids it
         self._in_dirty_range = False  # the last copy ended in a dirty range
         self._clean_to = 0  # no chunk is dirty between `_complete` and this position
         self._due_ms = 0  # earliest time for the next window
@@ -120,7 +119,7 @@ class SyncJob:
 
         self._failures = self._suspend_timeouts = 0
         self._problem = ""
-        self.unreadable_list_full = False  # a copy failed, as no more bad sectors can be recorded
+        self.unreadable_list_full = False  # a copy failed: `ArrayState.unreadable` has no room
 
     def _apply(self, event: SyncEvent) -> None:
         assert event in TRANSITIONS[self._phase], f"{event} in {self._phase}"
@@ -135,8 +134,6 @@ class SyncJob:
             self._due_ms = self._env.now_ms
             self._env.timers.set(self._timer_key, self._due_ms)
 
-    # --- status ----------------------------------------------------------------------------
-
     @property
     def others(self) -> frozenset[Incarnation]:
         """The other incarnations, which must suspend writes for this sync."""
@@ -148,7 +145,6 @@ class SyncJob:
 
     @property
     def done(self) -> bool:
-        """Whether the sync has finished, been cancelled or been stopped."""
         return self._phase is SyncPhase.DONE
 
     @property
@@ -174,7 +170,7 @@ class SyncJob:
         return self._complete, self._end
 
     def report(self) -> SuspendedRangeReport:
-        """Return the sync's progress, in the form in which nodes report it to the next writer."""
+        """Return the sync's progress as a report whose suspended range is empty."""
         return SuspendedRangeReport(self.array, self.serial, 0, 0, self._complete)
 
     def waiting(self) -> Wait | None:
@@ -228,8 +224,6 @@ class SyncJob:
             return "nodes did not suspend writes in time"
         return "other programs need the CPU" if self._pace.yields_cpu else "speed limit"
 
-    # --- control by `SyncRunner`, timers and retries ---------------------------------------
-
     def begin(self) -> None:
         self._apply(SyncEvent.BEGIN)
         self._notify("sync_started")
@@ -246,11 +240,9 @@ class SyncJob:
         self._advance()
 
     def abort_window(self) -> None:
-        """Abort the current window, because a commit is about to end the sync.
-
-        Waiting could deadlock. The driver suspends a range before it copies it. Since Linux 6.7,
-        suspending waits for failed writes, which only this commit unblocks.
-        """
+        """Abort the current window, because a commit is about to end the sync. Waiting could
+        deadlock: the driver suspends a range before copying it, and since Linux 6.7 suspending
+        waits for failed writes, which only that commit unblocks."""
         if self._copying is not None and self._phase is SyncPhase.RUNNING:
             self._halt(STUCK_RETRY_MS)
 
@@ -295,15 +287,12 @@ class SyncJob:
         self._finish_if_lifted()
 
     def on_joined(self, incarnation: Incarnation) -> None:
-        """Make a joining incarnation suspend the current window before the next copy.
-
-        The node may write at once, so callers `pause` and await `idle` before they commit its join.
-        """
+        """Make a joining incarnation suspend the current window before the next copy. The node may
+        write at once, so callers `pause` and await `idle` before they commit its join."""
         if not self.done:
             self._coordinator.add_node(incarnation)
 
     def on_restarted(self, incarnation: Incarnation) -> None:
-        """Resend the current window to a daemon that has restarted."""
         if not self.done:
             self._coordinator.on_restarted(incarnation, self._complete)
 
@@ -395,7 +384,7 @@ class SyncJob:
             return
         self._awaits_merge = False
         if self.kind is SyncKind.RECOVER and not self._bitmap.skips_clean:
-            self._start()  # a full recovery merges the bits only for a later re-add
+            self._start()  # a full recovery copies everything; the bitmaps serve a later re-add
             return
         self._set_start_position(event.next_dirty_sectors)
         if self.kind is SyncKind.RESYNC and self._complete < self._marked_from:
@@ -410,7 +399,7 @@ class SyncJob:
             self._end = geometry.bitmap_resync_end(self._state)
         first_dirty = min(next_dirty, self._end)
         if self.kind is SyncKind.RESYNC:
-            first_dirty = min(self._marked_from, first_dirty)  # a resync copies all the rest
+            first_dirty = min(self._marked_from, first_dirty)  # from there on, all is copied
         self._complete = self._clean_to = first_dirty
         if first_dirty < self._end:
             self._clean_to = geometry.bitmap_chunk_start(self._state, first_dirty)
@@ -475,15 +464,15 @@ class SyncJob:
         if lo == hi or hi <= self._complete:
             self._announce(self._window_end(self._complete))
         elif lo < self._complete and not self._coordinator.confirmed:
-            self._announce(hi)  # lift the finished part without waiting for the slowest node
+            self._announce(hi)  # resume writes to the copied part without awaiting slow nodes
         if self._coordinator.confirmed:
             hi = self._coordinator.window[1]
             self._copy(midpoint(self._state, self._complete, hi) if self._may_copy_ahead else hi)
 
     @property
     def _may_copy_ahead(self) -> bool:
-        """Whether md may run ahead of the copy in flight. It may not before a clean range, which is
-        skipped, or in a check or repair, whose mismatch count must end where that copy ends."""
+        """Whether md may copy into the next window early. It may not before a clean range, which is
+        skipped, or in a check or repair, which counts mismatches per window."""
         if self._slots_to_zero or self._pause_reasons or self.kind in SCRUB_KINDS:
             return False
         return self._in_dirty_range and self._pace.idle_full_speed
@@ -512,7 +501,7 @@ class SyncJob:
         self._announce_ahead(self._copying)
 
     def _announce_ahead(self, copying: tuple[int, int]) -> None:
-        """Lift the completed range. At full speed, also request the next window."""
+        """Resume writes to the copied range. At full speed, also suspend the next window."""
         lo, hi = self._coordinator.window
         full_speed = self._pace.announces_ahead and not self._pause_reasons
         ahead = self._window_end(hi) if full_speed and hi == max(copying[1], self._lead_to) else hi
@@ -562,11 +551,9 @@ class SyncJob:
         return f"no member can supply sectors {format_ranges(new[:1])}, and {why}"
 
     def _skip(self, next_dirty_sectors: int) -> None:
-        """Skip a clean range that extends beyond the announced window.
-
-        The range needs no suspension, because md does not copy chunks that this node dirties there
-        later. With `marks_own_writes` md does copy them, so the next window includes the range.
-        """
+        """Skip clean chunks that extend beyond the suspended range. They need no suspension, since
+        md does not copy chunks that this node dirties there later. With `marks_own_writes` md does
+        copy them, so the next window includes them."""
         resync_from = self._marked_from if self.kind is SyncKind.RESYNC else 0
         clean_to = min(next_dirty_sectors, self._end if self._bitmap.skips_clean else resync_from)
         if clean_to <= max(self._coordinator.window[1], self._complete):
@@ -597,7 +584,6 @@ class SyncJob:
             self._env.emit(StopSync(self.array, self.serial))
 
     def on_sync_stopped(self, event: SyncStopped) -> None:
-        """Handle the driver's confirmation that all copying has stopped."""
         if event.serial != self.serial:
             return
         self._stops_pending = max(self._stops_pending - 1, 0)
@@ -606,7 +592,7 @@ class SyncJob:
             self._schedule_restart()
 
     def _schedule_restart(self) -> None:
-        """Lift the suspended range and schedule the restart, once all copying has stopped."""
+        """Once all copying has stopped, let nodes write again and schedule the sync's restart."""
         if not self._stops_pending and self._copying is None:
             self._lift_until_due()
 
@@ -625,7 +611,7 @@ class SyncJob:
             self._advance()
 
     def _on_suspend_timer(self) -> None:
-        """Resend the suspend request, or lift an overdue range so that it blocks no writes."""
+        """Resend the suspend request. If confirmations are overdue, withdraw it and back off."""
         may_lift = self._phase in (SyncPhase.RUNNING, SyncPhase.SUSPENDING_ALL) and not self.copying
         if not (self._coordinator.overdue and may_lift):
             self._coordinator.resend()
@@ -643,7 +629,7 @@ class SyncJob:
         self._suspend_timeouts = 0
         if self.kind is SyncKind.RECOVER:
             self._apply(SyncEvent.RECOVERED)
-            self._coordinator.announce_whole(self._end)  # the new members are then activated
+            self._coordinator.announce_whole(self._end)  # no writes while members become active
         else:
             self._apply(SyncEvent.COPIED)
             self._coordinator.lift(self._complete)
@@ -661,7 +647,6 @@ def _copied_members(state: ArrayState) -> frozenset[DeviceId]:
 
 
 def _step_problem(event: SyncReached, hi: int) -> str:
-    """Return why the window up to `hi` is incomplete, or '' if it is complete."""
     if event.problem:
         return event.problem
     if event.position_sectors != hi:

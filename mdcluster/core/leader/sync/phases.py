@@ -12,13 +12,13 @@ class SyncPhase(Enum):
     HALTED = auto()  # Copying stops, and the sync restarts after a delay.
     SUSPENDING_ALL = auto()  # A recovery waits for all nodes to suspend the whole array.
     ENDING = auto()  # `EndSync` has been proposed.
-    LIFTING = auto()  # The sync has ended, and the nodes are lifting their suspended ranges.
+    LIFTING = auto()  # The sync has ended, and the nodes are resuming suspended writes.
     DONE = auto()
 
 
 class SyncEvent(Enum):
     BEGIN = auto()
-    ZEROING_DUE = auto()  # No later writer will need the bitmap slots of dead incarnations.
+    ZEROING_DUE = auto()  # Dead nodes' bitmap slots are no longer needed and can be zeroed.
     BITMAP_READY = auto()
     INTERRUPTED = auto()  # A window failed or was aborted, or a commit changed what to copy.
     RESTART_DUE = auto()

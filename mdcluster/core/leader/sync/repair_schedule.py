@@ -16,7 +16,7 @@ class RepairScheduler:
     def __init__(self, env: Env) -> None:
         self._env = env
         self._deferred_until_ms: dict[ArrayId, int] = {}
-        self._busy_until_ms = 0  # no other crash repair starts before this time
+        self._busy_until_ms = 0  # until then, no other array starts its repair after a crash
 
     def defer(self, array: ArrayId) -> None:
         now_ms = self._env.now_ms
@@ -26,10 +26,8 @@ class RepairScheduler:
     def next_step(
         self, state: ArrayState, *, runs_here: bool, enabled: bool, stuck: bool = False
     ) -> BeginSync | CancelScrub | CancelRepair | None:
-        """Return the proposal that is due, if any. The array must have no pending change.
-
-        `stuck` means that a recovery needs a repair to make room in the list of unreadable ranges.
-        """
+        """Return the proposal that is due, if any. The array must have no pending change. `stuck`
+        means that a recovery needs a repair to make room in `ArrayState.unreadable`."""
         if state.repair_sectors is None and not state.suspect_ranges:
             return None
         if not enabled and state.repair_sectors is not None:

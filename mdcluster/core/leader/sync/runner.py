@@ -1,4 +1,4 @@
-"""The writer's running syncs, and the suspended ranges that no sync owns."""
+"""The writer's running syncs, and the clean-up of ranges that earlier syncs left suspended."""
 
 from collections.abc import Callable, Iterable
 
@@ -41,9 +41,10 @@ class SyncRunner:
         self._replica = replica
         self._suspensions = suspensions
         self.jobs: dict[ArrayId, SyncJob] = {}
-        self.begun: set[tuple[ArrayId, int]] = set()  # the syncs that were begun in this term
-        self.orphaned_ranges: dict[ArrayId, SuspendCoordinator] = {}  # these lift unowned ranges
-        self._abandoned: dict[ArrayId, SuspendCoordinator] = {}  # of abruptly stopped syncs
+        self.begun: set[tuple[ArrayId, int]] = set()  # (array, serial) of syncs begun this term
+        # These coordinators make the nodes resume writes that an earlier sync left suspended.
+        self.orphaned_ranges: dict[ArrayId, SuspendCoordinator] = {}
+        self._abandoned: dict[ArrayId, SuspendCoordinator] = {}  # from syncs stopped in mid-window
         self._quiesce_callbacks: dict[ArrayId, Callable[[], None]] = {}
         self.stopping = False  # no sync starts, because the writer role is being transferred
 
@@ -54,7 +55,6 @@ class SyncRunner:
         return left is not None and left.all_answered and not busy
 
     def resume(self, array: ArrayId) -> None:
-        """Resume the array's sync, now that no change is pending."""
         if sync := self.jobs.get(array):
             if not self._replica.failures_pending(array):
                 sync.resume(FAILING)
@@ -72,10 +72,8 @@ class SyncRunner:
         self._quiesce_callbacks = {}
 
     def quiesce(self, array: ArrayId, then: Callable[[], None], *, idle: bool = False) -> bool:
-        """Quiesce the array's sync, and return whether the caller must wait for the call of `then`.
-
-        The current window is completed. With `idle`, the caller also waits for an ending sync.
-        """
+        """Pause the array's sync after its current window. Return True if the caller must wait
+        until `then` is called. With `idle`, the caller also waits for a sync that is ending."""
         sync = self.jobs.get(array)
         if sync is None or sync.done:
             return False
@@ -92,16 +90,14 @@ class SyncRunner:
         return array not in self.jobs or self.jobs[array].is_quiesced
 
     def check_quiesced(self, array: ArrayId, *, now: bool = False) -> None:
-        """Run the callback of `quiesce` if the sync has quiesced.
-
-        `now` runs it regardless, because the copy may be blocked by a queued member failure.
-        """
+        """Run the callback given to `quiesce` once no copy is in flight. `now` runs it regardless,
+        because the copy may be blocked until a queued member failure is committed."""
         sync = self.jobs.get(array)
         if array in self._quiesce_callbacks and (now or sync is None or sync.is_quiesced):
             self._quiesce_callbacks.pop(array)()
 
     def pending_checkpoint(self, state: ArrayState) -> Checkpoint | None:
-        """Return a checkpoint for the sync, or None if it is not past the committed position."""
+        """Return the sync's progress as a change to commit, or None if that is committed."""
         if state.sync is None:
             return None
         sync = self.jobs.get(state.uuid)
@@ -143,12 +139,12 @@ class SyncRunner:
         sync.begin()
 
     def lift_orphaned_ranges(self, state: ArrayState) -> bool:
-        """Lift suspended ranges that no sync owns. Return True while nodes have yet to confirm."""
+        """End the suspensions left by earlier syncs. Return True until the nodes have confirmed."""
         sync = self.jobs.get(state.uuid)
         if sync is not None and sync.done:
             del self.jobs[state.uuid]
-        # If the writer does not run the array, it cannot resume the sync. The ranges are then
-        # lifted, so that writes do not wait for a transfer of the writer role.
+        # A writer that does not run the array cannot resume its sync. The suspended ranges are then
+        # cleared, so that writes do not wait for a transfer of the writer role.
         resumes = state.sync is not None and self._env.me in state.running
         if state.uuid in self.jobs or (resumes and state.uuid not in self.orphaned_ranges):
             return False
@@ -184,7 +180,6 @@ class SyncRunner:
             left.on_ack(sender, msg)
 
     def on_timer(self, key: TimerKey) -> None:
-        """Dispatch a timer whose key is `("resync", array, purpose)`."""
         sync, left = self.jobs.get(ArrayId(key[1])), self.orphaned_ranges.get(ArrayId(key[1]))
         if sync is not None:
             sync.on_timer(key)
@@ -202,11 +197,8 @@ class SyncRunner:
         return {incarnation for incarnation in state.running if incarnation not in gone}
 
     def may_unblock(self, state: ArrayState) -> bool:
-        """Return whether `UnblockWrites` may be sent for this state.
-
-        A member change can end a sync in mid-window. `UnblockWrites` then lifts all suspended
-        ranges, so the copying has to stop first.
-        """
+        """Return whether `UnblockWrites` may be sent for this state. That message clears all
+        suspended ranges, so a sync that a member change ends in mid-window must stop first."""
         sync = self.jobs.get(state.uuid)
         if sync is None or (state.sync is not None and state.sync.serial == sync.serial):
             return True
@@ -216,10 +208,9 @@ class SyncRunner:
         return not sync.copying
 
     def on_applied_everywhere(self, state: ArrayState) -> None:
-        """Update the array's sync after every node has applied `state`."""
         others = self._others(state)
         if left := self.orphaned_ranges.get(state.uuid):
-            # Once the writer has stopped the array, it no longer answers its own requests.
+            # A writer that has stopped the array no longer confirms its own suspend requests.
             stopped_here = {self._env.me} - set(state.running)
             for incarnation in sorted((left.others - others) | stopped_here):
                 left.remove_node(incarnation)
@@ -233,18 +224,18 @@ class SyncRunner:
         sync.on_state(state)
         if not state.active or self._env.me not in state.running:
             sync.stop()
-            self.orphaned_ranges.pop(state.uuid, None)  # so the other nodes' ranges are lifted
+            self.orphaned_ranges.pop(state.uuid, None)  # makes `lift_orphaned_ranges` start anew
             self._abandoned[state.uuid] = sync.coordinator
         if sync.done:
             del self.jobs[state.uuid]
 
     def on_report(self, incarnation: Incarnation) -> None:
-        """Handle a daemon's first report. A restarted daemon needs the current windows again."""
+        """Resend the current suspended ranges to a daemon that has connected or restarted."""
         for sync in self.jobs.values():
             sync.on_restarted(incarnation)
         for held in self._detector.reports[incarnation].suspended_ranges:
-            left = self.orphaned_ranges.pop(held.array, None)  # so the range is lifted again
-            if left is not None and held.array not in self.jobs:  # a sync shares this timer key
+            left = self.orphaned_ranges.pop(held.array, None)  # `lift_orphaned_ranges` starts anew
+            if left is not None and held.array not in self.jobs:  # a sync would use the same timer
                 self._env.timers.cancel(left.timer_key)
 
     def on_fenced(self, incarnation: Incarnation) -> None:
@@ -255,5 +246,5 @@ class SyncRunner:
 
 
 def _known_complete(state: ArrayState) -> int:
-    """Return the position to announce when lifting ranges. The next writer resumes from there."""
+    """Return the position below which the array is known to be synced."""
     return sync_end_sectors(state) if state.sync is None else state.sync.position_sectors

@@ -25,11 +25,9 @@ from mdcluster.core.rules.geometry import suspend_range
 
 
 class SuspendCoordinator:
-    """Sends one sync's suspend requests. It takes sync positions and sends array sectors.
-
+    """Sends one sync's suspend requests, converting md's sync positions to array sectors.
     `serial_suspend` returns whether a node's kernel can hang while it moves a suspended range. Such
-    nodes get their requests in turn, one at a time.
-    """
+    nodes get their requests one at a time."""
 
     def __init__(
         self,
@@ -50,7 +48,7 @@ class SuspendCoordinator:
         self._unanswered: dict[Incarnation, SuspendRange] = {}  # includes requests not yet sent
         self._unconfirmed: set[Incarnation] = set()
         self._serial_suspend = serial_suspend
-        self._turn_holder: Incarnation | None = None  # the node that may move its range now
+        self._turn_holder: Incarnation | None = None  # the one `serial_suspend` node being asked
         self._turn_ended_ms = 0
         self._unsuspended: set[Incarnation] = set()  # `serial_suspend` nodes that suspend nothing
         self._problems: dict[Incarnation, str] = {}
@@ -79,7 +77,7 @@ class SuspendCoordinator:
         return bool(self._unconfirmed) and waited_ms >= self._env.timing.hold_deadline_ms
 
     def continue_from(self, former: "SuspendCoordinator") -> None:
-        """Continue from a stopped sync, for which a node may still be moving its range."""
+        """Take over from a stopped sync, whose last suspend request a node may still be running."""
         self._turn_holder = former._turn_holder
         self._request_count = max(self._request_count, former._request_count)
 
@@ -95,19 +93,19 @@ class SuspendCoordinator:
         self._request((0, end), end, {*self.others, self._env.me})
 
     def lift(self, complete: int) -> None:
-        """Lift the other nodes' suspended range. The sync does not wait for their replies."""
+        """Let the other nodes resume their suspended writes. The sync does not await replies."""
         if self.window[0] < self.window[1]:
             self._request((complete, complete), complete, self.others)
         self._stop_awaiting()
 
     def lift_everywhere(self, complete: int) -> None:
-        """Lift any suspended range on all nodes that run the array, including the writer."""
+        """Let all nodes that run the array, including the writer, resume suspended writes."""
         own = {self._env.me} & set(self._state.running)
         self._request((complete, complete), complete, self.others | own)
         self._stop_awaiting()
 
     def lift_locally(self, complete: int) -> None:
-        """Lift the range that this node suspended for the previous writer."""
+        """Resume the writes that this node suspended for the previous writer."""
         self._request((complete, complete), complete, {self._env.me})
         self._stop_awaiting()
 
@@ -154,7 +152,6 @@ class SuspendCoordinator:
         return self._turn_holder == incarnation
 
     def _next_turn(self, after: Incarnation) -> None:
-        """Send the request to the `serial_suspend` node that follows `after`."""
         if self._turn_holder != after:
             return
         waiting = sorted(filter(self._serial_suspend, self._unanswered))
@@ -205,7 +202,6 @@ class SuspendCoordinator:
         return waited and not self._unconfirmed
 
     def add_node(self, incarnation: Incarnation) -> None:
-        """Add an incarnation, which must confirm the current window like all other nodes."""
         if incarnation == self._env.me or incarnation in self.others:
             return
         self.others.add(incarnation)
@@ -213,7 +209,6 @@ class SuspendCoordinator:
             self._request_from(incarnation, self._message)
 
     def _request_from(self, incarnation: Incarnation, message: SuspendRange) -> None:
-        """Send the latest request to a new or restarted node, and await its confirmation."""
         self._unconfirmed.add(incarnation)
         self._unanswered[incarnation] = message = self._for_new_turn(incarnation, message)
         self._resend_ms = self._env.timing.retry_min_ms
@@ -233,7 +228,6 @@ class SuspendCoordinator:
             self._request_from(incarnation, self._message)
 
     def describe_unconfirmed(self) -> str:
-        """Describe the unconfirmed nodes and their errors, for messages to the user."""
         return ", ".join(
             f"{self._env.name_of(one.node)} ({self._problems.get(one, 'no answer')})"
             for one in sorted(self._unconfirmed)

@@ -1,4 +1,4 @@
-"""The schedule for syncing exclusive arrays that have no owner (see `rules/sync/unowned.py`)."""
+"""The schedule for syncing single-node (exclusive) arrays that no node has activated."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -22,7 +22,7 @@ class _Schedule:
 
 
 class UnownedSyncs:
-    """Starts and stops exclusive arrays without an owner, so that their syncs can run."""
+    """Starts single-node (exclusive) arrays that no node runs, to sync them, then stops them."""
 
     def __init__(self, env: Env) -> None:
         self._env = env

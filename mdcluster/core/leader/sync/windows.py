@@ -16,7 +16,7 @@ _SMALL_CHUNK_SECTORS = 2048
 
 TRIAL_EVERY = 4
 TRIALS_MIN = 5
-"""Number of windows of a trial size that are needed to estimate the overhead per window."""
+"""How many deliberately resized windows are needed to estimate the fixed cost of a window."""
 TRIALS_KEPT = 31
 
 IDLE_TARGET_FACTOR = 20
@@ -24,7 +24,7 @@ IDLE_TARGET_FACTOR = 20
 IDLE_GROWTH_FACTOR = 8
 """While no node writes, a window may be up to this multiple of the amount last copied."""
 SPARSE_SECTORS = 16 * 2048
-"""A mostly clean window counts as at most this size, since the next may be fully dirty."""
+"""When window sizes are tuned, a mostly clean window counts as at most this size."""
 LIMITED_WINDOW_MS = 250
 """Approximate duration of a window under a speed limit. Larger windows gain no speed."""
 BUSY_PAUSE_FACTOR = 4
@@ -35,11 +35,8 @@ PAUSE_MAX_MS = 5_000
 
 
 def window_end(state: ArrayState, lo_sectors: int, size_sectors: int, max_sectors: int) -> int:
-    """Return the aligned end of a window of about `size_sectors` that starts at `lo_sectors`.
-
-    The end is aligned to bitmap chunks if they are small and fit `max_sectors`. Otherwise it is
-    aligned to array chunks, as md requires for `sync_max`.
-    """
+    """Return the end of a window of about `size_sectors` from `lo_sectors`, aligned to bitmap
+    chunks if they are small and fit `max_sectors`, else to array chunks, as `sync_max` requires."""
     grain = bitmap_chunk_stride(state)
     if grain > min(max_sectors, _SMALL_CHUNK_SECTORS):
         grain = max(state.chunk_sectors, _ALIGN_SECTORS)
@@ -59,10 +56,8 @@ def next_window_size(
     size_sectors: int, window_sectors: int, held_ms: int, target_ms: int, limits: SyncLimits
 ) -> int:
     """Return the next window size, given that `window_sectors` were suspended for `held_ms`.
-
-    The size moves towards `target_ms`, by at most -50% or +25% per step. An unusually short window,
-    such as at the end of the array, does not increase the size.
-    """
+    The size moves towards a duration of `target_ms`, by at most -50% or +25%. An unusually short
+    window, such as at the end of the array, does not increase the size."""
     ideal = window_sectors * target_ms // max(held_ms, 1)
     bounded = max(size_sectors // 2, min(ideal, size_sectors * 5 // 4))
     if 2 * window_sectors < size_sectors:
@@ -111,7 +106,7 @@ class WindowPacer:
 
     @property
     def announces_ahead(self) -> bool:
-        """Whether the sync runs at full speed, and so has the next window suspended early."""
+        """Whether the next window is suspended during the current copy, as at full speed."""
         return not (self.limits.speed_max_kib or self.background or self.yields_cpu)
 
     @property
@@ -180,7 +175,6 @@ class WindowPacer:
         return min(IDLE_TARGET_FACTOR * timing.hold_target_ms // 3, timing.hold_deadline_ms // 4)
 
     def _estimate_fixed_cost(self, sectors: int, took_ms: int) -> None:
-        """Estimate the overhead per window from two windows of different sizes."""
         regular, regular_ms = self._last_regular
         if regular and sectors != regular:
             self._fixed_ms.append((took_ms * regular - regular_ms * sectors) // (regular - sectors))
@@ -197,12 +191,9 @@ class WindowPacer:
 
 
 def resume_point(state: ArrayState, reports: Iterable[SuspendedRangeReport]) -> int:
-    """Return the position from which a new writer resumes the sync.
-
-    That is the checkpoint, or any higher position that a former writer announced, since it
-    announced only flushed positions. A check or repair resumes at its checkpoint, because later
-    mismatches were not recorded.
-    """
+    """Return the position from which a new writer resumes the sync: the committed one, or a higher
+    one that a former writer announced, since it announced only flushed positions. A check or repair
+    resumes at the committed position, because later mismatches were not recorded."""
     sync = state.sync
     if sync is None:
         return 0

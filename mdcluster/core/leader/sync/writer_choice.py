@@ -14,7 +14,7 @@ from mdcluster.core.rules.sync.bad_sectors import may_repair_range
 from mdcluster.core.rules.sync.crash_repair import is_repairing, may_start_crash_repair
 
 SYNC_TIME_SLICE_MS = 600_000
-"""How long a writer keeps an equally urgent sync on another node waiting."""
+"""How long a writer keeps its role while another node needs it for an equally urgent sync."""
 
 _URGENCY = {
     None: 0,
@@ -43,7 +43,7 @@ def _urgency(state: ArrayState) -> int:
 def better_writers(
     states: Iterable[ArrayState], writer: NodeId, others: set[NodeId], *, time_slice_over: bool
 ) -> set[NodeId]:
-    """Return the best successors in `others`, or an empty set if the writer should stay."""
+    """Return the nodes that should become the writer to run a more urgent sync, if any."""
     due = [(rank, {x.node for x in state.running}) for state in states if (rank := _urgency(state))]
 
     def only_on(node: NodeId, other: NodeId) -> int:
