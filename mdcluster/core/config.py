@@ -24,18 +24,18 @@ class NodeConfig:
     _: KW_ONLY
     cluster_name: str = ""
     version: str = ""
-    configured_timing: Timing | None = None  # the timings that this node requests, if not `timing`
-    reset_timing: bool = False  # ignore the committed timings until they equal the requested ones
-    local_fault: str = "fail"  # `[policy] local_fault`
-    serial_suspend: bool = False  # md can hang while it moves a suspended range
+    configured_timing: Timing | None = None  # from the settings file, if they differ from `timing`
+    reset_timing: bool = False  # ignore the committed timings until they equal the configured ones
+    local_fault: str = "fail"  # if only this node loses a member: 'fail' it, or 'leave' the array
+    serial_suspend: bool = False  # nodes must change suspended ranges in turn, or md can hang
     arrays_outlive_daemon: bool = False
     inherited: Collection[ArrayId] = ()  # arrays found running, whose writes are all suspended
-    # Whether an incarnation's writes can land before their bitmap bits.
+    # Whether an incarnation's writes can reach the disks before their write-intent bitmap bits.
     may_lose_bits: Callable[[Incarnation], bool] = lambda _: False
     # Whether a metadata write is in flight, even past its deadline.
     has_metadata_write: Callable[[], bool] = lambda: False
 
-    # Events replace the next settings while the node runs.
+    # Events update the fields from here to `member_sites` while the node runs.
     node_specs: tuple[NodeSpec, ...] = ()
     clusterips_digest: str = ""
     spectator: bool = False
@@ -46,10 +46,10 @@ class NodeConfig:
     # `Node.reconfigure` may replace the remaining settings.
     uses_reservations: bool = False  # this node registers reservation keys
     degraded_wait_ms: int = DEGRADED_WAIT_MS
-    path_retry_ms: int | None = None  # None without error gates, so that errors count at once
+    path_retry_ms: int | None = None  # how long error gates pause I/O; None without error gates
     re_add_delay_ms: int | None = None  # the delay of the first automatic re-add; None disables it
     re_add_only_after_site_loss: bool = False
-    unowned_sync_delay_ms: int = 5000  # lets a failover finish before an ownerless array is synced
+    unowned_sync_delay_ms: int = 5000  # wait before syncing an exclusive array that no node runs
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,10 +62,8 @@ class Jitter:
 
 
 class Env:
-    """The shared context of one node's core."""
-
     def __init__(self, config: NodeConfig, now_ms: int = 0) -> None:
-        self.config = config  # `Node` replaces it, so parts must not keep a copy
+        self.config = config  # `Node` replaces this object on a reload, so do not keep a copy
         self.me = config.me
         self.name = config.name
         self.timing = config.timing  # the timings in force
@@ -98,7 +96,6 @@ class Env:
 
     @property
     def sites(self) -> dict[str, str]:
-        """The site of each node that has one, by node name."""
         return {spec.name: spec.site for spec in self.config.node_specs if spec.site}
 
     def site_of(self, node: NodeId) -> str:

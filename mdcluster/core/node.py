@@ -69,8 +69,8 @@ GATED_COMPLETIONS = (
     events.Erased,
     events.SuperblocksWritten,
 )
-"""Each of `GATED_EFFECTS` passes the write gate and ends with one of these events. Until all have
-ended, a node neither reports to another writer nor completes a transfer of the writer role."""
+"""The events that end `GATED_EFFECTS`, the writes that pass the write gate. While any such write is
+in flight, a node neither sends a `NodeReport` nor completes a transfer of the writer role."""
 
 WRITER_MESSAGES = (
     messages.Heartbeat,
@@ -108,7 +108,7 @@ class Node:
             config.cluster_name,
             config.node_specs,
         )
-        # Each cluster entry replaces `stable_state.cluster`, so its method cannot be bound.
+        # The lambda is needed because every new cluster entry replaces `stable_state.cluster`.
         self.env.voter_of = lambda node: self.stable_state.cluster.voter(node)  # noqa: PLW0108
         self.stable_state.on_cluster = self._on_cluster_stored
         self._compose()
@@ -258,7 +258,7 @@ class Node:
             departures.FAILED_TIMER: self.on_failed_timer,
             departures.LEFT_TIMER: self.on_left_timer,
             departures.SHUTDOWN_TIMER: lambda _: self.departures.on_shutdown_timer(),
-            # These can arrive after a step-down. While there is a term, it handles them instead.
+            # These may arrive after stepping down. On the writer, `WriterTerm.handlers` overrides.
             events.NoncesWritten: lambda e: self.env.emit(effects.DropNonces(e.op)),
             messages.PrepareReply: self._on_late_round_reply,
             messages.ProbeReply: self._on_late_round_reply,
@@ -272,7 +272,7 @@ class Node:
             handler(*args)
 
     def _inherit(self, arrays: frozenset[ArrayId]) -> None:
-        """Take over the arrays that md already runs, and note listed arrays that it does not."""
+        """Take over the arrays that md runs, and note those that should run here but do not."""
         self.replica.inherit(arrays)
         for array in sorted(arrays):
             self.suspensions.inherit(array)
@@ -286,7 +286,6 @@ class Node:
     # --- the runtime's interface --------------------------------------------------------
 
     def start(self) -> list[effects.Effect]:
-        """Return the first effects of a newly started daemon."""
         self.election.start(max(self._lease_before_ms, self.upgrade.committed_timing.lease_ms))
         self.read_leases.start()
         for array in self._not_running:
@@ -307,11 +306,10 @@ class Node:
         return self.env.config
 
     def reconfigure(self, **settings: Any) -> None:
-        """Replace fields of `NodeConfig`, which says which fields may change."""
+        """Change settings at run time. `NodeConfig` documents which of its fields may change."""
         self.env.config = replace(self.config, **settings)
 
     def _finish_step(self) -> list[effects.Effect]:
-        """Update everything that any event may affect, and return the effects of this step."""
         self.waiver.answer_for_peer()
         self.io_lease.check()
         self.read_pinning.update(
@@ -390,7 +388,6 @@ class Node:
 
     @property
     def liveness(self) -> Connections | FailureDetector:
-        """This node's best knowledge of which nodes are alive."""
         return self.term.detector if self.term else self.connections
 
     # --- timers -------------------------------------------------------------------------
@@ -416,7 +413,7 @@ class Node:
             self._dispatch(type(msg), sender, msg)
 
     def _is_current(self, sender: Incarnation, msg: messages.Message) -> bool:
-        """Adopt a higher term and return whether to handle `msg`. Reject an outdated heartbeat."""
+        """Adopt a higher term, and return whether `msg` is recent enough to be handled."""
         if isinstance(msg, messages.PreVote | messages.RequestVote | messages.NodeProfile):
             return True
         of_writer = isinstance(msg, WRITER_MESSAGES)
@@ -486,7 +483,7 @@ class Node:
         self._query_from = (sender.node, msg.term)
 
     def _try_report(self) -> None:
-        """Answer a pending `ReportRequest`, once no gated write or move of a range is running.
+        """Send the requested `NodeReport` once no write-gated I/O or range suspension is running.
 
         A restarted daemon must also have caught up on the arrays that it inherited.
         """
@@ -556,15 +553,13 @@ class Node:
         elif isinstance(entry.state, ArrayState):
             self.departures.state_applied(entry.state)
             self.read_leases.on_applied(entry)
-            if self.config.spectator and self.replica.runs(
-                entry.state
-            ):  # a former voter still runs it
+            if self.config.spectator and self.replica.runs(entry.state):
+                # This node became a spectator while it was running the array as a voter.
                 self.departures.leave(entry.state.uuid, NO_VOTER)
         if self.election.is_voter:
             self.departures.on_vote_restored()
 
     def _forget_released(self, gone: tuple[Tombstone, ...]) -> None:
-        """Drop all state of released arrays. An array that is adopted again starts afresh."""
         for array in self.replica.note_tombstones(gone):
             if self.replica.is_released(array):
                 self.departures.forget(array)
@@ -589,7 +584,7 @@ class Node:
         allowed = (
             self.election.is_voter and required_level(change) <= self.stable_state.cluster.level
         )
-        # If the report is dropped here, a later read of these sectors repeats it.
+        # If this proposal is skipped, the next failed read of these sectors reports them again.
         if allowed and len(self.proposer.pending) < PROPOSALS_MAX // 2:
             self.proposer.propose_internal(change, lambda *_: None)
 
@@ -601,7 +596,7 @@ class Node:
             self.suspensions.on_suspend_range(sender, msg)
 
     def on_range_suspended(self, ev: events.RangeSuspended) -> None:
-        """Pass the result on, unless md is hung. A hung node falls silent so that it is fenced."""
+        """Handle the driver's result. If md is hung, stop answering so that this node is fenced."""
         if not ev.hung:
             self.suspensions.on_range_suspended(ev)
             return
@@ -640,7 +635,7 @@ class Node:
             self.term.reconcile()
 
     def _refuse_above_level(self, proposal: str, changes: tuple[Change, ...]) -> bool:
-        """Refuse changes above the feature level here, as an older writer cannot decode them."""
+        """Refuse changes that need a higher feature level, as an old writer cannot decode them."""
         if why := self.upgrade.refusal(changes, self.stable_state.cluster):
             self.env.emit(effects.ClientReply(proposal, "refused", why))
         return bool(why)
@@ -659,7 +654,7 @@ class Node:
         self.proposer.propose_for_client(ev.proposal, (ev.change,), ev.force)
 
     def on_fence_acked(self, ev: events.FenceAcked) -> None:
-        """Confirm fencing for the incarnations known now, so that a later one is not affected."""
+        """Pass on an administrator's word that a node is dead, for its known incarnations only."""
         writer, stored = self.known_writer(), self.stable_state
         known = stored.running_incarnations.union(
             stored.unfenced, stored.cluster.writers, self.connections.incarnations.values()
@@ -697,7 +692,7 @@ class Node:
         return slot.join_epoch if slot is not None and not slot.dirty else 0
 
     def _quiesce(self) -> bool:
-        """Step down for a shutdown, and return whether all gated writes and syncs have ended."""
+        """Step down for a shutdown, and return whether all metadata and sync writes have ended."""
         self.election.ineligible_reason = DAEMON_STOPPING
         if self.election.is_writer:
             self.election.step_down(DAEMON_STOPPING)
@@ -720,5 +715,5 @@ class Node:
 
 
 def _rejects_writer(msg: messages.Message) -> bool:
-    """Return whether `msg`, given a higher term, shows that its sender rejects this writer."""
+    """Return whether `msg`, if its term is higher, is a node's rejection of this writer."""
     return isinstance(msg, messages.HeartbeatAck)

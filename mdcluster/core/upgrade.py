@@ -4,7 +4,7 @@
 * A change that needs a higher level than the committed one is refused.
 * A node follows the timings of the newest cluster entry that it has stored.
 * The writer begins a change of timings once the settings files of all voters agree. It completes
-  the change once every node has stored the joint timings and all earlier leases have expired.
+  the change once every node has stored both old and new timings, and all earlier leases have ended.
 * A node gets a vote only after it has stored the timings in force.
 
 `leader/upgrade_reconciler.py` has the writer's side.
@@ -49,8 +49,6 @@ def level_refusal(
 
 
 class Upgrade:
-    """One node's view of the program versions, feature levels and timings of all nodes."""
-
     def __init__(
         self, env: Env, stable_state: StableState, election: Election, connections: Connections
     ) -> None:
@@ -89,17 +87,16 @@ class Upgrade:
         self._announce_again()
 
     def _announce_again(self) -> None:
-        """Schedule another `NodeProfile` while its timings are not in force, in case it gets lost."""
+        """Schedule resending this node's configured timings, unless they are already in force."""
         if self._stable_state.cluster.timing not in ((), self.configured):
             self._env.set_timer_in((TIMER,), self._env.timing.retry_max_ms)
 
     def on_cluster(self) -> None:
-        """Follow the timings of a newly stored cluster entry."""
         election, before = self._election, self._env.timing
         granted_ms = election.lease_until_ms
         self._adopt_timing()
         if self._env.timing != before and election.is_writer:
-            # Keep the granted lease, since a shorter lease could end before the next heartbeat.
+            # Keep the writer's lease: under the new timings it could end before the next heartbeat.
             election.lease_floor_ms = granted_ms
             self._env.set_timer_in(("beat",), 0)
 
@@ -123,7 +120,7 @@ class Upgrade:
         )
 
     def participants(self) -> dict[NodeId, str]:
-        """Return the nodes whose leases matter, with their names: voters and nodes with arrays."""
+        """Return the names of all voters and of all nodes that run an array, by node ID."""
         stable_state = self._stable_state
         running_nodes = {
             x.node: self._env.name_of(x.node) for x in stable_state.running_incarnations
@@ -143,7 +140,6 @@ class Upgrade:
         return sorted(names)
 
     def refusal(self, changes: tuple[Change, ...], cluster: ClusterState) -> str:
-        """Return why the feature level of `cluster` forbids these changes, or ''."""
         return level_refusal(changes, cluster, self.nodes_below_level)
 
     def disagreeing(self) -> list[str]:

@@ -14,8 +14,6 @@ from mdcluster.core.why import Parts, waits
 
 @dataclass(frozen=True, slots=True)
 class NodeView:
-    """The state of one node at one moment. It is built only on request."""
-
     me: Incarnation
     name: str
     role: str  # 'follower', 'pre-candidate', 'candidate', 'writer' or 'spectator'
@@ -39,10 +37,10 @@ class NodeView:
     levels: tuple[tuple[NodeId, int], ...] = ()  # the highest feature level that each node supports
     versions: tuple[tuple[NodeId, str], ...] = ()
     to_upgrade: tuple[str, ...] = ()  # the nodes that keep the feature level from rising
-    witness_usable: bool = False  # the witness votes for this node's side of a partition
+    witness_usable: bool = False  # this node sees the writer's heartbeats on the witness
     witness_warning: str = ""
     waived: NodeId | None = None  # the peer that --continue-without has declared dead
-    silent: frozenset[Incarnation] = frozenset()  # these may not be serving their arrays
+    silent: frozenset[Incarnation] = frozenset()  # unreachable peers, which may not be serving I/O
 
 
 class ViewedParts(Parts, Protocol):

@@ -28,7 +28,7 @@ from mdcluster.core.upgrade import Upgrade
 
 
 class Parts(Protocol):
-    """The parts of a node that know of waits."""
+    """The components of a `Node` from which waits are collected."""
 
     env: Env
     stable_state: StableState
@@ -52,7 +52,6 @@ class Parts(Protocol):
 
 
 def waits(node: Parts) -> list[Wait]:
-    """Return all waits that this node knows of."""
     out = node.term.waiting() if node.term else []
     out += [*node.departures.waiting(), *node.liveness.waiting()]
     writer, me = node.known_writer(), (node.env.name,)
@@ -84,16 +83,12 @@ def waits(node: Parts) -> list[Wait]:
     return out
 
 
-# --- the cluster ------------------------------------------------------------------------------
-
-
 def no_writer(node: Parts) -> Wait:
-    """Return the wait that explains why there is no writer."""
     return Wait(CLUSTER_KEY, WaitCause.WRITER, *_no_writer(node))
 
 
 def _no_writer(node: Parts) -> tuple[str, tuple[str, ...], str]:
-    """Return the `text`, `by` and `ends` fields of the wait for a writer."""
+    """Return why there is no writer, the nodes responsible, and what would end the wait."""
     env, cluster = node.env, node.stable_state.cluster
     if node.election.ineligible_reason:
         ends = "another node is elected, or this problem is fixed"
@@ -167,7 +162,6 @@ def _too_many_voters(node: Parts) -> Iterator[Wait]:
 
 
 def _not_running_here(node: Parts, writer: str) -> Iterator[Wait]:
-    """Yield a wait for each array that should run here but runs only on other nodes."""
     me, left = node.env.me, node.departures.left
     if node.stable_state.cluster.voter(me.node) is None:
         return
@@ -177,9 +171,6 @@ def _not_running_here(node: Parts, writer: str) -> Iterator[Wait]:
         if state.running and absent and state.uuid not in left:
             ends = "this node has joined the array"
             yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (node.env.name,), ends)
-
-
-# --- arrays -----------------------------------------------------------------------------------
 
 
 def _suspended(node: Parts, writer: tuple[str, ...]) -> Iterator[Wait]:

@@ -1,4 +1,4 @@
-"""The knowledge about other nodes that a node has in every role: connections and fence actions."""
+"""What every node, writer or not, knows about its peers: connections and fencing in progress."""
 
 from collections.abc import Iterator
 
@@ -11,8 +11,8 @@ from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 
 CLEAN_CLOSE_WINDOW_MS = 1_000
-"""A connection that ends this soon after the last message was closed by the peer's kernel.
-A connection that falls silent lasts three times as long (`link_timeout_ms` of the mesh)."""
+"""A connection that ends this soon after its last message was closed by the peer's kernel.
+A silent connection is dropped only after three times as long (`link_timeout_ms`)."""
 
 
 class Connections:
@@ -23,13 +23,13 @@ class Connections:
         self._election = election
         self._io_lease = io_lease
         self.up: set[NodeId] = set()
-        self.incarnations: dict[NodeId, Incarnation] = {}  # each node's latest connection
-        self.start_numbers: dict[NodeId, int] = {}  # the start number of each node's latest daemon
+        self.incarnations: dict[NodeId, Incarnation] = {}  # as of each node's latest connection
+        self.start_numbers: dict[NodeId, int] = {}  # how often each node's daemon has started
         self.first_seen_ms = {env.me.node: env.now_ms}  # when each of `incarnations` was first seen
         # Nodes whose daemon has exited on a running host, or has connected but not answered yet.
         self.daemon_exited: set[NodeId] = set()
-        self.fence_actions: dict[Incarnation, str] = {}  # running actions, which may outlast a term
-        self.suspects: frozenset[NodeId] = frozenset()  # according to the latest heartbeat
+        self.fence_actions: dict[Incarnation, str] = {}  # fencing under way; may outlast a term
+        self.suspects: frozenset[NodeId] = frozenset()  # nodes that the writer finds silent
 
     def peer_up(self, incarnation: Incarnation, name: str, start: int) -> None:
         node = incarnation.node
@@ -42,7 +42,7 @@ class Connections:
         self._env.notify("node_up", node=node, name=name)
 
     def peer_down(self, node: NodeId, heard_ms: int = NEVER) -> None:
-        """Record a lost connection. A follower knows only when it last heard the writer."""
+        """Record a lost connection. `heard_ms` is when `node` last answered, if that is known."""
         if node == self._election.writer and self._election.writer_heard_ms is not None:
             heard_ms = self._election.writer_heard_ms
         if node in self.up:
@@ -78,7 +78,7 @@ class Connections:
         self.fence_actions.pop(ev.incarnation, None)
 
     def has_fence_action(self, node: NodeId) -> bool:
-        """Return whether a provider is acting on the host, which would hit any incarnation."""
+        """Return whether the host is being fenced, which would hit any of its incarnations."""
         return any(incarnation.node == node for incarnation in self.fence_actions)
 
     def waiting(self) -> Iterator[Wait]:

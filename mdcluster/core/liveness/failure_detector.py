@@ -5,11 +5,11 @@ never proves that. A silent node becomes suspect and is then evicted, but everyt
 its end waits until a fence provider or an administrator confirms it, or until the node answers.
 
 A provider that fences by time, such as the watchdog, relies on I/O leases. The writer sends a
-heartbeat every `heartbeat_ms`. Each acknowledgement renews the writer's lease (`election.py`) and
+heartbeat every `heartbeat_ms`. Each acknowledgement renews the writer's lease (see `Election`) and
 requests an I/O lease, which the *next* heartbeat grants. That lease counts from when the node sent
-the request, and a node without one suspends all writes. So the arrival of the last request that
-could be granted (`heard_ms`) bounds how long the node may write, and providers count from there.
-Two rules keep that bound valid:
+the request, and a node without one suspends all writes (`io_lease.py`). So the arrival of the last
+request that could be granted (`last_request_ms`) bounds how long the node may write, and providers
+count from there. Two rules keep that bound valid:
 
 * An incarnation that is marked for fencing gets no more leases, although it answers heartbeats.
 * A provider's confirmation is void if a newer request arrived in the meantime.
@@ -23,8 +23,8 @@ A node must not resume writing while a fence can still hit it:
 No provider may act on a host before it has been silent for `fence_delay_ms`. Providers are told
 if only the daemon has exited, because it may restart while its host keeps running.
 
-A node counts as having answered in a term once it has sent a `NodeReport`. It reports only after its
-own copying has ended and it has caught up on inherited arrays. A restarted daemon reports again.
+A node counts as having answered in a term once it has sent a `NodeReport`. It reports only after
+its own copying has ended and it has caught up on inherited arrays, and again after a restart.
 """
 
 from typing import Protocol
@@ -52,7 +52,7 @@ class PeerState:
         self.since_ms = now_ms
         self.last_ack_ms = now_ms
         self.silent_since_ms = now_ms  # the time from which silence counts towards eviction
-        self.silence_before_term_ms = 0  # the former writer's silence when this term began
+        self.silence_before_term_ms = 0  # for the former writer: its silence before this term began
         self.acked = False  # the node has acknowledged a heartbeat in this term
         self.lease_request = 0
         self.clusterips_digest = ""
@@ -63,8 +63,6 @@ class PeerState:
 
 
 class DetectorHooks(Protocol):
-    """The writer's reactions to the findings of its failure detector."""
-
     def check_behind(self, node: NodeId) -> None: ...
     def on_first_report(self, incarnation: Incarnation) -> None: ...
     def on_restarted(self, incarnation: Incarnation) -> None: ...
@@ -93,9 +91,9 @@ class FailureDetector:
         self.peers: dict[NodeId, PeerState] = {}
         self.reports: dict[Incarnation, NodeReport] = {}
         self.fencing: dict[Incarnation, str] = {}
-        self.fenced: dict[Incarnation, str] = {}  # the next writer may readmit one that reappears
-        self._marked_for_fencing: dict[Incarnation, int] = {}  # with the frozen `last_request_ms`
-        self._locked_out: set[Incarnation] = set()  # preempted, but their writes may still land
+        self.fenced: dict[Incarnation, str] = {}  # how each was fenced; lasts only for this term
+        self._marked_for_fencing: dict[Incarnation, int] = {}  # `last_request_ms` when marked
+        self._locked_out: set[Incarnation] = set()  # preempted, but with writes that may still land
 
     # --- connections ---------------------------------------------------------------------
 
@@ -112,7 +110,7 @@ class FailureDetector:
             self._forget_process(incarnation)
 
     def _forget_process(self, incarnation: Incarnation) -> None:
-        """Discard the lease request and report of a daemon that restarted under running arrays."""
+        """Forget what a peer's old daemon sent, since it restarted while its arrays kept going."""
         peer = self.peers[incarnation.node]
         peer.lease_request, peer.digest, peer.next_query_ms, peer.caught_up = 0, -1, 0, False
         self.reports.pop(incarnation, None)
@@ -160,7 +158,6 @@ class FailureDetector:
         self._env.timers.cancel_all("fence")
 
     def send_heartbeats(self) -> None:
-        """Check for silent nodes, and send a heartbeat to every connected node."""
         self._detect_silence()
         round_ = self._election.new_round()
         grants = self._election.ready and self._election.has_lease
@@ -220,7 +217,6 @@ class FailureDetector:
         self._writer.on_first_report(sender)
 
     def has_reported(self, incarnation: Incarnation) -> bool:
-        """Return whether `incarnation` has sent its `NodeReport` in this term, or is the writer itself."""
         return incarnation in self.reports or incarnation == self._env.me
 
     def alive(self, node: NodeId) -> bool:
@@ -253,7 +249,7 @@ class FailureDetector:
         return best.node if best else None
 
     def needs_serial_suspend(self, incarnation: Incarnation) -> bool:
-        """Return whether a node must move suspended ranges in turn. Assume so until it reports."""
+        """Return whether md there can hang if nodes suspend ranges at once. Assume so if unsure."""
         if incarnation == self._env.me:
             return self._env.config.serial_suspend
         report = self.reports.get(incarnation)
@@ -265,7 +261,6 @@ class FailureDetector:
     # --- failure detection and fencing -----------------------------------------------------
 
     def running_incarnations(self) -> frozenset[Incarnation]:
-        """Return every incarnation that may write to some array."""
         return self._stable_state.running_incarnations
 
     def _detect_silence(self) -> None:
@@ -289,8 +284,8 @@ class FailureDetector:
     def possibly_dead(self) -> frozenset[NodeId]:
         """The nodes that may have died with writes that reached only some members.
 
-        These are the suspects plus every node that runs an array and has not
-        reported in this term. A report from a later incarnation of the node does not count.
+        These are the suspects, and the nodes whose array-running incarnation has sent no
+        `NodeReport` in this term.
         """
         silent = {x.node for x in self.running_incarnations() if not self.has_reported(x)}
         return self.suspects | silent
@@ -303,11 +298,10 @@ class FailureDetector:
         return suspect or incarnation in self.fenced or not self.is_connected(incarnation)
 
     def died_after_leaving(self, incarnation: Incarnation) -> bool:
-        """Return whether `incarnation` fell silent after leaving all arrays. A commit may wait for it."""
+        """Return whether `incarnation` left all arrays, then fell silent. A commit may await it."""
         return incarnation not in self.running_incarnations() and self._must_be_fenced(incarnation)
 
     def _must_be_fenced(self, incarnation: Incarnation) -> bool:
-        """Return whether `incarnation` must be fenced, because it was replaced or was silent too long."""
         if incarnation == self._env.me:
             return False
         if self.has_successor(incarnation):
@@ -324,8 +318,8 @@ class FailureDetector:
     def has_successor(self, incarnation: Incarnation) -> bool:
         """Return whether a later incarnation of the same node has replaced `incarnation`.
 
-        The other incarnation must have answered in this term. If it was only seen earlier, it may
-        be the older of the two, and `incarnation` may have joined without this node seeing it.
+        The replacement must have answered in this term. If it was only seen earlier, it may be the
+        older of the two, and `incarnation` may have joined without this node seeing it.
         """
         if incarnation.node == self._env.me.node:
             return incarnation != self._env.me
@@ -333,16 +327,15 @@ class FailureDetector:
         return seen not in (None, incarnation) and peer is not None and peer.acked
 
     def mark_for_fencing(self, incarnation: Incarnation) -> None:
-        """Mark for fencing an incarnation that answers heartbeats but cannot apply a commit."""
+        """Evict an incarnation that answers heartbeats but cannot apply a commit."""
         self._marked_for_fencing.setdefault(incarnation, self.last_request_ms(incarnation))
         self.evict(incarnation)
 
     def is_marked_for_fencing(self, incarnation: Incarnation) -> bool:
-        """Return True until `incarnation` applies its missed commits. Heartbeats do not clear the mark."""
+        """Return whether `incarnation` was evicted for missing commits, which it still lacks."""
         return incarnation in self._marked_for_fencing
 
     def unmark_for_fencing(self, incarnation: Incarnation) -> None:
-        """Clear the mark for fencing, because `incarnation` has now applied the commits that it missed."""
         if incarnation in self._marked_for_fencing:
             del self._marked_for_fencing[incarnation]
             self.fencing.pop(incarnation, None)
@@ -353,10 +346,9 @@ class FailureDetector:
         self.fencing.pop(incarnation, None)
 
     def last_request_ms(self, incarnation: Incarnation) -> int:
-        """Return when the last I/O lease request of `incarnation` arrived that was or may be granted.
+        """Return when the last grantable I/O lease request of `incarnation` arrived.
 
-        The result is never before the start of this term, since earlier writers granted nothing
-        after that.
+        The result is never before this term began, as earlier writers granted nothing after that.
         """
         if incarnation in self._marked_for_fencing:
             return self._marked_for_fencing[incarnation]
@@ -367,7 +359,7 @@ class FailureDetector:
         return peer.last_ack_ms if is_current else peer.since_ms
 
     def evict(self, incarnation: Incarnation) -> None:
-        """Start to fence `incarnation`. Work that waits for it continues once the fence is confirmed."""
+        """Start to fence `incarnation`. Work that waits for it continues once it is fenced."""
         if incarnation in self.fenced or incarnation in self.fencing:
             return
         self.fencing[incarnation] = "a fence provider"
@@ -411,7 +403,6 @@ class FailureDetector:
         self._env.set_timer_in(("fence", incarnation.node, incarnation.boot_id), delay_ms)
 
     def has_daemon_exited(self, incarnation: Incarnation) -> bool:
-        """Return whether the daemon of `incarnation` has exited while its host kept running."""
         return (
             incarnation.node in self._connections.daemon_exited
             and self.incarnations.get(incarnation.node) == incarnation
@@ -430,7 +421,6 @@ class FailureDetector:
             self.fencing[ev.incarnation] = ev.what
 
     def is_fenced_or_preempted(self, incarnation: Incarnation) -> bool:
-        """Return whether `incarnation` is fenced or preempted. Answering heartbeats does not undo that."""
         return incarnation in self.fenced or incarnation in self._locked_out
 
     def on_fence_pending(self, ev: FencePending) -> None:
@@ -450,14 +440,13 @@ class FailureDetector:
     def on_confirmed(self, ev: Fenced) -> None:
         self._connections.on_fence_ended(ev)
         if ev.deferred or ev.incarnation not in self.fencing:
-            return  # the fence is no longer wanted, or `deferred_fences.py` handles it
+            return  # the eviction was cancelled, or `leader/deferred_fences.py` handles this result
         if ev.last_request_ms == self.last_request_ms(ev.incarnation):
             self._record_fenced(ev.incarnation, ev.how)
         else:
-            self._request_fence(ev.incarnation)  # the node has answered, so the result is void
+            self._request_fence(ev.incarnation)  # the node answered meanwhile, so fence it anew
 
     def _record_fenced(self, incarnation: Incarnation, how: str) -> None:
-        """Record that `incarnation` is certainly fenced."""
         del self.fencing[incarnation]
         self._marked_for_fencing.pop(incarnation, None)
         self._locked_out.discard(incarnation)
@@ -469,7 +458,7 @@ class FailureDetector:
         self._writer.on_incarnation_fenced(incarnation)
 
     def confirm_fence(self, incarnation: Incarnation) -> None:
-        """Accept an administrator's confirmation that `incarnation` is dead, unless it still answers."""
+        """Accept an administrator's word that `incarnation` is dead, unless it still answers."""
         if self.incarnations.get(incarnation.node) == incarnation and self.alive(incarnation.node):
             return
         self._writer.on_fence_confirmed(incarnation)
@@ -481,7 +470,7 @@ class FailureDetector:
         return self.peers[node].storage_error if node in self.peers and self.alive(node) else ""
 
     def waiting(self) -> list[Wait]:
-        """Return a wait for each node that cannot write its journal, or that fencing keeps out."""
+        """Return a wait for each node that cannot write its state directory or is being fenced."""
         out = [
             Wait(node, WaitCause.STATE_DIRECTORY, why, (self._env.name_of(node),), WRITABLE)
             for node in sorted(self.peers)

@@ -52,7 +52,6 @@ class IoLease:
         self.check()
 
     def new_writer(self) -> None:
-        """Forget the I/O lease requests sent to the previous writer."""
         self._request_sent_ms = {}
 
     @property

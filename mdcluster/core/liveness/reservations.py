@@ -1,4 +1,4 @@
-"""The choice of members to reserve, and of members on which to preempt a node that is fenced."""
+"""The choice of members for persistent reservations, and for preempting a node to fence it."""
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
@@ -21,9 +21,9 @@ class PreemptionTargets:
     """The members on which a node's reservation key must be preempted to fence the node."""
 
     required: tuple[DeviceId, ...] = ()  # members that the node may be using
-    optional: tuple[DeviceId, ...] = ()  # members where it may have registered in order to join
+    optional: tuple[DeviceId, ...] = ()  # members of arrays that the node may be about to join
     obstacle: str = ""  # why no member may be reserved now
-    resync_sources: frozenset[DeviceId] = frozenset()  # resync sources, which are preempted last
+    resync_sources: frozenset[DeviceId] = frozenset()  # these members are preempted last
     deferred: tuple[DeviceId, ...] = ()  # failed members on which the node is preempted later
     arrays: tuple[frozenset[DeviceId], ...] = ()  # the required members, grouped by array
 
@@ -41,8 +41,8 @@ class PreemptionTargets:
     def stages(self) -> tuple[tuple[DeviceId, ...], ...]:
         """The required members in the order of preemption. Each stage waits for the previous one.
 
-        A reservation conflict passes the error gate, so the node's md may drop a preempted member
-        and acknowledge writes that only the others have. The resync sources therefore come last.
+        An error gate does not pause on a reservation conflict, so the node's md may drop a
+        preempted member and complete writes on the others alone. So resync sources come last.
         """
         first = tuple(device for device in self.required if device not in self.resync_sources)
         last = tuple(device for device in self.required if device in self.resync_sources)
@@ -50,8 +50,6 @@ class PreemptionTargets:
 
 
 class Reserver(Protocol):
-    """The parts of a node that decide which members it reserves."""
-
     env: Env
     stable_state: StableState
     election: Election
@@ -69,8 +67,8 @@ def to_reserve(node: Reserver) -> list[DeviceId]:
 
 
 def to_refresh(node: Reserver) -> list[DeviceId]:
-    """Return the members to register on again, or [] if this node has lost its I/O lease."""
-    # A node without a lease may have been preempted, and must not undo that.
+    """Return the members to register this node's reservation key on again."""
+    # A node without an I/O lease may have been preempted, and must not undo that.
     states = () if node.io_lease.all_suspended else node.replica.states.values()
     return [m.device for state in states if node.env.me in state.running for m in state.writable]
 
@@ -125,7 +123,7 @@ def _stored(node: Reserver) -> list[ArrayState]:
 
 
 def _reservation_obstacle(node: Reserver, exempt: frozenset[Incarnation]) -> str:
-    """Return why reserving is unsafe, or ''. It would lock out healthy unregistered nodes."""
+    """Return why members must not be reserved now (a healthy node may have no key), or ''."""
     if not (node.term and node.election.has_lease):
         return "this node is not the writer"
     detector = node.term.detector

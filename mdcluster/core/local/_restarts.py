@@ -19,8 +19,6 @@ from mdcluster.core.quorum.stable_state import StableState
 
 
 class Restarts:
-    """Announces this daemon's restart, and withdraws the announcement of an earlier daemon."""
-
     def __init__(
         self,
         env: Env,
@@ -52,7 +50,7 @@ class Restarts:
             )
 
     def withdraw(self) -> None:
-        """Withdraw an earlier daemon's announcement. Call this only after a feed under a lease."""
+        """Withdraw an earlier daemon's `Restart`. First feed the watchdog under an I/O lease."""
         restart = self._stable_state.cluster.restart_of(self._env.me)
         if (
             restart is not None

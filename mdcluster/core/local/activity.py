@@ -4,12 +4,10 @@ Only the size of resync windows depends on the result. An idle node still suspen
 """
 
 IDLE_AFTER_MS = 5_000
-"""This must outlast a resync window, since a write is not counted while it is suspended."""
+"""Longer than a resync window lasts, since a write is not counted while it is suspended."""
 
 
 class WriteActivity:
-    """Tracks whether this node has recently written to one array."""
-
     def __init__(self) -> None:
         self._count = 0
         self._busy_until_ms = 0

@@ -12,14 +12,12 @@ from mdcluster.core.quorum.stable_state import StableState
 
 
 class BlockSizes:
-    """Proposes a block size that exceeds the committed size, once the feature level allows it."""
-
     def __init__(self, me: Incarnation, stable_state: StableState, proposer: Proposer) -> None:
         self._me, self._stable_state, self._proposer = me, stable_state, proposer
         self._waiting: dict[ArrayId, RaiseBlockSize] = {}
 
     def on_applied(self, key: str, block_bytes: int) -> None:
-        """Check md's block size after an apply. `block_bytes` is 0 if the array is not running."""
+        """Propose md's block size if it exceeds the committed size. It is 0 for a stopped array."""
         self._waiting.pop(ArrayId(key), None)
         state = self._stable_state.array(key)
         if state is not None and self._me in state.running and block_bytes > state.block_bytes:
@@ -30,5 +28,5 @@ class BlockSizes:
         for change in list(self._waiting.values()):
             if required_level(change) <= self._stable_state.cluster.level:
                 del self._waiting[change.array]
-                # After a refusal, the next apply retries.
+                # If the writer refuses, `on_applied` proposes again after the array's next commit.
                 self._proposer.propose_internal(change, lambda *_: None)

@@ -5,7 +5,7 @@ Member failures:
 * A failure that md reports is proposed until it is committed, across changes of the writer.
 * If other nodes can use the member, this node may have to leave the array instead.
 * The last good member is never failed. Its writes fail, or the node leaves if md set it faulty.
-* The node stays if the last copy only refuses some requests, or if its error gate holds its I/O.
+* The node stays if the last copy only refuses some requests, or if its error gate pauses its I/O.
 * The node leaves if a commit leaves some data only on a member that md has already dropped here.
   That member has every acknowledged write, since the writes that it missed are blocked and fail.
 * An overwritten member is failed if an intact member has its data. Otherwise it is only reported.
@@ -17,17 +17,17 @@ Leaving an array:
 * The node stops the array first, and then proposes its departure until that is committed. Its
   bitmap slot becomes dirty unless every write had finished.
 * The node stays out until --assemble or a daemon restart. `Rejoin` lists the exceptions.
-* A prepared stop that turns out unclean is refused, and the node leaves instead. A committed stop
-  would drop the resync that the members need.
+* If the node prepares a cluster-wide stop and its writes did not end cleanly, it refuses and leaves
+  instead. A committed stop would drop the resync that the members need.
 * An array that lists this incarnation, but is not running when the daemon starts, has crashed.
-* A departure that is uncommitted at exit becomes a leave record. Other nodes may act on the record
-  at any later time, so this node never runs the array again without a new join.
+* A departure that is uncommitted at exit is saved as a `LeaveRecord`. Other nodes may act on that
+  record at any later time, so this node never runs the array again without a new join.
 
 Shutdown:
 
 * If arrays outlive the daemon, those in use keep running. A commit that the daemon has missed may
   list it, even in an array that it never stored, so it waits until a writer finds it caught up.
-* The node also leaves the arrays that it has only prepared, after any commit that lists it.
+* The node also leaves the arrays that it has only prepared to join, after any commit that lists it.
 """
 
 from collections.abc import Callable, Iterator
@@ -86,12 +86,10 @@ class Rejoin(Enum):
 
     ON_REQUEST = auto()
     AT_ONCE = auto()
-    IF_NOBODY_RUNS = auto()  # if others can use the last copy, the fault is likely this node's
+    IF_NOBODY_RUNS = auto()  # if other nodes still run the array, this node is likely at fault
 
 
 class Departures:
-    """Handles one node's member failures, its departures from arrays, and its shutdown."""
-
     def __init__(
         self,
         env: Env,
@@ -104,11 +102,9 @@ class Departures:
         arrays_outlive_daemon: bool,
         behind: bool = False,
     ) -> None:
-        """Connect the callbacks.
-
-        `quiesce` stops all copying and returns whether it has ended. `join_epoch_in` returns this node's join
-        number in an array, or 0. `arrays_outlive_daemon` means that arrays keep running without the daemon.
-        `behind` means that an earlier daemon may have prepared an array for this incarnation.
+        """`quiesce` stops all resync I/O and returns whether it has ended. `join_epoch_in` returns
+        the number of this node's current join of an array, or 0. `behind` means that a commit
+        unknown to this daemon may list this incarnation as running an array.
         """
         self._env = env
         self._quiesce = quiesce
@@ -122,15 +118,15 @@ class Departures:
         self.left: dict[ArrayId, str] = {}  # arrays that this node stays out of, and why
         self._rejoin: dict[ArrayId, Rejoin] = {}
         self._leaving: set[ArrayId] = set()  # arrays that md is stopping
-        # Arrays that a commit has shown without this node.
+        # Arrays for which a commit has confirmed that this node no longer runs them.
         self._departure_committed: set[ArrayId] = set()
-        self._adopted: set[ArrayId] = set()  # arrays being left as another cluster adopted a member
+        self._adopted: set[ArrayId] = set()  # arrays that lost a member to another cluster
         self._prepared: dict[ArrayId, None] = {}  # arrays prepared for a join, oldest first
         self._uncommitted: dict[ArrayId, LeaveRecord] = {}
-        self.leave_records: dict[ArrayId, LeaveRecord] = {}  # leave records of earlier daemons
-        # Last refused I/O, and when.
+        self.leave_records: dict[ArrayId, LeaveRecord] = {}  # earlier daemons' uncommitted leaves
+        # For each array, the last I/O request that a member rejected, and the time in ms.
         self._refused_requests: dict[ArrayId, tuple[MemberFailed, int]] = {}
-        self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # evidence of foreign writes
+        self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # signs of writes by outsiders
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # sent with `FailMember`
         self.may_record: Callable[[], bool] = lambda: False
         self.shutting_down = False
@@ -164,7 +160,7 @@ class Departures:
     def propose_failure(
         self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind = FailureKind.NONE
     ) -> None:
-        """Propose to fail a member. If its data may be wrong, no other node can overrule that."""
+        """Propose to fail a member. If its data may be wrong, do so even if others can reach it."""
         if array in self._adopted:
             return
         seen_by = (
@@ -185,10 +181,9 @@ class Departures:
         self._proposer.propose_internal(change, outcome)
 
     def _on_refused(self, change: FailMember, kind: FailureKind, refusal: str) -> None:
-        """Handle a refused member failure: leave the array, retry, or fail the blocked writes."""
         array, device = change.array, change.device
         again = (FAILED_TIMER, array, device, change.why, kind.value)
-        # Md has dropped the member, so no later state can apply.
+        # md has dropped a member that missed writes, so no state that needs it can be applied.
         useless = kind is FailureKind.MISSED_WRITES
         state = self._replica.newest(array) if useless else self._replica.states.get(array)
         member = state.member(device) if state else None
@@ -200,7 +195,7 @@ class Departures:
         if array in self.left and self._rejoin.get(array) is Rejoin.IF_NOBODY_RUNS:
             return  # the node is already leaving the array because of this failure
         newest = self._replica.newest(array) or state
-        # The writer may know before this node does that the member is the last copy.
+        # The writer may have refused because it knows, before this node, of the last good member.
         by_policy = self._env.config.local_fault == "leave" and survives_without(newest, device)
         stays = kind in (FailureKind.UNREACHABLE, FailureKind.REFUSED) and not by_policy
         if reason_of(refusal).code == Code.LEAVE_ARRAY and not stays:
@@ -213,7 +208,7 @@ class Departures:
             self._replica.fail_blocked_writes(array, device)
 
     def member_lost(self, array: ArrayId) -> None:
-        """Leave the array if an apply needs a last copy that md has dropped. No retry can help."""
+        """Leave the array if a commit needs data that is only on members that md dropped here."""
         if array not in self.left and self._replica.lacks_last_copy(array):
             self._env.timers.cancel_all(FAILED_TIMER, array)  # a late retry could undo a rejoin
             self.leave(array, LAST_COPY_LOST, rejoin=Rejoin.IF_NOBODY_RUNS)
@@ -234,7 +229,7 @@ class Departures:
     def leave(
         self, array: ArrayId, why: str, *, force: bool = True, rejoin: Rejoin = Rejoin.ON_REQUEST
     ) -> None:
-        """Stop the array on this node, even if it never fully started, and stay out of it."""
+        """Stop the array on this node, even if half started. `rejoin` says when to run it again."""
         self.left[array], self._rejoin[array] = why, rejoin
         self._departure_committed.discard(array)
         if array not in self._leaving:
@@ -263,9 +258,9 @@ class Departures:
         self.propose_departure(array, self._join_epoch_in(array), clean=False)
 
     def before_apply(self, state: ArrayState) -> None:
-        """Stay out if an earlier daemon's leave record matches `state`.
+        """Do not run the array if an earlier daemon stopped it and `state` does not show that yet.
 
-        The check at start-up misses this case if the journal has a newer, uncommitted entry.
+        Start-up misses this case if the journal has a newer, uncommitted entry.
         """
         record = self.leave_records.get(state.uuid)
         if record is not None and record.applies_to(state) and state.uuid not in self.left:
@@ -276,7 +271,7 @@ class Departures:
     def array_left(self, ev: ArrayLeft) -> None:
         clean = ev.clean and not self._replica.failures_pending(ev.array)
         me, applied = self._env.me, self._replica.states.get(ev.array)
-        # Use the applied join number, since an uncommitted number may be given out again.
+        # Take `join_epoch` from the applied state, since an uncommitted epoch may be reused.
         if applied is not None and me in applied.running and (slot := applied.slot_of(me)):
             self._uncommitted[ev.array] = LeaveRecord(ev.array, me, slot.join_epoch, clean)
         self._suspensions.on_array_stopped(ev.array)
@@ -297,9 +292,9 @@ class Departures:
         self._env.notify("array_kept", array=ev.array, why=ev.why)
 
     def propose_departure(self, array: ArrayId, join_epoch: int, *, clean: bool) -> None:
-        """Propose this node's departure until it is committed, since other nodes wait for it.
+        """Propose until committed that this node has left the array, since other nodes wait for it.
 
-        `join_epoch` names the join that ended, so that a late proposal cannot end a later join.
+        `join_epoch` numbers this node's joins, so that a late proposal cannot end a later join.
         """
 
         def outcome(state: str, text: str) -> None:
@@ -323,13 +318,11 @@ class Departures:
                 self.left.pop(state.uuid, None)  # this node may now join the array again
 
     def on_vote_restored(self) -> None:
-        """Allow rejoining the arrays that this node left when it lost its vote."""
         for array, why in list(self.left.items()):
             if why == NO_VOTER and array in self._departure_committed:
                 del self.left[array]
 
     def forget(self, array: ArrayId) -> None:
-        """Drop all state of a released array. If the array is adopted again, it starts afresh."""
         self.left.pop(array, None)
         self._rejoin.pop(array, None)
         self._departure_committed.discard(array)
@@ -339,13 +332,12 @@ class Departures:
         self._prepared.pop(array, None)
 
     def on_assemble_requested(self, array: ArrayId) -> None:
-        """Allow rejoining an array, because an administrator ran --assemble on this node."""
         if array in self._departure_committed:
             self.left.pop(array, None)
             self._rejoin.pop(array, None)
 
     def waiting(self) -> list[Wait]:
-        """Return the waits for arrays that this node has left, and for failing last copies."""
+        """Return the waits for arrays that this node has left or whose last good member fails."""
         lately = (
             x
             for x in self._refused_requests.values()
@@ -414,7 +406,7 @@ class Departures:
         for array in self._prepared:
             if array not in running and array not in self.left:
                 self.left[array] = DAEMON_STOPPING
-                # Md may be starting the array now.
+                # md may be starting the array right now.
                 self._stop(array, force=not self._arrays_outlive_daemon)
 
     def on_shutdown_timer(self) -> None:
@@ -422,7 +414,6 @@ class Departures:
         self._env.emit(ShutdownComplete(self._surviving_arrays(), left))
 
     def _surviving_arrays(self) -> tuple[ArrayId, ...]:
-        """Return the arrays that md may keep running after this process exits."""
         here = (
             (*self._replica.running, *self.kept_running, *self._leaving)
             if self._arrays_outlive_daemon
@@ -431,7 +422,7 @@ class Departures:
         return tuple(sorted(self._replica.inherited.union(here)))
 
     def try_stop(self) -> None:
-        """Continue a shutdown: leave the arrays, then exit. No transfer may be in progress."""
+        """Continue a shutdown. Call this only while the writer role is not being transferred."""
         if not self.shutting_down or self._env.timers.at_ms((SHUTDOWN_TIMER,)) is None:
             return
         going = [

@@ -31,7 +31,7 @@ BACKLOG_DELAY_MS = 10
 """The extra retry delay for each pending proposal beyond the first `SMALL_ARRAYS_MAX`."""
 
 OnOutcome = Callable[[str, str], None]
-"""The callback of an automatic proposal. It gets the state ('done' or 'refused') and the text."""
+"""Receives the outcome of the daemon's own proposal: 'done' or 'refused', and an explanation."""
 
 
 @dataclass(slots=True)
@@ -39,7 +39,7 @@ class PendingProposal:
     changes: tuple[Change, ...]  # only a dry run can have more than one change
     force: bool
     since_ms: int
-    # None for a client's proposal, which gets an `ClientReply` instead.
+    # None for a client's proposal, whose outcome is emitted as a `ClientReply` instead.
     on_outcome: OnOutcome | None
     dry_run: bool = False
     sent: bool = False
@@ -49,8 +49,6 @@ class PendingProposal:
 
 
 class Proposer:
-    """The pending proposals of one node."""
-
     def __init__(
         self,
         env: Env,
@@ -59,7 +57,7 @@ class Proposer:
         why_no_writer: Callable[[], str],
         start_number: int,
     ) -> None:
-        """`start_number` is the daemon's start number, which keeps proposal IDs unique across restarts."""
+        """`start_number` counts the daemon's starts, and keeps proposal IDs unique across them."""
         self._env = env
         self._start_number = start_number
         self._writer = writer
@@ -69,7 +67,7 @@ class Proposer:
         self._serial = 0
 
     def propose_internal(self, change: Change, outcome: OnOutcome) -> None:
-        """Propose an automatic change, unless the same change is already pending."""
+        """Propose a change on the daemon's own behalf, unless that change is already pending."""
         if any(p.changes == (change,) and not p.dry_run for p in self.pending.values()):
             return
         self._serial += 1
@@ -90,7 +88,7 @@ class Proposer:
         self._add(proposal, PendingProposal(changes, force, self._env.now_ms, None, dry_run))
 
     def cancel_activations(self, stop: StopArray) -> None:
-        """Cancel the array's pending activations, so that none takes effect after `stop`."""
+        """Cancel pending exclusive starts of the array, so that none takes effect after `stop`."""
         for proposal, pending in list(self.pending.items()):
             start = pending.changes[-1]
             if isinstance(start, StartArray) and start.exclusive and start.array == stop.array:
@@ -108,7 +106,7 @@ class Proposer:
         writer = self._writer()
         change = pending.changes[-1]
         if isinstance(change, TransferWriter) and change.target == writer and not pending.dry_run:
-            # Two pending transfers could otherwise pass the role back and forth.
+            # The target is already the writer. Resent transfers could pass the role back and forth.
             self._finish(proposal, "done", "")
             return
         if writer is not None:
@@ -141,7 +139,6 @@ class Proposer:
             self._send(proposal)
 
     def new_writer(self) -> None:
-        """Resend all pending proposals at once, because a new writer is known."""
         for proposal, pending in list(self.pending.items()):
             pending.wait_ms = 0
             self._send(proposal)
@@ -189,9 +186,9 @@ class Proposer:
 
 
 def _may_commit_later(pending: PendingProposal, term: int) -> bool:
-    """Return whether a later writer could still commit an entry that an earlier writer stored.
+    """Return whether a refused proposal may still commit, because an earlier writer stored it.
 
-    A new writer commits every entry that it knows again, which voids such leftovers. But it may not
-    know the entry of a new array.
+    A new writer overrides such leftovers by committing all known entries again, but it may not know
+    the entry of a new array.
     """
     return isinstance(pending.changes[-1], CreateArray | AdoptArray) and pending.first_term < term

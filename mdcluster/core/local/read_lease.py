@@ -33,14 +33,14 @@ from mdcluster.core.timing import Timing
 
 TIMER = "reads"
 QUERIES_MAX = 8
-"""The most queries per heartbeat, so that a spectator with many arrays spares the writer."""
+"""The most read lease queries that a spectator sends per heartbeat, to limit the writer's load."""
 
 Source = tuple[DeviceId, int]
 """An in-sync member and its role."""
 
 
 def read_lease_ms(timing: Timing, arrays: int) -> int:
-    """Return the bound on stale reads: a renewal interval, two elections and a round of queries."""
+    """Return how stale a read can be: time for one renewal, two elections and a query per array."""
     return 4 * timing.election_max_ms + arrays // QUERIES_MAX * timing.heartbeat_ms
 
 
@@ -53,12 +53,12 @@ def sources_of(state: object) -> frozenset[Source]:
 
 @dataclass(slots=True)
 class _Lease:
-    entry: Entry | None = None  # the newest entry that was passed on to the replica
+    entry: Entry | None = None  # the newest entry that was passed to `Replica.on_apply`
     deferred: tuple[NodeId, ApplyEntry] | None = None
     sources: frozenset[Source] = frozenset()  # the members that md may be reading
-    revoked: bool = False  # an inherited or stopping array serves no reads until a commit applies
+    revoked: bool = False  # an inherited or stopping array serves no reads until its next commit
     confirmed_until_ms: dict[Source, int] = field(default_factory=dict)
-    queries: dict[str, int] = field(default_factory=dict)  # the lease end that each query requests
+    queries: dict[str, int] = field(default_factory=dict)  # the requested lease end, by query ID
     queried_ms: int = -1
     renew_ms: int = 0
     until_ms: int | None = None  # the deadline in the latest `AllowReads`
@@ -103,10 +103,8 @@ class ReadLeases:
             self._env.set_timer_in((TIMER,), self._env.timing.heartbeat_ms)
         return self._leases.setdefault(array, _Lease())
 
-    # --- commits -------------------------------------------------------------------------
-
     def on_apply(self, writer: NodeId, msg: ApplyEntry) -> None:
-        """Pass a commit on to the replica, now or once its new members are confirmed."""
+        """Apply a commit. A spectator waits until the writer confirms new members as in sync."""
         entry = msg.entry
         if not self._spectator or not isinstance(entry.state, ArrayState):
             self._replica.on_apply(writer, msg)
@@ -146,8 +144,6 @@ class ReadLeases:
         lease.needs_reapply &= bool(lease.sources)
         self._update(array)
 
-    # --- queries -------------------------------------------------------------------------
-
     def on_grant(self, term: int) -> None:
         """Note an I/O lease grant, which proves that the writer has held a lease in `term`."""
         self._granted_term = term
@@ -183,7 +179,7 @@ class ReadLeases:
         self._budget -= 1
         self._serial += 1
         now_ms, timing = self._env.now_ms, self._env.timing
-        # Leave one heartbeat to notice the end of the lease, and one for the driver to act on it.
+        # Reserve one heartbeat to notice the lease's end, and one for the driver to block reads.
         usable_ms = timing.shorten_for_drift(self._bound_ms) - 2 * timing.heartbeat_ms
         query = f"{self._prefix}{self._serial}:{array}"
         lease.queries = {q: end_ms for q, end_ms in lease.queries.items() if end_ms > now_ms}
@@ -211,8 +207,6 @@ class ReadLeases:
         if lease.deferred is None:
             lease.renew_ms = lease.queried_ms + self._env.timing.election_max_ms // 2
 
-    # --- the lease -----------------------------------------------------------------------
-
     def _until_ms(self, lease: _Lease, sources: frozenset[Source]) -> int:
         """Return the time until which all `sources` may be read, or 0 if any has expired."""
         until_ms = min((lease.confirmed_until_ms.get(source, 0) for source in sources), default=0)
@@ -235,7 +229,6 @@ class ReadLeases:
             replica.apply_again(lease.entry)
 
     def waiting(self) -> list[Wait]:
-        """Return a wait for each array that this spectator should serve but cannot."""
         return [
             Wait(array, WaitCause.LEASE, *self._explain(array, lease))
             for array, lease in sorted(self._leases.items())
@@ -248,7 +241,7 @@ class ReadLeases:
         return lease.needs_reapply or lease.reapplying or (lease.until_ms or 0) <= self._env.now_ms
 
     def _explain(self, array: ArrayId, lease: _Lease) -> tuple[str, tuple[str, ...], str]:
-        """Return the `text`, `by` and `ends` fields of the wait for a blocked array."""
+        """Return why the array's reads fail, the nodes responsible, and what would end the wait."""
         me, writer = (self._env.name,), self._writer()
         text = f"reads fail on spectator {self._env.name}"
         if problem := self._replica.problems.get(array):

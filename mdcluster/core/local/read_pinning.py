@@ -17,8 +17,6 @@ from mdcluster.core.model.ids import DeviceId, NodeId
 
 
 class ReadPinning:
-    """Emits `PinReads` whenever an array's read policy changes."""
-
     def __init__(self, env: Env) -> None:
         self._env = env
         self._pinned: dict[str, PinReads] = {}
@@ -32,9 +30,9 @@ class ReadPinning:
         without_writer: bool,
         changed: Iterable[str] | None = None,
     ) -> None:
-        """Update the read policy of the arrays in `changed`, or of all arrays if that is None.
+        """Choose the members to read from, for the arrays in `changed` (None means all).
 
-        `without_writer` means that this node hears no writer, so it cannot know which nodes are suspect.
+        `without_writer` means that this node hears no writer, so it cannot know who may have died.
         """
         site = self._env.sites.get(self._env.name, "")
         if changed is None or self._seen != (suspects, without_writer, site):

@@ -5,17 +5,17 @@ A node acknowledges an entry only after it is durable, so a quorum's acknowledge
 No node reads an outdated member, because a write that failed on a member completes only after every
 node has stopped using that member:
 
-* `Apply` only drops the failed member. Blocked writes wait for the writer's `UnblockWrites`, which it
-  sends once every node that runs the array has applied the commit or is fenced.
-* A newly started array also blocks its writes (md's `write-pending`) until that `UnblockWrites`, since it
-  does not write to a failed member that other nodes may still read.
+* `Apply` only drops the failed member. Blocked writes wait for the writer's `UnblockWrites`, which
+  it sends once every node that runs the array has applied the commit or is fenced.
+* A newly started array also blocks its writes (md's `write-pending`) until `UnblockWrites`, since
+  it does not write to a failed member that other nodes may still read.
 * md's `active` state unblocks all writes at once, including writes that wait for a second failure
-  that the core has not seen. So `ResumeWrites` follows `UnblockMembers` only after two clean samples of the
-  member states, taken `SAMPLE_GAP_MS` apart.
+  that the core has not seen. So `ResumeWrites` follows `UnblockMembers` only after two clean
+  samples (no member blocks writes), taken `SAMPLE_GAP_MS` apart.
 * md may complete blocked writes earlier only if all other nodes have applied the failure
   (`FailEarly`). While md moves a suspended range, it can do nothing else until they complete.
-* An array from an earlier daemon is in an unknown state. Until the first `UnblockWrites`, it counts as
-  newly started, and every faulty member is assumed to block writes.
+* An array from an earlier daemon is in an unknown state. Until the first `UnblockWrites`, it counts
+  as newly started, and every faulty member is assumed to block writes.
 """
 
 import hashlib
@@ -54,13 +54,13 @@ from mdcluster.core.rules.geometry import survives_without
 
 TIMER = "release"
 SAMPLE_GAP_MS = 100
-"""The time between two samples, since md may still be reporting a second failure at the first."""
+"""The time between two reads of md's member states. The first may miss a failure in progress."""
 
 
 class Replica:
     """Stores and applies commits on one node, whether or not the node is the writer.
 
-    `applied_hook` gets each entry applied here, and `released_hook` each state that all nodes have
+    `applied_hook` gets each entry applied here, and `unblocked_hook` each state that all nodes have
     applied. An array for which `stays_out` is true is not run, even if a commit lists this node.
     """
 
@@ -86,24 +86,23 @@ class Replica:
         # Failed members that still block writes.
         self._blocking_members: dict[str, set[DeviceId]] = {}
         self._unblock_up_to: dict[str, CommitVersion] = {}
-        self._clean_samples: dict[str, int] = {}  # clean samples so far, for arrays being unblocked
+        self._clean_samples: dict[str, int] = {}  # successive checks that found no blocked member
         # The number of unanswered `SampleMemberStates` effects.
         self._samples_in_flight: dict[str, int] = {}
-        # The non-faulty members of superseded states, which the driver may have started to use.
+        # Members that md may be using because of a commit that was superseded while being applied.
         self._superseded_members: dict[str, set[DeviceId]] = {}
         self._leaving: set[str] = set()  # arrays that the driver is stopping
         # Newly started arrays, whose writes wait for `UnblockWrites`.
         self._starting: set[str] = set()
-        self._inherited: set[str] = set()  # arrays from an earlier daemon, until the first apply
+        self._inherited: set[str] = set()  # inherited arrays, until a commit is applied to them
         # Arrays from an earlier daemon, until the first `UnblockWrites`.
         self._inherited_blocked: set[str] = set()
         self._waiting_since_ms: dict[str, int] = {}  # when each array's writes began to block
         self._digest: int | None = None
-        # The version up to which a released array is void.
+        # For each released array, the commit version up to which its entries are ignored.
         self._tombstones: dict[str, CommitVersion] = {}
 
     def inherit(self, arrays: Iterable[ArrayId]) -> None:
-        """Record the arrays that md was already running when this daemon started."""
         self._inherited.update(arrays)
         self._inherited_blocked.update(arrays)
 
@@ -114,7 +113,7 @@ class Replica:
 
     @property
     def catching_up(self) -> list[str]:
-        """The inherited arrays that have a stored entry and still wait for their first apply."""
+        """The inherited arrays that have a stored entry, but no commit applied by this daemon."""
         return sorted(key for key in self._inherited if key in self._stable_state.entries)
 
     @property
@@ -122,7 +121,7 @@ class Replica:
         """The inherited arrays for which this node has no entry."""
         return sorted(key for key in self._inherited if key not in self._stable_state.entries)
 
-    # --- persist -------------------------------------------------------------------------
+    # --- storing entries -----------------------------------------------------------------
 
     def on_replicate(self, sender: NodeId, msg: Replicate) -> None:
         if self._stable_state.store(msg.entry):
@@ -131,7 +130,7 @@ class Replica:
     def _ack(self, sender: NodeId, msg: Replicate) -> None:
         self._env.send(sender, ReplicateAck(msg.term, msg.entry.key, msg.entry.version))
 
-    # --- apply ---------------------------------------------------------------------------
+    # --- applying commits ----------------------------------------------------------------
 
     def on_apply(self, sender: NodeId, msg: ApplyEntry) -> None:
         """Store and apply a committed entry. It has the whole state, so only the newest matters.
@@ -165,10 +164,10 @@ class Replica:
                 self.answer(sender, entry.key, msg.term, "", under_way=under_way.version)
 
     def _fail_early(self, state: ArrayState | ClusterState, progress: PeerProgress) -> None:
-        """Emit `FailEarly` if md may be waiting for a failed member and no other node is behind.
+        """Let md complete writes that a failed member blocks, unless another node lags behind.
 
-        `state` need not show that failure. The member may have been removed or re-added since,
-        and the last good member is never failed.
+        `state` need not show the member as failed. It may have been removed or re-added since, and
+        the last good member is never failed.
         """
         if not isinstance(state, ArrayState) or progress is PeerProgress.BEHIND:
             return
@@ -189,14 +188,13 @@ class Replica:
 
     def _begin_apply(self, entry: Entry) -> None:
         if entry.key in self._leaving:
-            return  # `_resume_applying` applies the entry once the stop has ended
+            return  # `_resume_applying` applies the entry once the array has stopped
         if entry.key == CLUSTER_KEY or self._stays_out(entry.key):
             self.on_applied(Applied(entry.key, entry.version, ""))
         else:
             self._env.emit(Apply(entry))
 
     def note_tombstones(self, gone: tuple[Tombstone, ...]) -> list[ArrayId]:
-        """Record the tombstones of released arrays, and return the newly released arrays."""
         new = [g for g in gone if self._tombstones.get(g.array, ZERO_VERSION) < g.version]
         self._tombstones = {g.array: g.version for g in gone}
         for one in new:
@@ -223,13 +221,12 @@ class Replica:
         self._digest = None
 
     def _newest(self, array: ArrayId) -> CommitVersion:
-        """Return the array's newest version that is stored, applied or being applied here."""
         under_way = self._applying.get(array)
         stored, applied = self._stable_state.version(array), self.applied.get(array, ZERO_VERSION)
         return max(stored, applied, under_way.version if under_way else ZERO_VERSION)
 
     def retry(self, key: str) -> None:
-        """Hand an entry that could not be applied to the driver again."""
+        """Ask the driver again to apply an entry that it failed to apply."""
         entry = self._applying.get(key)
         if entry is not None and key in self.problems:
             del self.problems[key]
@@ -239,7 +236,6 @@ class Replica:
         return key in self._applying
 
     def apply_again(self, entry: Entry) -> None:
-        """Hand the last applied entry to the driver once more."""
         self._applying[entry.key] = entry
         self._begin_apply(entry)
 
@@ -280,13 +276,12 @@ class Replica:
         *,
         under_way: CommitVersion = ZERO_VERSION,
     ) -> None:
-        """Send the writer the version that this node has applied, and any problem."""
         applied = self.applied.get(key, ZERO_VERSION)
         self._env.send(writer, ApplyAck(term, key, applied, problem, under_way))
 
     @property
     def digest(self) -> int:
-        """A hash of all applied and unblocked versions, by which the writer detects a lag."""
+        """A hash of this node's commit versions, by which the writer detects missed commits."""
         if self._digest is None:
             self._digest = digest(self.applied, self.unblocked)
         return self._digest
@@ -294,7 +289,7 @@ class Replica:
     # --- member failures and unblocking writes --------------------------------------------
 
     def _note_start(self, new: ArrayState) -> None:
-        """Note if `new` starts the array here, in which case its writes wait for `UnblockWrites`."""
+        """Note if `new` starts the array here, since its writes then wait for `UnblockWrites`."""
         old = self.states.get(new.uuid)
         if self._env.me not in new.running:
             self._starting.discard(new.uuid)
@@ -336,15 +331,13 @@ class Replica:
             self._begin_unblocking(array, {device})
 
     def accepts_commits(self, array: str) -> bool:
-        """Return whether commits are applied to the array. They are not while it is stopping."""
         return array not in self._leaving
 
     def on_stopping(self, array: ArrayId) -> None:
-        """Apply nothing to the array until `on_stopped` or `on_stop_cancelled` reports the result of its stop."""
+        """Apply no commits to the array until `on_stopped` or `on_stop_cancelled` is called."""
         self._leaving.add(array)
 
     def on_stopped(self, array: ArrayId) -> None:
-        """Drop the local state of an array that has stopped on this node."""
         self.states.pop(array, None)
         self._changed.append(array)
         self._blocking_members.pop(array, None)
@@ -356,7 +349,6 @@ class Replica:
         self._resume_applying(array)
 
     def on_stop_cancelled(self, array: ArrayId) -> None:
-        """Resume applying commits to an array that keeps running because it is in use."""
         self._resume_applying(array)
 
     def _resume_applying(self, array: ArrayId) -> None:
@@ -367,7 +359,7 @@ class Replica:
 
     @property
     def busy(self) -> bool:
-        """Whether any array is being applied or stopped, or is inherited and not yet applied."""
+        """Whether a commit is being applied, an array is stopping, or a takeover is unfinished."""
         return bool(self._applying or self._leaving or self._inherited)
 
     def runs(self, state: ArrayState) -> bool:
@@ -376,7 +368,6 @@ class Replica:
 
     @property
     def running(self) -> list[ArrayId]:
-        """The arrays that this incarnation runs, according to the applied states."""
         return [state.uuid for state in self.states.values() if self.runs(state)]
 
     def failures_pending(self, array: ArrayId) -> bool:
@@ -404,7 +395,7 @@ class Replica:
             self._waiting_since_ms[array] = self._env.now_ms
 
     def blocked_arrays(self) -> list[tuple[str, int]]:
-        """Return each array whose writes wait for a `UnblockWrites`, with the wait so far in ms."""
+        """Return each array whose writes wait for `UnblockWrites`, with the wait so far in ms."""
         since = self._waiting_since_ms.items()
         return [(key, self._env.now_ms - at_ms) for key, at_ms in since if self._writes_wait(key)]
 
@@ -417,10 +408,8 @@ class Replica:
 
     def in_use(self, array: ArrayId, device: DeviceId) -> bool:
         """Return whether the local md uses the member, or still blocks writes for its failure."""
-        if (
-            array in self._inherited_blocked and array in self._stable_state.entries
-        ):  # md may be using any member
-            return True
+        if array in self._inherited_blocked and array in self._stable_state.entries:
+            return True  # md may be using any member of an inherited array
         state = self.states.get(array)
         if state is None or self._env.me not in state.running:
             return False
@@ -450,7 +439,6 @@ class Replica:
         self._try_unblock(msg.key)
 
     def may_unblock(self, key: str) -> bool:
-        """Return whether the writer's `UnblockWrites` covers the version that this node has applied."""
         return (
             self._unblock_up_to.get(key, ZERO_VERSION)
             >= self.applied.get(key, ZERO_VERSION)
@@ -499,11 +487,11 @@ class Replica:
         self._env.emit(SampleMemberStates(array))
 
     def on_sampled(self, ev: MemberStatesSampled) -> None:
-        """Resume writes after two consecutive clean samples, or else schedule another sample."""
+        """Resume writes once two successive samples show no blocked member, or sample again."""
         left = max(self._samples_in_flight.get(ev.array, 0) - 1, 0)
         self._samples_in_flight[ev.array] = left
         if ev.array not in self._clean_samples or left:
-            return  # the array is not being unblocked, or the sample predates the latest `UnblockMembers`
+            return  # no unblocking is under way, or the sample predates the last `UnblockMembers`
         clean = self._clean_samples[ev.array] = self._clean_samples[ev.array] + 1 if ev.clean else 0
         waits = self._blocking_members.get(ev.array) or ev.array in self._starting
         if clean >= 2 and not waits:
@@ -526,7 +514,6 @@ def _failed(state: ArrayState) -> tuple[DeviceId, ...]:
 
 
 def digest(applied: dict[str, CommitVersion], unblocked: dict[str, CommitVersion]) -> int:
-    """Return a 63-bit hash of the applied and the unblocked version of every entry."""
     h = hashlib.blake2b(digest_size=8)
     for vector in (applied, unblocked):
         for key in sorted(vector):

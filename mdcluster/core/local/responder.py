@@ -1,4 +1,4 @@
-"""This node's part in the writer's prepare and probe rounds (`rounds.py`).
+"""This node's part in the writer's prepare and probe rounds (`leader/commit/rounds.py`).
 
 * A reply goes to the writer that asked, in that writer's term.
 * A change of writer does not undo a preparation, which the old writer may have committed. The new
@@ -27,8 +27,6 @@ SPECTATOR = "its daemon started as a spectator; restart it once clusterips lists
 
 
 class Responder:
-    """Answers the writer's `Prepare` and `Probe` requests."""
-
     def __init__(
         self,
         env: Env,
@@ -38,14 +36,14 @@ class Responder:
         in_use: Callable[[ArrayId, DeviceId], bool],
         spectator: Callable[[], bool],
     ) -> None:
-        """`in_use` tells whether md still uses a member or blocks writes for it. `spectator` tells
-        whether the local clusterips lists this node as a spectator, even if it still has a vote."""
+        """`in_use` returns whether md still uses a member or blocks writes for it. `spectator`
+        returns whether clusterips lists this node as a spectator, even if it still has a vote."""
         self._env = env
         self._in_use = in_use
         self._spectator = spectator
         self._departures = departures
         self._watchdog_deadline = watchdog_deadline
-        self._requests: dict[int, tuple[NodeId, int, int]] = {}  # writer, term, split pause in ms
+        self._requests: dict[int, tuple[NodeId, int, int]] = {}  # by round: writer, term, pause_ms
         self.pauses = SplitPauses(env)
         self._newest: dict[ArrayId, Prepare] = {}
 
@@ -64,7 +62,7 @@ class Responder:
             return  # the writer will retry, and a commit or `UnblockWrites` will free the member
         pause_ms = self.pauses.length_ms(msg.array)
         if pause_ms is None and not (msg.claims or msg.stopping or msg.readonly):
-            return  # a split still blocks writes, so wait for the writer's retry
+            return  # writes are still paused to split off a member; the writer will ask again
         self._note_request(msg.op, sender.node, msg.term, pause_ms or 0)
         if msg.stopping or msg.readonly:
             self._env.set_timer_in((TIMER, str(msg.op)), 2 * self._env.timing.prepare_deadline_ms)
@@ -86,7 +84,7 @@ class Responder:
     def _is_superseded(self, msg: Prepare) -> bool:
         """Return whether to ignore `msg` because a newer round of the array has been seen.
 
-        A late stop would stop a restarted array, and any late round would cancel a prepared stop.
+        A delayed round could otherwise stop a restarted array, or cancel a prepared stop.
         """
         known = self._newest.pop(msg.array, msg)
         newest = self._newest[msg.array] = known if known.op > msg.op else msg
@@ -139,7 +137,7 @@ class Responder:
             del self._requests[next(iter(self._requests))]
 
     def on_timer(self, op: int) -> None:
-        """Repeat the reply to a stop or read-only round, so that a lost `Abandon` is resent."""
+        """Reply again to a round that stops writes, so that the writer resends a lost `Abandon`."""
         asked_by = self._requests.get(op)
         if asked_by is not None:
             self._env.send(asked_by[0], PrepareReply(asked_by[1], op, "", (), ()))

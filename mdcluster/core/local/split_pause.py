@@ -1,4 +1,4 @@
-"""Measurement of how long a split suspends writes on this node."""
+"""Measurement of how long writes pause on this node while a member is split off as a snapshot."""
 
 from dataclasses import dataclass
 
@@ -15,7 +15,7 @@ class _Pause:
 
 
 class SplitPauses:
-    """Times each split from the `Apply` that drops the member to the `ResumeWrites` that follows."""
+    """Times the write pause while a member is split off an array: `Apply` to `ResumeWrites`."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -33,6 +33,6 @@ class SplitPauses:
                 pause.ended_ms = self._env.now_ms
 
     def length_ms(self, array: ArrayId) -> int | None:
-        """Return the pause's length; None while it lasts, and 0 if the array is not being split."""
+        """Return how long writes paused to split off a member; None if ongoing, 0 if no split."""
         pause = self._pauses.get(array, _Pause(0, 0))
         return None if pause.ended_ms is None else pause.ended_ms - pause.began_ms

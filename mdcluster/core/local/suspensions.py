@@ -3,17 +3,17 @@
 The guarantee is that this node has no write in flight in a range while any writer copies it. The
 writer copies only confirmed ranges, and these rules keep a confirmed range suspended:
 
-* `SuspendRange` requests are ordered by (term, serial). An older request is ignored, however late it
-  arrives, so it cannot lift a newer range. A duplicate is answered again.
-* Only the result of the latest `SetSuspendedRange` confirms a range, and only if no member failure blocks
-  a write. Otherwise the answer is 'failure pending', and a duplicate request checks again.
+* `SuspendRange` requests are ordered by (term, serial). An older request is ignored, however late
+  it arrives, so it cannot lift a newer range. A duplicate is answered again.
+* Only the result of the latest `SetSuspendedRange` confirms a range, and only if no member failure
+  blocks a write. Otherwise the answer is 'failure pending', and a duplicate request checks again.
 * A range never times out and survives a change of writer, since the old writer's copying may still
   land. Only a newer request moves it, or the end of the sync once all nodes have applied that.
 * A restarted daemon does not know the ranges of its predecessor. An inherited array is therefore
   suspended entirely, as if by a request older than any other.
 
-With `moves_alone`, moving a range can hang md, so nodes take turns. Such a node waits for its turn
-even at the end of the sync. Any answer ends the turn, so it answers a duplicate from memory.
+With `serial_suspend`, moving a range can hang md, so nodes take turns. Such a node waits for its
+turn even at the end of the sync. Any answer ends the turn, so it answers a duplicate from memory.
 """
 
 from collections import defaultdict
@@ -34,20 +34,20 @@ ALL_SECTORS = 1 << 62
 """A sector count larger than any array."""
 
 _NUMBER_BITS = 42
-"""Request numbers start at the writer's clock in ms. This allows 139 years and 2 million syncs."""
+"""Bits for a request number, which starts at the clock in ms: 139 years, and 2 million syncs."""
 
 
 def request_serial(serial: int, number: int) -> int:
-    """Combine a sync's serial and a request number into the serial of `SuspendRange` and `SuspendRangeAck`.
+    """Pack the serial number of a sync operation and a request number into `SuspendRange.serial`.
 
-    Without the number, a late duplicate of an empty `SuspendRange` could lift a range confirmed since.
+    Without `number`, a late duplicate of an empty request could lift a range confirmed since.
     """
     assert 0 <= number < 1 << _NUMBER_BITS
     return serial << _NUMBER_BITS | number
 
 
 def sync_serial_of(announced: int) -> int:
-    """Return the sync's serial from the serial of a `SuspendRange`."""
+    """Return the serial number of the sync operation that a `SuspendRange.serial` belongs to."""
     return announced >> _NUMBER_BITS
 
 
@@ -58,7 +58,7 @@ class _Request:
     complete_sectors: int  # the highest completed position announced for this sync
     confirmed: bool = False
     inherited: bool = False  # an earlier daemon may have suspended a range, for an unknown sync
-    problem: str = ""  # the problem in the last answer; '' if it was a confirmation
+    problem: str = ""  # why the range could not be suspended at the last attempt; '' if it was
 
     @property
     def key(self) -> tuple[int, int]:
@@ -66,8 +66,6 @@ class _Request:
 
 
 class Suspensions:
-    """One node's suspended ranges, and the sync progress that it reports to a new writer."""
-
     def __init__(
         self,
         env: Env,
@@ -75,12 +73,12 @@ class Suspensions:
         serial_suspend: bool = False,
         numbered_turns: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`numbered_turns` is false while the writer may be at level 2, which reuses serials."""
+        """`numbered_turns` is false below feature level 3, where writers reuse request serials."""
         self._numbered_turns = numbered_turns
         self._env = env
         self._serial_suspend = serial_suspend
         self._requests: dict[ArrayId, _Request] = {}
-        # The serial of the last sync known to have ended.
+        # For each array, the serial number of the last sync operation known to have ended.
         self._last_ended_sync: dict[ArrayId, int] = {}
         # The number of unanswered `SetSuspendedRange` effects.
         self._moves_in_flight: dict[ArrayId, int] = {}
@@ -93,7 +91,6 @@ class Suspensions:
         self._requests[array] = _Request(self._env.me, whole, 0, inherited=True)
 
     def on_suspend_range(self, sender: Incarnation, msg: SuspendRange) -> None:
-        """Handle the writer's request to suspend a range of an array that runs on this node."""
         if not 0 <= msg.lo_sectors <= msg.hi_sectors or msg.complete_sectors < 0:
             return
         over = sync_serial_of(msg.serial) <= self._last_ended_sync.get(msg.array, 0)
@@ -101,9 +98,8 @@ class Suspensions:
             return
         present = self._requests.get(msg.array)
         if present is None and over:
-            if not self._moves_in_flight.get(
-                msg.array, 0
-            ):  # during a move, wait for the writer's retry
+            # While the driver is changing the range, leave the answer to the writer's retry.
+            if not self._moves_in_flight.get(msg.array, 0):
                 self._ack(_Request(sender, msg, msg.complete_sectors), "")
         elif present is None:
             if len(self._requests) < ARRAYS_MAX:
@@ -147,7 +143,7 @@ class Suspensions:
                 yield array, lo, hi, self._env.now_ms - since_ms
 
     def on_range_suspended(self, event: RangeSuspended) -> None:
-        """Answer the writer once the latest `SetSuspendedRange` is done. They complete in order."""
+        """Answer the writer once the last `SetSuspendedRange` is done. The driver keeps order."""
         left = max(self._moves_in_flight.get(event.array, 0) - 1, 0)
         self._moves_in_flight[event.array] = left
         self._activity[event.array].sample(event.write_count, self._env.now_ms)
@@ -195,11 +191,10 @@ class Suspensions:
 
     @property
     def moving(self) -> bool:
-        """Whether this node takes turns and is moving a range, so that no other node may."""
+        """Whether md is changing a suspended range here, and no other node may do so meanwhile."""
         return self._serial_suspend and any(self._moves_in_flight.values())
 
     def reports(self) -> tuple[SuspendedRangeReport, ...]:
-        """Return each array's suspended range and sync position, for this node's `Report`."""
         return tuple(
             SuspendedRangeReport(
                 array,
@@ -212,7 +207,6 @@ class Suspensions:
         )
 
     def on_array_stopped(self, array: ArrayId) -> None:
-        """Forget the array's suspended range, because the array has stopped on this node."""
         self._requests.pop(array, None)
         self._moves_in_flight.pop(array, None)
         self._ranges.pop(array, None)
@@ -235,7 +229,7 @@ class Suspensions:
         if runs_here and sync_serial_of(present.message.serial) > ended:
             return
         if present.inherited and going is not None:
-            return  # the range may belong to the running sync, so wait for the writer's `SuspendRange`
+            return  # the running sync may need the range, so wait for the writer's `SuspendRange`
         holds = runs_here and present.message.lo_sectors < present.message.hi_sectors
         if holds and self._serial_suspend:
             return

@@ -26,17 +26,15 @@ from mdcluster.core.model.ids import ARRAYS_MAX, ZERO_VERSION, ArrayId, CommitVe
 from mdcluster.core.quorum.stable_state import StableState
 
 PREPARED_MAX = 2 * ARRAYS_MAX
-"""The most prepared starts to track. After an overflow, the node never counts as harmless again."""
+"""How many pending array starts are tracked. Beyond that, the watchdog always needs a lease."""
 
 
 class WatchdogDeadline:
-    """Emits `AllowFeeding` whenever the deadline changes, unless the node has no watchdog."""
-
     def __init__(self, env: Env, stable_state: StableState, replica: Replica) -> None:
         self._env = env
         self._stable_state = stable_state
         self._replica = replica
-        # For each array, the `op` of the latest prepared start and the version known at that time.
+        # For each array, the last round that prepared its start, and its commit version back then.
         self._prepared: dict[ArrayId, tuple[int, CommitVersion]] = {}
         self._overflowed = False
         self._leased_until_ms = 0
@@ -56,18 +54,18 @@ class WatchdogDeadline:
             self._prepared[array] = op, self._known_version(array)
 
     def abandoned(self, op: int) -> None:
-        """Forget the abandoned start `op`, unless a later start of that array was prepared."""
+        """Forget the array start that round `op` prepared, unless a later round prepared it too."""
         for array, (latest, _) in list(self._prepared.items()):
             if latest == op:
                 del self._prepared[array]
 
     @property
     def has_fed(self) -> bool:
-        """Whether an earlier step has allowed feeding until now, so that the runtime has fed."""
+        """Whether an earlier step allowed feeding the watchdog until now, so it has been fed."""
         return not self._env.timing.watchdog_ms or self._env.now_ms < (self._allowed_until_ms or 0)
 
     def update(self, io_lease_until_ms: int, *, writing: bool = False) -> None:
-        """Update the deadline before the step's messages leave. `writing` means a gated write."""
+        """Call this before a step's messages leave. `writing` means metadata or sync I/O runs."""
         timing = self._env.timing
         if not timing.watchdog_ms:
             return
@@ -83,11 +81,10 @@ class WatchdogDeadline:
         for array, (_, version) in list(self._prepared.items()):
             if self._known_version(array) <= version:
                 return False
-            del self._prepared[array]  # the newer state shows whether this node is listed
+            del self._prepared[array]  # a newer commit shows whether this node runs the array
         return not self._overflowed and not self._replica.busy and not self._is_listed()
 
     def _is_listed(self) -> bool:
-        """Return whether any applied or newer stored state lists this incarnation as running."""
         if any(self._env.me in state.running for state in self._replica.states.values()):
             return True
         states: list[ArrayState] = []

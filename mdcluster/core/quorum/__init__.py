@@ -1,1 +1,1 @@
-"""Votes that no running host casts: the witness, and the waiver for a dead peer."""
+"""Election of the writer and counting of votes, including those of a witness or a dead peer."""

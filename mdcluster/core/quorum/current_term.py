@@ -1,4 +1,4 @@
-"""The access to the writer's term for those parts that also work on a follower."""
+"""Access to the writer-only state (`WriterTerm`) for code that also runs on a follower."""
 
 from collections.abc import Callable
 from typing import Protocol
@@ -13,4 +13,4 @@ class Term(Protocol):
 
 
 CurrentTerm = Callable[[], Term | None]
-"""Returns this node's term as the writer, or None on a follower."""
+"""Returns the state that this node keeps while it is the writer, or None on a follower."""

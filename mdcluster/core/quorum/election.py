@@ -43,7 +43,7 @@ ROUNDS_MAX = 64
 """How many heartbeat rounds are remembered. Acknowledgements of older rounds are ignored."""
 
 SEND_VOTERS_AFTER_ATTEMPTS = 3
-"""How many campaigns must fail before a candidate sends its voter set. Most refusals end sooner."""
+"""How many campaigns must fail before a candidate sends its voter set to nodes that refuse it."""
 
 TIMER = "election"
 
@@ -60,8 +60,6 @@ OnStepDown = Callable[[str], None]
 
 
 class Election:
-    """One node's election state and, while the node is the writer, its lease."""
-
     def __init__(
         self,
         env: Env,
@@ -82,7 +80,7 @@ class Election:
         self.writer: NodeId | None = None
         self.writer_heard_ms: int | None = None
         self.last_writer: tuple[NodeId, int] | None = None  # the last writer heard, and when
-        # The writer that named this node its successor, and the term of the resulting campaign.
+        # The writer that named this node its successor, and the term in which this node campaigns.
         self.transferred: tuple[Incarnation, int] | None = None
         self._attempts = 0  # campaigns since a writer was last heard
         self.ineligible_reason = ""  # why this node must not campaign, vote or win; '' if it may
@@ -91,9 +89,8 @@ class Election:
         self._votes: dict[NodeId, Vote] = {}
         self._partial_votes: dict[NodeId, Vote] = {}
         self._pre_votes: set[NodeId] = set()
-        self._newest_voter_set: Entry | None = (
-            None  # the newest cluster entry that a refused candidate sent
-        )
+        # The newest cluster entry that another candidate has sent to prove that it is a voter.
+        self._newest_voter_set: Entry | None = None
         self._campaign_term = 0  # the term whose votes this node is counting
         self._storing_vote: tuple[int, int] | None = None  # term and time of a vote not yet durable
         # The remaining fields are used only while this node is the writer.
@@ -109,7 +106,7 @@ class Election:
     # --- start-up and the election timer --------------------------------------------------
 
     def start(self, lease_before_ms: int) -> None:
-        """Withhold the vote at first. `lease_before_ms` is the longest lease before this start."""
+        """Withhold the vote for a while, as earlier daemons may have acknowledged a lease."""
         wait_ms = withhold_after(self._env.timing, lease_before_ms)
         self.withhold_until_ms = self._env.now_ms + wait_ms
         self._was_voter = self.is_voter
@@ -153,8 +150,8 @@ class Election:
     def _retry_ms(self) -> int:
         """Return the delay before the next campaign, which doubles with each attempt.
 
-        The first delay is short. A refusal usually means that a voter was sticky for one more
-        heartbeat or campaigned at the same moment, and neither needs a whole election timeout.
+        The first delay is short. A refusal usually means that a voter honoured the old lease for
+        one more heartbeat or campaigned at the same moment, and neither needs a whole timeout.
         """
         t = self._env.timing
         span_ms = (t.election_max_ms - t.election_min_ms) << min(max(self._attempts - 1, 0), 8)
@@ -202,7 +199,7 @@ class Election:
     # --- following a writer ---------------------------------------------------------------
 
     def follow_writer(self, sender: NodeId) -> None:
-        """Follow `sender`, the writer of this term, and restart the sticky period."""
+        """Follow `sender`, the writer of this term, and refuse candidates for `sticky_ms`."""
         self.role = Role.FOLLOWER
         if self.writer != sender:
             self.writer = sender
@@ -232,8 +229,8 @@ class Election:
     def observe_term(self, sender: NodeId, term: int, *, proven: bool) -> None:
         """Adopt `term` if it is higher. A writer then closes its write gate and steps down.
 
-        A voter ignores the terms of non-voters, which must not disturb a working cluster. `proven`
-        overrides that: the sender is a writer, or cannot follow any writer of a lower term.
+        A voter ignores the terms of non-voters, which must not disturb a working cluster, unless
+        `proven` says that the sender is a writer or cannot follow any writer of a lower term.
         """
         if term <= self._stable_state.term:
             return
@@ -279,7 +276,8 @@ class Election:
             self._pre_votes.add(sender.node)
             self._check_pre_votes()
         elif self._attempts > SEND_VOTERS_AFTER_ATTEMPTS and self._stable_state.is_bootstrapped:
-            # Send the voter set as a refused vote in the receiver's term. Old releases ignore it.
+            # The voter may not know that this node is a voter, so send it the voter set. A refused
+            # `Vote` in the receiver's term carries the set, because old releases ignore that.
             entry = self._stable_state.entries[CLUSTER_KEY]
             self._env.send(sender.node, Vote(msg.term, False, "", (entry,), ()))
 
@@ -312,7 +310,6 @@ class Election:
     # --- votes ---------------------------------------------------------------------------
 
     def _campaign(self, transfer: int) -> None:
-        """Enter the next term, persist a vote for this node, and request the other votes."""
         self.role = Role.CANDIDATE
         self._votes = {}
         term = self._stable_state.term + 1
@@ -320,13 +317,12 @@ class Election:
         self._campaign_term, self._storing_vote = term, (term, self._env.now_ms)
         self._forget_writer()
         request = RequestVote(term, self.clusterips_digest, transfer)
-        # The node's own vote counts only once it is durable, so it goes through the effect queue.
+        # The node's own vote counts only once durable. A message to itself waits for the fsync.
         self._env.send(self._env.me.node, self._build_vote(True, ""))
         self._send_to_voters(request)
         self._env.set_timer_in((TIMER,), self._retry_ms())
 
     def _vote_refusal(self, candidate: NodeId, clusterips_digest: str, transfer: int) -> str:
-        """Return why this node would not vote for `candidate` now, or '' if it would."""
         # This node votes even if it believes that it is no voter. A commit that it has not seen may
         # have admitted it, and the candidate's voter set decides (Ongaro 2014, section 4.1).
         if self.ineligible_reason:
@@ -360,7 +356,7 @@ class Election:
         self._stable_state.enter_term(msg.term, sender.node)
         for part in vote_parts.split(self._build_vote(True, "")):
             self._env.send(sender.node, part)
-        # This empty vote returns through the effect queue once the real vote is durable.
+        # This message to itself waits for the fsync, and so signals that the real vote is durable.
         self._storing_vote = msg.term, self._env.now_ms
         self._env.send(self._env.me.node, Vote(msg.term, False, "", (), ()))
         self._reset_election_timer()
@@ -369,7 +365,7 @@ class Election:
         return self._storing_vote is not None and self._storing_vote[0] == self._stable_state.term
 
     def _on_vote_stored(self) -> None:
-        """Postpone the next campaign by the time that storing took, as other disks may be slow."""
+        """Delay the next campaign by the time that the vote's fsync took. Peers may be as slow."""
         storing, self._storing_vote = self._storing_vote, None
         at_ms = self._env.timers.at_ms((TIMER,))
         if storing is not None and at_ms is not None and self.writer is None:
@@ -405,7 +401,6 @@ class Election:
             self._become_writer(newest)
 
     def _newest_entries(self) -> dict[str, Entry]:
-        """Return the newest entry of each key among all votes."""
         newest: dict[str, Entry] = {}
         for vote in self._votes.values():
             for entry in vote.entries:
@@ -449,7 +444,6 @@ class Election:
     # --- lease ---------------------------------------------------------------------------
 
     def new_round(self) -> int:
-        """Start a heartbeat round, record its send time, and return its number."""
         self.round += 1
         self._rounds[self.round] = self._env.now_ms
         self._rounds.pop(self.round - ROUNDS_MAX, None)
@@ -457,7 +451,6 @@ class Election:
         return self.round
 
     def on_round_ack(self, node: NodeId, round_: int) -> None:
-        """Record that `node` acknowledged a heartbeat round, which may extend the lease."""
         sent_ms = self._rounds.get(round_)
         if not self.is_writer or sent_ms is None:
             return
@@ -466,7 +459,6 @@ class Election:
         self._refresh_lease()
 
     def acked_since(self, sent_ms: int) -> set[NodeId]:
-        """Return the nodes that have acknowledged a heartbeat sent at `sent_ms` or later."""
         return {node for node, at_ms in self._acked_ms.items() if at_ms >= sent_ms}
 
     @property
@@ -510,7 +502,7 @@ class Election:
 
     @property
     def may_open_gate(self) -> bool:
-        """Whether all entries are committed in this term and no transfer has begun."""
+        """Whether this writer has recommitted every entry and is not transferring its role."""
         return self.ready and self.transfer_target is None
 
     def become_ready(self) -> None:
@@ -535,21 +527,20 @@ class Election:
     # --- transfer ------------------------------------------------------------------------
 
     def begin_transfer(self, target: NodeId) -> None:
-        """Close the write gate for the rest of this term. `complete_transfer` completes the transfer."""
+        """Close the write gate for the rest of this term, as `complete_transfer` requires."""
         self.transfer_target = target
         self._env.emit(CloseWriteGate())
 
     def complete_transfer(self) -> None:
-        """Send `Transfer` to the successor and step down. No gated write may be in flight."""
+        """Tell the successor to campaign, and step down. No metadata or sync write may be left."""
         target = self.transfer_target
         if target is None:
             raise AssertionError("no transfer was started")
         self._env.send(target, Transfer(self._stable_state.term, target))
         self.step_down(f"handed over to {self._env.name_of(target)}")
-        self.writer_heard_ms = None  # the write gate is closed, so this node need not stay sticky
+        self.writer_heard_ms = None  # the write gate is closed, so this node may vote at once
 
     def on_transfer(self, sender: Incarnation, msg: Transfer) -> None:
-        """Campaign at once, if the current writer has named this node as its successor."""
         honoured = (
             msg.term == self._stable_state.term
             and msg.target == self._env.me.node

@@ -12,7 +12,7 @@ from mdcluster.core.quorum.witness import WitnessVoter
 
 
 class Shortfall(NamedTuple):
-    """The number of `hosts` that a quorum lacks, and additions to a wait's `text` and `ends`."""
+    """How many more `hosts` a quorum needs, with text for `mdcadm --why` on cause and remedy."""
 
     hosts: int
     cause: str = ""

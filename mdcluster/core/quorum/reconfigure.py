@@ -44,7 +44,7 @@ class WitnessSetup:
         self._witness = witness
         self._waiver = waiver
         self._term = term
-        # This is None until the settings are read, so that a starting node requests no removal.
+        # None until the settings are read, so that a starting node does not ask to drop a witness.
         self.configured: WitnessConfigured | None = None
         self._reports: dict[NodeId, WitnessReport] = {}
 
@@ -55,7 +55,7 @@ class WitnessSetup:
         self._reports[sender.node] = msg
 
     def _own_report(self) -> WitnessReport | None:
-        """Return this node's report, or None if no witness is committed or configured."""
+        """Return which witness this node wants and sees; None if none is in use or configured."""
         configured = self.configured
         present = self._stable_state.cluster.witness
         if configured is None or configured.problem:

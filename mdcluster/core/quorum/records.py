@@ -9,12 +9,10 @@ from mdcluster.core.model.ids import U32, CommitVersion, NodeId
 
 @dataclass(frozen=True, slots=True)
 class WitnessRecord:
-    """A node's term and lease, as stored on the witness."""
-
     node: NodeId
     name: str
     term: U32  # the highest term that the node has written here; it never decreases
-    lease_ms: int  # how long candidates must see this record unchanged; 0 after stepping down
+    lease_ms: int  # a candidate must see no renewal for this long; 0 after stepping down
     sent_ms: int  # the node's clock, which only makes each renewal differ from the last
 
 

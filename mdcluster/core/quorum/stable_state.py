@@ -1,7 +1,7 @@
 """A node's persisted term, vote and entries, and the definition of a quorum.
 
 Terms and commit versions never decrease. Each new term, vote or entry emits its persist effect in
-the same step. A stored entry may be uncommitted (see `commit/commits.py` and `local/replica.py`).
+the same step. A stored entry may be uncommitted (`leader/commit/commits.py`, `local/replica.py`).
 """
 
 from collections import Counter
@@ -34,15 +34,11 @@ class StableState:
         self._initial_cluster = initial_cluster(cluster_name, node_specs)
         self._cluster_name = cluster_name
         self.entries = without_released(self.entries, self.cluster)
-        self._running_incarnations: frozenset[Incarnation] | None = (
-            None  # cache of `running_incarnations`
-        )
-        # Arrays per incarnation, cached with `_running_incarnations`.
+        self._running_incarnations: frozenset[Incarnation] | None = None
+        # How many arrays each incarnation runs; valid while `_running_incarnations` is cached.
         self._array_counts: Counter[Incarnation] = Counter()
         self._unfenced: frozenset[Incarnation] | None = None
         self.on_cluster: Callable[[], None] = lambda: None
-
-    # --- terms ---------------------------------------------------------------------------
 
     @property
     def term(self) -> int:
@@ -59,8 +55,6 @@ class StableState:
             )
         self.hard_state = HardState(term, voted_for)
         self._env.emit(PersistHardState(self.hard_state))
-
-    # --- entries -------------------------------------------------------------------------
 
     def version(self, key: str) -> CommitVersion:
         """Return the version of the newest entry, or of the tombstone of a released array."""
@@ -82,7 +76,7 @@ class StableState:
 
     @property
     def unfenced(self) -> frozenset[Incarnation]:
-        """Every incarnation whose fence is deferred for a member. The result is cached."""
+        """The incarnations that still have to be preempted on some failed member (cached)."""
         if self._unfenced is None:
             states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
             self._unfenced = frozenset(x for state in states for x, _ in state.deferred_fences)
@@ -129,11 +123,9 @@ class StableState:
         return self.on_members.get(key, ZERO_VERSION)
 
     def note_on_members(self, key: str, version: CommitVersion) -> None:
-        """Note that all non-faulty members have this version. The next entry persists the note."""
+        """Note that all non-faulty members store this commit. The next entry persists the note."""
         if version > self.on_members.get(key, ZERO_VERSION):
             self.on_members[key] = version
-
-    # --- voters --------------------------------------------------------------------------
 
     @property
     def is_bootstrapped(self) -> bool:
@@ -152,23 +144,21 @@ class StableState:
 
 
 def tombstone_version(cluster: ClusterState, key: str) -> CommitVersion:
-    """Return the version up to which a released array's entries are void, or else `ZERO_VERSION`."""
+    """Return the commit version of the array's tombstone, or `ZERO_VERSION` if it has none."""
     return next((g.version for g in cluster.tombstones if g.array == key), ZERO_VERSION)
 
 
 def last_serial(cluster: ClusterState, key: str) -> int:
-    """Return the serial of a released array's last sync, or 0 for any other array."""
+    """Return the serial number of a released array's last sync operation; 0 for other arrays."""
     return next((g.serial for g in cluster.tombstones if g.array == key), 0)
 
 
 def without_released(entries: dict[str, Entry], cluster: ClusterState) -> dict[str, Entry]:
-    """Return `entries` without the entries that a released array's tombstone makes void."""
     void: dict[str, CommitVersion] = {g.array: g.version for g in cluster.tombstones}
     return {k: e for k, e in entries.items() if k not in void or e.version > void[k]}
 
 
 def initial_cluster(cluster_name: str, lines: tuple[NodeSpec, ...]) -> ClusterState:
-    """Return the cluster state before bootstrap, with the voters of clusterips and no UUIDs."""
     voters = tuple(Voter(x.name, None, x.priority) for x in lines if not x.spectator)
     return ClusterState("", cluster_name, voters)
 

@@ -10,7 +10,7 @@ from mdcluster.core.messages import Vote
 from mdcluster.core.model.ids import SMALL_ARRAYS_MAX
 
 PART_ENTRIES = SMALL_ARRAYS_MAX + 8
-"""Entries per part. Clusters below level 4 have fewer, so their nodes never get a split vote."""
+"""Entries per `Vote` message. Below feature level 4 a cluster has fewer, so no vote is split."""
 
 
 def split(vote: Vote) -> list[Vote]:

@@ -56,7 +56,7 @@ class Waiver:
         return sole_peer(cluster, self._env.me.node) == self.peer
 
     def _may_win_term(self, term: int) -> bool:
-        """Return whether this node may win `term` alone. One node has the even terms, one the odd.
+        """Return whether this node may win `term` alone. One node gets even terms, the other odd.
 
         If both nodes continued alone, their terms differ, and the higher wins when they meet.
         """
@@ -96,7 +96,7 @@ class Waiver:
             self._acknowledge(term.commits, peer)
 
     def _acknowledge(self, commits: Commits, peer: NodeId) -> None:
-        """Acknowledge locally stored entries for the peer, without counting it as having a copy."""
+        """Acknowledge this node's stored entries in the dead peer's name, but record no copy."""
         for pipeline in list(commits.pipelines.values()):
             stored = pipeline.stage is Stage.REPLICATING and self._env.me.node in pipeline.acks
             if stored and pipeline.entry and self._covers(commits.previous_voters(pipeline)):

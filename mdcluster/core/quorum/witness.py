@@ -13,8 +13,8 @@ term, because one of two candidates sees the other. An acknowledged writer did n
 candidate's term, so the candidate sees that writer's write. The vote therefore carries every
 acknowledged entry, and waits until every acknowledged lease has ended.
 
-A writer that has needed the witness for `LONG_LEASE_AFTER_MS` claims a long lease, which outlasts a path
-failover. The witness then counts for every heartbeat round that the long lease covers.
+A writer that has needed the witness for `LONG_LEASE_AFTER_MS` claims a long lease, which outlasts a
+path failover. The witness then counts for every heartbeat round that the long lease covers.
 
 While the hosts alone form a quorum, the writer skips most heartbeats on the witness, since each
 costs I/O and an etcd revision. It still stores each commit, and resumes after one missed round.
@@ -36,13 +36,12 @@ from mdcluster.core.quorum.stable_state import StableState, is_quorum
 
 TIMER = "witness"
 IDLE_HEARTBEATS = 4
-"""Heartbeats between two reads of the witness by a follower that hears its writer, and between two
-renewals by a writer that does not need its quorum disk."""
+"""Heartbeats between two accesses to an unneeded witness. See also `IDLE_ETCD_HEARTBEATS`."""
 LONG_LEASE_AFTER_MS = 6000
 IDLE_ETCD_HEARTBEATS = 40
-"""Heartbeats between two renewals by a writer that does not need its etcd witness."""
+"""Heartbeats between two lease renewals on an etcd witness whose vote the writer does not need."""
 SKIP_RENEWALS_LEVEL = 5
-"""The feature level from which followers expect the writer to skip renewals."""
+"""The feature level from which the writer may skip lease renewals on an unneeded witness."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,21 +56,19 @@ class AccessContext:
 
 @dataclass(slots=True)
 class WitnessLink:
-    """The state of this node's accesses to one witness."""
-
     context: AccessContext | None = None  # the node's state at the latest access
     began_ms: int = 0
     busy: bool = False
-    fetch: bool = False  # the latest access also reads the snapshot
+    fetch: bool = False  # the latest access also reads the entries stored on the witness
     error: str = ""
     slow: bool = False  # the last access took too long to sustain a lease
-    lease_until_ms: int = 0  # the end of the lease in this node's record; 0 once it is given up
+    lease_until_ms: int = 0  # the end of this node's lease on the witness; 0 once it is given up
     acked_term: int = 0
-    # Each other node's record, and the time at which that version of it was first read.
+    # Each other node's record on the witness, and when its present contents were first read.
     seen: dict[NodeId, tuple[WitnessRecord, int]] = field(default_factory=dict)
-    renewed: set[NodeId] = field(default_factory=set)  # nodes whose record was seen to change
-    long_lease: bool = False  # the latest access claims a long lease
-    long_lease_until_ms: int = 0  # the end of the long lease acknowledged in `acked_term`
+    renewed: set[NodeId] = field(default_factory=set)  # nodes seen to rewrite their witness record
+    long_lease: bool = False  # the latest access claims a lease that outlasts a path failover
+    long_lease_until_ms: int = 0  # the end of the `witness_lease_ms` lease won in `acked_term`
 
 
 class WitnessVoter:
@@ -85,7 +82,7 @@ class WitnessVoter:
         term: CurrentTerm,
         is_verified: Callable[[], bool],
     ) -> None:
-        """`is_verified` returns whether all live voters see the writer's heartbeats here."""
+        """`is_verified` says whether all live voters see the writer's heartbeats on the witness."""
         self._env = env
         self._stable_state = stable_state
         self._election = election
@@ -100,8 +97,6 @@ class WitnessVoter:
     def _link(self) -> WitnessLink | None:
         witness = self._stable_state.cluster.witness
         return self._links.get(witness.id) if witness else None
-
-    # --- accesses --------------------------------------------------------------------------
 
     def access_if_due(self) -> None:
         """Begin an access to the witness if one is due. This runs after every step."""
@@ -122,23 +117,21 @@ class WitnessVoter:
         else:
             link.context, link.began_ms, link.busy = context, self._env.now_ms, True
             link.long_lease = self._needs_long_lease(context)
-            link.long_lease_until_ms *= (
-                link.long_lease
-            )  # writing a short lease cancels the long one
+            link.long_lease_until_ms *= link.long_lease  # a normal lease cancels an extended one
             free = context.role is Role.PRE_CANDIDATE and self._lease_holder(link) is None
             record, link.fetch = self._record(link, context), free or context.role is Role.CANDIDATE
             self._env.emit(AccessWitness(witness.id, record, self._snapshot(context), link.fetch))
 
     @property
     def _idle_renewal_ms(self) -> int:
-        """The interval between the writer's renewals on an unneeded witness; 0 skips none."""
+        """How often the writer renews its lease on an unneeded witness; 0 means each heartbeat."""
         cluster = self._stable_state.cluster
         assert cluster.witness is not None
         heartbeats = IDLE_ETCD_HEARTBEATS if cluster.witness.kind == "etcd" else IDLE_HEARTBEATS
         return heartbeats * self._env.timing.heartbeat_ms * (cluster.level >= SKIP_RENEWALS_LEVEL)
 
     def _may_skip(self, link: WitnessLink, context: AccessContext) -> bool:
-        """Return whether to skip this access: no entry changed, and hosts have sufficed lately."""
+        """Return whether to skip the witness: no entry changed, and hosts alone form a quorum."""
         now_ms, sparse_ms = self._env.now_ms, self._idle_renewal_ms
         if context.role is not Role.WRITER or not sparse_ms:
             return False
@@ -150,7 +143,7 @@ class WitnessVoter:
         return is_stored and self._no_skip_until_ms <= now_ms < link.began_ms + sparse_ms
 
     def _hosts_suffice(self) -> bool:
-        """Return whether a quorum of hosts has just answered, and all see the writer's record."""
+        """Return whether a quorum of hosts just answered, and all see the writer on the witness."""
         env = self._env
         cluster = self._stable_state.cluster
         assert cluster.witness is not None
@@ -159,9 +152,9 @@ class WitnessVoter:
         return is_quorum(cluster, hosts, env.names) and self._is_verified()
 
     def _needs_long_lease(self, context: AccessContext) -> bool:
-        """Return whether to claim a long lease, which would delay this writer's successor.
+        """Return whether to claim a witness lease that outlasts a path failover.
 
-        None is claimed during a short outage, or while the other live hosts could elect a writer.
+        It delays a successor, so it is not claimed in a short outage or while others could elect.
         """
         env = self._env
         cluster, term = self._stable_state.cluster, self._term()
@@ -203,7 +196,7 @@ class WitnessVoter:
     def _record(self, link: WitnessLink, context: AccessContext) -> WitnessRecord | None:
         env, lease_ms = self._env, 0
         if context.role in (Role.WRITER, Role.CANDIDATE):
-            # Never shorten the lease, since one claimed under longer timings may still be running.
+            # Never shorten the lease, which may have been claimed under longer timings.
             link.lease_until_ms = max(link.lease_until_ms, env.now_ms + env.timing.sticky_ms)
             lease_ms = link.lease_until_ms - env.now_ms
             if link.long_lease:
@@ -238,17 +231,15 @@ class WitnessVoter:
         if link is not self._link or context.term != self._stable_state.term:
             return
         if context.role is Role.CANDIDATE:
-            self._vote(link, ev, context.term)  # this counts even if the campaign has timed out
+            self._vote(link, ev, context.term)  # the vote counts even after an election timeout
         elif role is Role.PRE_CANDIDATE:
             self._pre_vote(link, ev)
         elif role is context.role is Role.WRITER:
             self._acknowledge(link, ev, context)
 
-    # --- votes and acknowledgements --------------------------------------------------------
-
     @staticmethod
     def _lease_holder(link: WitnessLink) -> WitnessRecord | None:
-        """Return another node's record if its lease may have run when the latest access began."""
+        """Return the record of another node that may have held a lease when this access began."""
         for record, since_ms in link.seen.values():
             if record.lease_ms and link.began_ms < since_ms + record.lease_ms:
                 return record
@@ -263,7 +254,7 @@ class WitnessVoter:
         return any(record.term >= term for record, _ in link.seen.values())
 
     def _is_outvoted(self, ev: WitnessAccessed) -> bool:
-        """Return whether the snapshot has a newer voter set in which this node cannot win.
+        """Return whether the witness stores a newer voter set in which this node cannot win.
 
         Without this check, a removed node would raise its term without end.
         """
@@ -311,10 +302,8 @@ class WitnessVoter:
                 ev.witness, ReplicateAck(context.term, entry.key, entry.version)
             )
 
-    # --- health ----------------------------------------------------------------------------
-
     def _overdue(self, link: WitnessLink) -> bool:
-        """Return whether the access took over half a lease. A lease must outlast two accesses."""
+        """Return whether a witness access took over half a lease, too long to renew it in time."""
         return self._env.now_ms - link.began_ms > self._env.timing.lease_usable_ms // 2
 
     @property
@@ -335,7 +324,7 @@ class WitnessVoter:
 
     @property
     def shows_writer_heartbeats(self) -> bool:
-        """Whether the writer's heartbeats are visible on the witness. A clone shows none."""
+        """Whether this node sees the writer's heartbeats on the witness. A cloned disk has none."""
         link, election, term = self._link, self._election, self._stable_state.term
         if link is None or self.problem or election.writer is None:
             return False
