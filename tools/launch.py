@@ -3,7 +3,7 @@
 import gc
 
 _GC_THRESHOLD = 50_000
-"""Allocations between garbage collections. Short commands never collect, but `--watch` does."""
+"""Allocations between garbage collections, set so high that short commands never collect."""
 
 
 def mdcadm() -> int:

@@ -24,7 +24,6 @@ EXIT_INTERRUPTED = 130
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command line and return the exit code."""
     prepare_streams()
     words = list(sys.argv[1:] if argv is None else argv)
     output = Output(sys.stdout, sys.stderr)
@@ -51,8 +50,8 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _reraise_interrupt(error: BaseException | None) -> bool:
-    """Raise a discarded interrupt again after 10 ms, by SIGALRM. Python discards an exception that
-    a signal handler raises inside a finalizer, so the command would otherwise keep running."""
+    """Use SIGALRM to re-raise, 10 ms later, a KeyboardInterrupt or SystemExit that occurred in a
+    finalizer. Python discards exceptions there, so the command would otherwise keep running."""
     if not isinstance(error, KeyboardInterrupt | SystemExit):
         return False
     import signal  # noqa: PLC0415  most commands never need it

@@ -34,7 +34,7 @@ EXIT_DAMAGED: Final = 1
 EXIT_UNUSABLE: Final = 2
 EXIT_INTERRUPTED: Final = 130
 RING_MEMBERS_MAX: Final = 64
-"""A limit on memory: a member's commit rings take up to 4 MiB, and far more once decoded."""
+"""Most members per command. Each one's commit rings take up to 4 MiB, and far more once decoded."""
 SCANS_MAX: Final = 5
 SCAN_PAUSE_S: Final = 0.1
 """Pause between scans, long enough for a commit in flight to reach all members."""
@@ -138,11 +138,10 @@ def _example(*views: View) -> str:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run `mdcinspect VIEW MEMBER...` and return the exit code."""
     prepare_streams()
     try:
         return _run(argv)
-    except KeyboardInterrupt:  # A scan of a slow disk may be interrupted.
+    except KeyboardInterrupt:
         return EXIT_INTERRUPTED
 
 
@@ -170,7 +169,7 @@ def _run(argv: Sequence[str] | None) -> int:
             for section in report.sections:
                 _print_section(section)
         sys.stdout.flush()
-    except BrokenPipeError:  # The reader, such as head or less, has exited.
+    except BrokenPipeError:  # The program that reads our output, such as head, has exited.
         discard_stdout()
     except OSError as error:
         discard_stdout()
@@ -186,8 +185,8 @@ def _run(argv: Sequence[str] | None) -> int:
 def _scan_until_stable(view: View, paths: Sequence[str]) -> tuple[Report, list[MetadataError]]:
     """Scan until no new problem appears. Return the last report and its distinct problems.
 
-    Members are read one after another, so a commit in flight can look like an inconsistency. Such
-    a transient problem is gone in the next scan. After `SCANS_MAX` scans, the last result is used.
+    Members are read one after another, so a commit in flight can look like an inconsistency until
+    the next scan. There are at most `SCANS_MAX` scans.
     """
     known_at: Mapping[UUID, tuple[int, int]] = {}
     before: set[tuple[str, str]] = set()

@@ -26,7 +26,7 @@ from mdcluster.tools.render.health import describe
 SUCCESS, ERR_GENERIC, ERR_CONFIGURED, NOT_RUNNING = 0, 1, 6, 7
 RETRY_S = 0.5
 STOP_COMMIT_WAIT_S = 4.0
-"""Minimum time that a stop waits for its commit, even if the array has already stopped here."""
+"""Minimum wait for the cluster to commit a stop, even if the array has already stopped here."""
 SYS_BLOCK = Path("/sys/block")
 
 
@@ -38,7 +38,7 @@ class ResourceAgent:
     ) -> None:
         self._limit_s = limit_s
         self._began_s = time.monotonic()
-        self._seen_running = False  # True once this stop action has seen the array running.
+        self._seen_running = False  # whether `stop` has ever found the array running
         self._name = name
         self._client = client
         self._start_degraded = start_degraded
@@ -51,21 +51,21 @@ class ResourceAgent:
             if not unknown or _runs_in_kernel(self._name):
                 raise
             return NOT_RUNNING
-        # Problems only warn, or Pacemaker would stop the array, hang on I/O, and fence this node.
+        # Only warn. On a failure, Pacemaker would stop the array, hang on I/O and fence this node.
         for problem in array.problems:
             print(f"WARNING: {array.health}: {one_line(describe(problem))}", file=sys.stderr)
         return SUCCESS if array.nbd_uri or _runs_in_kernel(array.name) else NOT_RUNNING
 
     def start(self) -> int:
         known = queries.detail(self._client, self._name).name
-        if known != self._name:  # If the daemon is down, only the real name can be found in sysfs.
+        if known != self._name:  # An alias could not be found in sysfs while the daemon is down.
             return _fail(ERR_CONFIGURED, f"{self._name} is an alias; set array={known}")
         args = AssembleArgs(
             new_proposal_id(), self._name, run=self._start_degraded, scope=Scope.NODE
         )
         try:
             self._client.call(Verb.ASSEMBLE, args)
-        except RefusedError as error:  # Older daemons reject `run_after_wait`, so send it on retry.
+        except RefusedError as error:  # Only the retry has `run_after_wait`: old daemons reject it.
             if error.code != Code.PREPARE_FAILED or args.run:
                 raise
             waiting = args._replace(proposal=new_proposal_id(), run_after_wait=True)
@@ -86,15 +86,15 @@ class ResourceAgent:
                 with Client(self._client.path, reconnect_timeout_s=0) as client:
                     client.call(Verb.STOP, args, self._on_waiting)
         except ControlError:
-            if not self._is_stopped():  # A needless failure would get this host fenced.
+            if not self._is_stopped():  # Pacemaker fences a host whose stop action fails.
                 raise
         if self.monitor() == SUCCESS:
             raise ControlError(f"{self._name} still runs on this node; see mdcadm --why")
         return SUCCESS
 
     def _on_waiting(self, reply: Reply) -> None:
-        """Give up waiting once the array has stopped here or time is up. The stop's commit may need
-        a quorum or fencing, and outlast Pacemaker's timeout. The daemon still completes it."""
+        """Stop waiting for the daemon once the array has stopped here or time is up. Committing the
+        stop may need a quorum or fencing and outlast Pacemaker's timeout; the daemon carries on."""
         waited_s = time.monotonic() - self._began_s
         if waited_s >= STOP_COMMIT_WAIT_S and (waited_s >= self._limit_s or self._is_stopped()):
             raise ControlError(f"cannot stop {self._name}: {reply.text}")
@@ -108,13 +108,13 @@ class ResourceAgent:
         return True
 
     def migrate_to(self) -> int:
-        """Check that this node, the migration's source, runs the array. `stop` follows later."""
+        """Check that the array runs here, on the migration's source. Pacemaker stops it later."""
         if self.monitor() != SUCCESS:
             return _fail(ERR_GENERIC, f"{self._name} does not run on this node")
         return SUCCESS
 
     def migrate_from(self) -> int:
-        """Start the array on the migration target, even if it is exclusive to the source."""
+        """Start the array on the migration's target, even if the source has exclusive use of it."""
         if not queries.detail(self._client, self._name).exclusive:
             return self.start()
         self._client.call(Verb.ACTIVATE, ActivateArgs(new_proposal_id(), self._name, migrate=True))
@@ -122,7 +122,7 @@ class ResourceAgent:
 
     def _needs_stop_request(self) -> bool:
         arrays = queries.arrays(self._client)
-        # An exclusive array may have an activation waiting for a fence, which a stop must cancel.
+        # A stop must also cancel an `--activate` that is waiting for another node to be fenced.
         return any(
             a.name == self._name and (a.exclusive or (a.active and not a.stopped_here))
             for a in arrays
@@ -141,7 +141,7 @@ def main(action: str) -> int:
     try:
         name = _array_name()
     except values.UsageError as error:
-        # An invalid name was never started, so its stop succeeds. A failed stop causes fencing.
+        # No array with an invalid name can run. Pacemaker would fence this host if `stop` failed.
         return SUCCESS if action == "stop" else _fail(ERR_CONFIGURED, f"parameter array: {error}")
     if action == "validate-all":
         return SUCCESS

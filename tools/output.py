@@ -28,27 +28,22 @@ class Output:
         self.quiet = quiet
 
     def print(self, text: str) -> None:
-        """Write `text` to stdout without escaping it or adding a newline."""
         self.out.write(text)
 
     def print_json(self, value: Any) -> None:
-        """Write `value` to stdout as one indented JSON document."""
         json.dump(to_json(value), self.out, indent=2, sort_keys=False)
         self.out.write("\n")
 
     def print_json_line(self, value: Any) -> None:
-        """Write `value` as one line of JSON and flush it, for commands that stream."""
         json.dump(to_json(value), self.out, separators=(",", ":"))
         self.out.write("\n")
         self.out.flush()
 
     def info(self, text: str) -> None:
-        """Print an informational message on stderr, unless `--quiet` was given."""
         if not self.quiet:
             self.error(text)
 
     def error(self, text: str) -> None:
-        """Print a message on stderr, even with `--quiet`."""
         with suppress(OSError):  # A failure of stderr cannot be reported anywhere.
             self.err.write(f"{NAME}: {one_line(text)}\n")
             self.err.flush()
@@ -73,7 +68,6 @@ class Output:
             self.err.flush()
 
     def has_reader(self) -> bool:
-        """Return False once the reader of stdout has closed the pipe."""
         try:
             poll = select.poll()
             poll.register(self.out, select.POLLERR)
@@ -115,13 +109,11 @@ def discard_stdout() -> None:
 
 
 def one_line(text: str) -> str:
-    """Join the lines of `text` and escape terminal control characters."""
     joined = "; ".join(line.strip() for line in text.splitlines() if line.strip())
     return printable(joined)
 
 
 def duration(ms: int) -> str:
-    """Format a duration, such as "250 ms", "12.5 s", "3 min" or "2.0 h"."""
     if ms < 1000:
         return f"{ms} ms"
     if ms < 120_000:

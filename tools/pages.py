@@ -1,7 +1,4 @@
-"""Generators of MDADM.md, the shell completions and mdcadm(8) from the option table.
-
-`make generated` writes the files. A test fails if the committed copies are out of date.
-"""
+"""Generators of MDADM.md, the shell completions and mdcadm(8), run by `make generated`."""
 
 from __future__ import annotations
 
@@ -41,7 +38,6 @@ _MDCADM_OPTIONS_HEAD: Final = """
 
 
 def files() -> dict[str, str]:
-    """Return the content of each generated file, by its path relative to the repository root."""
     return {
         "docs/reference/MDADM.md": mdadm_table(),
         "docs/man/mdcadm.8": _man_page(),
@@ -57,9 +53,6 @@ def main(root: str = ".") -> int:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
     return 0
-
-
-# --- MDADM.md ---------------------------------------------------------------------------
 
 
 def mdadm_table() -> str:
@@ -106,9 +99,6 @@ def _modes(option: Option) -> str:
 
 def _cell(text: str) -> str:
     return text.replace("|", "\\|").replace("<", "&lt;")
-
-
-# --- completions -----------------------------------------------------------------------------
 
 
 def _supported_options() -> list[Option]:
@@ -199,11 +189,8 @@ def _fish() -> str:
 
 
 def _shell_safe(text: str) -> str:
-    """Remove or replace the characters that are special to a shell or to zsh's _arguments."""
     return "".join(" -" if char == ":" else char for char in text if char not in "'[]\\")
 
-
-# --- mdcadm(8) -------------------------------------------------------------------------------
 
 EXAMPLES: Final = (
     ("Create a mirror and wait for its initial resync",

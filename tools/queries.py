@@ -1,4 +1,4 @@
-"""The most common queries to the daemon. Reply types load on demand, as `--fail` needs none."""
+"""Common queries to the daemon. Reply classes are imported lazily to keep start-up fast."""
 
 # ruff: noqa: PLC0415
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The code that runs each action of `mdcadm`, and the request that the action sends.
-
-Functions and verbs are given by name, so that a command imports only the modules that it needs.
-"""
+"""The function and request of each `mdcadm` action, given by name to avoid needless imports."""
 
 from collections.abc import Callable
 from enum import Enum
@@ -10,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 
 class Needs(Enum):
-    """The arguments of an action's function. The first three kinds return the exit code."""
+    """The parameters of the function that implements an `mdcadm` action."""
 
     NOTHING = "command, output"
     SOCKET = "command, path, output"  # The function opens its own connections to the daemon.
@@ -20,15 +17,15 @@ class Needs(Enum):
 
 
 class Action(NamedTuple):
-    """One action. `ChangeRunner` builds requests and messages from the fields after `needs`."""
+    """How an `mdcadm` action runs: its function and, for a change, its request and messages."""
 
     function: str  # "module:function", relative to `mdcluster.tools`
     needs: Needs
-    verb: str = ""  # the request's `Verb`, which also selects its class of arguments
+    verb: str = ""  # the type of request that is sent to the daemon, a value of `Verb`
     subject: str = ""  # the kind of operand: "array", "node", "device", or "" for none
     flags: tuple[str, ...] = ()  # options that become boolean arguments of the request
-    done_text: str = ""  # `{array}` is the array's path, and `{name}` the operand itself
-    plan_text: str = ""  # follows "Would" in a dry run; the default is the verb and the operand
+    done_text: str = ""  # success message; `{array}` is a /dev path, `{name}` the plain argument
+    plan_text: str = ""  # `--dry-run` prints "Would <plan_text>"; "" means verb and argument
 
     def load(self) -> Callable[..., Any]:
         module, _, name = self.function.partition(":")
@@ -141,6 +138,6 @@ ACTIONS: Final = {
     "sync-speed": _change("sync_speed", "", by="cluster_changes:sync_speed"),
 }
 # fmt: on
-"""A row for each mode and action in `table.py` that works on cluster arrays."""
+"""How to run each mode and action option (see `table.py`) that works on cluster arrays."""
 ACTIVATE_WITH_TIMEOUT: Final = Action("commands.readiness:activate", Needs.SOCKET)
 BY_VERB: Final = {action.verb: action for action in ACTIONS.values() if action.verb}

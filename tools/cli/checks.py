@@ -1,7 +1,4 @@
-"""Validation of a parsed command line for missing, unsupported and contradictory options.
-
-The rules and their messages follow mdadm 4.6 (mdadm.c, Create.c and Manage.c).
-"""
+"""Validation of a parsed command line, following mdadm 4.6 (mdadm.c, Create.c and Manage.c)."""
 
 from __future__ import annotations
 
@@ -78,7 +75,6 @@ def _check_scope(command: Command) -> None:
 
 
 def _check_formats(command: Command) -> None:
-    """Refuse output options that do not fit the action, and options that exclude each other."""
     formats = [name for name in ("brief", "export", "json") if command.has(name)]
     if len(formats) > 1 and command.has("json"):
         raise UsageError(f"--{formats[0]} and --json contradict each other: give one of them")
@@ -369,4 +365,4 @@ _CHECK_BY_MODE: Final = {
     Mode.MISC: _check_misc,
     Mode.MONITOR: _check_monitor,
 }
-"""A check for each mode, except those that `_check_refused` always refuses."""
+"""The validator of each mode. Modes that cluster arrays never support have none."""

@@ -1,6 +1,6 @@
 """The parsed form of an `mdcadm` command line."""
 
-# Avoid `from __future__ import annotations`: NamedTuple would compile each one at every start.
+# `from __future__ import annotations` would slow start-up: NamedTuple compiles string annotations.
 import os
 from collections.abc import Sequence
 from itertools import groupby
@@ -45,9 +45,7 @@ class Step(NamedTuple):
     @property
     def daemon_path(self) -> str:
         """The device as an absolute path, because the daemon has a different working directory.
-
-        Keywords such as `missing`, and a member's UUID or number, are returned unchanged.
-        """
+        Keywords such as `missing`, and a member's UUID or number, are returned unchanged."""
         word = self.device
         if word == "missing" or word in DEVICE_KEYWORDS.get(self.action, ()):
             return word
@@ -62,8 +60,8 @@ class Step(NamedTuple):
 class Command:
     """A parsed command line. `options` maps the long name of each given option to its value.
 
-    In modes that act on one array, `array` names it and `steps` lists its members. A member without
-    an action option has the action "member". In other modes, `steps` lists all devices.
+    In modes that act on one array, `array` names the array and `steps` lists its members, whose
+    default action is "member". In other modes, `steps` lists all devices.
     """
 
     def __init__(
@@ -74,7 +72,7 @@ class Command:
         self.steps = steps
         self.options = options
         self.verbosity = verbosity
-        self.fence_ack_abbreviated = False  # True if the user typed the misleading `--fence`
+        self.fence_ack_abbreviated = False  # `--fence-ack` was typed as the misleading `--fence`.
 
     def has(self, name: str) -> bool:
         return name in self.options
@@ -112,7 +110,6 @@ class Command:
 
     @property
     def daemon_paths(self) -> tuple[str, ...]:
-        """The devices in the form that is sent to the daemon, with paths made absolute."""
         return tuple(step.daemon_path for step in self.steps)
 
     @property
@@ -127,7 +124,7 @@ class Command:
 
 
 class HelpRequest(NamedTuple):
-    """A request for help or the version. `mode` is the mode that the command line had set."""
+    """A request for help or the version. `mode` selects the help, as in `--create --help`."""
 
     option: str
     mode: Mode | None = None

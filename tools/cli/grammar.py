@@ -2,8 +2,7 @@
 
 Words are read from left to right, as getopt_long does in its "return in order" mode. An option's
 meaning may depend on the mode set before it, and in manage mode a device takes the action before
-it. The parser never guesses. It refuses an unknown, ambiguous, misplaced or contradictory option,
-and suggests alternatives.
+it. Unknown, ambiguous, misplaced or contradictory options are refused, with suggestions.
 """
 
 from __future__ import annotations
@@ -67,7 +66,6 @@ Raid1 agent relies on that when it runs `--stop ARRAY --wait-clean -W`."""
 
 
 def parse(words: Sequence[str]) -> Command | HelpRequest:
-    """Parse and validate the arguments after the program name. Raise UsageError if invalid."""
     command = parse_unchecked(words)
     if isinstance(command, Command):
         check(command)
@@ -96,7 +94,7 @@ class _Parser:
         self.steps: list[Step] = []
         self.options: dict[str, str] = {}
         self.verbosity = 0
-        self.pending_action = ""  # the latest action option if no device has followed it yet
+        self.pending_action = ""  # an action option, such as `--fail`, that still needs a device
         self.write_mostly: bool | None = None
         self.fence_ack_abbreviated = False
 
@@ -124,7 +122,6 @@ class _Parser:
         self.fence_ack_abbreviated |= option.name == "fence-ack" and "fence-".startswith(name)
 
     def _short(self, word: str) -> None:
-        """Parse a group of short options. The first that takes a value consumes the rest."""
         if word[1:] in OPTIONS or word[1:] in SYNONYMS:
             raise UsageError(f"{word} is not a group of short options; did you mean -{word}?")
         for at, letter in enumerate(word[1:], start=1):
@@ -186,7 +183,7 @@ class _Parser:
             raise UsageError(f"option {shown} not valid in {self.mode} mode, only in {modes} mode")
 
     def _misc_action(self, option: Option, value: str) -> None:
-        """Set the action for the devices that follow. It replaces a `--query` with no device."""
+        """Set the action for the next devices, overriding a `--query` that got no device."""
         before, pending = self.action, self.pending_action
         if pending == "query" or {pending, option.name} <= _DROPPABLE_ACTIONS:
             before = pending = ""
@@ -270,11 +267,8 @@ class _Parser:
 
 
 def _find_long(name: str) -> Option:
-    """Find an option by its full name or, as getopt_long does, by a unique prefix.
-
-    An ambiguous prefix prefers mdadm's options, and then `mdcadm`'s own in order of release, so
-    that abbreviations in existing scripts keep their meaning.
-    """
+    """Find an option by name or, like getopt_long, by unique prefix. To keep old scripts working,
+    an ambiguous prefix prefers mdadm's options, and then `mdcadm`'s own in order of release."""
     name = SYNONYMS.get(name, name)
     if name in OPTIONS:
         return OPTIONS[name]

@@ -1,6 +1,6 @@
 """The types that describe an option of `mdcadm`. The options are listed in `table.py`."""
 
-# Avoid `from __future__ import annotations`: NamedTuple would compile each one at every start.
+# `from __future__ import annotations` would slow start-up: NamedTuple compiles string annotations.
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import NamedTuple
@@ -24,24 +24,22 @@ class OptionKind(StrEnum):
     """How an option affects the parsing of the words around it."""
 
     ANY = "any"  # The option is valid in any mode and sets none.
-    MODE = "mode"  # The option only sets the mode.
+    MODE = "mode"  # an option that only selects a mode, such as `--create`
     ACTION = "action"  # a misc-mode action on the devices that follow
     DEVICELESS = "lone"  # a misc-mode action that takes no device
     OPTIONAL_ARRAYS = "scoped"  # a misc-mode action on the listed arrays, or on all arrays
     NODE = "node"  # a misc-mode action whose value names a node
     MEMBER = "member"  # a manage-mode action on the members that follow
-    PLAIN = "plain"  # The option is only recorded in `Command.options`.
+    PLAIN = "plain"  # an ordinary option, such as `--level`, which does not affect parsing
 
 
 class OptionSupport(StrEnum):
-    """How far `mdcadm` supports an mdadm option for cluster arrays."""
-
     SAME = "same"
     CLUSTER = "cluster-wide"  # The option works as in mdadm, and takes effect on every node.
     DIFFERS = "differs"
     IGNORED = "ignored"
     REFUSED = "refused"
-    MDCADM_ONLY = "own"  # The option exists only in `mdcadm`.
+    MDCADM_ONLY = "own"  # mdadm has no such option.
 
 
 class Option(NamedTuple):

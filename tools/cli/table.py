@@ -443,7 +443,7 @@ OPTIONS_BY_RELEASE: Final = (
     "migrate older-than rejoin scheduled-check serve shared split test-fencing timeout tls-creds "
     "wait-ready",
 )
-"""The options that each release of `mdcadm` added. An ambiguous abbreviation means the older."""
+"""The options added by each release. An ambiguous abbreviation selects the oldest option."""
 
 
 def names_of(*kinds: OptionKind) -> tuple[str, ...]:

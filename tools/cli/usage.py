@@ -117,7 +117,6 @@ file: the cluster knows them, and finds its members by their superblocks. With -
 
 
 def help_text(mode: Mode | None) -> str:
-    """Return the usage, options and examples of `mode`, or the overview if it has no help."""
     if mode not in _MODES:
         return _OVERVIEW
     usage, example = _MODES[mode]
@@ -131,7 +130,6 @@ def help_text(mode: Mode | None) -> str:
 
 
 def options_text() -> str:
-    """Return the help for every option that works on cluster arrays, grouped by topic."""
     return "\n".join(
         f"{title}:\n" + "".join(_line(option, None) for option in group if _is_listed(option, None))
         for title, group in GROUPS.items()

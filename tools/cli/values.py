@@ -30,8 +30,6 @@ _UNSUPPORTED_METADATA: Final = ("0", "0.90", "1.0", "1.1", "ddf", "imsm")
 
 
 class UsageError(MdclusterError):
-    """The command line is invalid, or asks for something that cluster arrays do not support."""
-
     def __init__(self, text: str, exit_code: int = USAGE_EXIT) -> None:
         self.exit_code = exit_code
         super().__init__(text)
@@ -39,9 +37,7 @@ class UsageError(MdclusterError):
 
 def parse_size(text: str) -> int | None:
     """Convert a size such as `64K`, `2G` or `8s` to sectors. Return None if it is invalid or 0.
-
-    A number without a suffix is in KiB, as in mdadm's parse_size (util.c).
-    """
+    A number without a suffix is in KiB, as in mdadm's parse_size (util.c)."""
     match = _SIZE.fullmatch(text)
     if match is None or int(match[1]) == 0:
         return None
@@ -109,7 +105,6 @@ def raid10_layout(text: str) -> int:
 
 
 def count(text: str, what: str, least: int, digits_max: int = 4) -> int:
-    """Parse an integer of at least `least`. `what` names the counted thing in the error message."""
     if not re.fullmatch(r"[0-9]+", text) or len(text) > digits_max or int(text) < least:
         raise UsageError(f"invalid number of {what}: {text}")
     return int(text)
@@ -125,7 +120,6 @@ def uuid(text: str) -> str:
 
 
 def is_member_id(text: str) -> bool:
-    """Return whether `text` is a member's UUID or number rather than a path."""
     return _UUID.fullmatch(text) is not None or re.fullmatch(r"[0-9]{1,4}", text) is not None
 
 
@@ -174,11 +168,8 @@ NODES_MAX: Final = 32
 
 
 def superblock_name(name: str, homehost: str | None, array: str) -> str:
-    """Return the name for the superblocks (HOST:NAME or NAME), or '' if it equals `array`.
-
-    The rule is that of mdadm's init_super1 (super1.c), except that there is no default host,
-    because the array is local to every node.
-    """
+    """Return the name for the superblocks (HOST:NAME or NAME), or '' if it equals `array`. Unlike
+    mdadm's init_super1 (super1.c), add no default host: the array is local to every node."""
     if name.partition(":")[0] in NO_HOMEHOST_VALUES:
         name = without_host(name)
     with_host = f"{homehost}:{name}"
@@ -188,7 +179,6 @@ def superblock_name(name: str, homehost: str | None, array: str) -> str:
 
 
 def without_host(text: str) -> str:
-    """Return the NAME part of mdadm's HOST:NAME."""
     return text.rpartition(":")[2]
 
 
@@ -201,7 +191,6 @@ def nodes(text: str) -> int:
 
 
 def data_offset(text: str) -> int:
-    """Parse `--data-offset` to sectors. The offset must be a multiple of 4 KiB."""
     if text == "variable":
         raise UsageError("data-offset variable is not supported: all members use the same offset")
     sectors = parse_size(text)
@@ -218,7 +207,6 @@ def consistency_policy(text: str) -> None:
 
 
 def bitmap_of(given: dict[str, str]) -> str:
-    """Return the bitmap kind that `--bitmap` and `--consistency-policy` select together."""
     policy = given.get("consistency-policy")
     implied = "none" if policy == "resync" else "internal"
     kind = bitmap(given.get("bitmap", implied))
@@ -228,16 +216,12 @@ def bitmap_of(given: dict[str, str]) -> str:
 
 
 def is_short_md_name(text: str) -> bool:
-    """Return whether `text` is `mdN` or `md_N`, which are short for `/dev/mdN`."""
     return re.fullmatch(r"md_?[0-9]+", text) is not None
 
 
 def array_name(text: str) -> str:
     """Return the array's identifier: NAME for `/dev/md/NAME`, N for `/dev/mdN`, or a UUID.
-
-    Other paths, such as udev's `/dev/disk/by-id/md-uuid-...`, are resolved first. The name of a new
-    array must also pass `check_new_name`.
-    """
+    Resolve other paths, such as udev's links, first. New names also need `check_new_name`."""
     path = os.path.realpath(text) if "/" in text and not text.startswith("/dev/md/") else text
     name = (
         text.removeprefix("md").removeprefix("_") if is_short_md_name(text) else array_name_of(path)
@@ -248,7 +232,6 @@ def array_name(text: str) -> str:
 
 
 def check_new_name(text: str) -> str:
-    """Validate a new array's name, which has up to 32 letters, digits and `_ . + -`."""
     if len(text) > NAME_MAX:
         raise UsageError(f"name '{text}' is too long, {NAME_MAX} chars max.")
     if _NAME.fullmatch(text) is None:

@@ -1,4 +1,4 @@
-"""The misc-mode changes of an array that need more than a row in `cli/actions.py`."""
+"""Actions on an array, such as `--split`, that need more than the generic `changes.request`."""
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.json_records import from_json
@@ -11,14 +11,13 @@ from mdcluster.tools.output import device_of
 
 
 def change_activation(runner: ChangeRunner, step: Step) -> None:
-    """Send the request before building its message, since the array's path may appear or go."""
+    """Change where an array is active. Its /dev path may change, so the message is built last."""
     reply = runner.send_step(step)
     explained = step.action == "deactivate" and reply.text and not runner.dry_run
     runner.report_step(step, reply, reply.text if explained else done_text(step))
 
 
 def sync_action(runner: ChangeRunner, step: Step) -> None:
-    """Run `--action`. Unlike mdadm, print a confirmation."""
     word, device = values.action(runner.command.options["action"]), device_of(step.device)
     reply = runner.send_step(step, action=SyncActionName(word))
     plan = f"{'cancel the check or repair of' if word == 'idle' else word} {device}"
@@ -46,7 +45,7 @@ def split(runner: ChangeRunner) -> None:
 
 
 def resolve_fork(runner: ChangeRunner, step: Step) -> None:
-    """Send the request without `force` first: the refusal says which data would be lost."""
+    """Choose which half of a diverged mirror to keep. Try without `force` to learn what is lost."""
     keep, loss = runner.command.options["keep"], ""
     path = values.absolute(keep)
     try:

@@ -1,8 +1,8 @@
 """`mdcadm --assemble`, `--run` and `--stop`, and the selection of arrays through mdadm.conf.
 
-As in mdadm, a file given with `--config` restricts the selection. The exception is an array that
-the command line names and the file omits. The default mdadm.conf is not binding: it need not list
-the cluster's arrays, and its DEVICE lines may deliberately hide their members from mdadm.
+As in mdadm, a `--config` file restricts the selection, unless the command line names an array that
+the file omits. The default mdadm.conf is not binding: it need not list the cluster's arrays, and
+its DEVICE lines may deliberately hide their members from mdadm.
 """
 
 from __future__ import annotations
@@ -66,7 +66,6 @@ def stop(runner: ChangeRunner, step: Step) -> None:
 
 
 def _check_name_matches_device(runner: ChangeRunner) -> None:
-    """Raise UsageError if `--name` and the md device refer to different arrays."""
     wanted, device = runner.command.options.get("name"), runner.command.array
     if wanted in (None, device):
         return

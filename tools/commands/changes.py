@@ -1,6 +1,5 @@
-"""The sending of changes to the local daemon, and the reporting of their results.
+"""Sending changes to the local daemon, and reporting their results.
 
-Every request carries a proposal ID, so the cluster executes a repeated request only once.
 The messages follow mdadm 4.2 (Create.c, Assemble.c, Manage.c). Imports dominate the run time
 of `--fail`, so modules that `--fail` does not need are imported inside functions.
 """
@@ -59,7 +58,7 @@ class ChangeRunner:
                 ACTIONS[step.action].load()(self, step)
 
     def _steps(self) -> Iterator[Step]:
-        """Yield the command's steps. A step that names no array becomes one step per array."""
+        """Yield each (action, device) pair, expanding an omitted array to all arrays."""
         for step in self.command.steps:
             if step.device or ACTIONS[step.action].subject != "array":
                 yield step
@@ -69,7 +68,7 @@ class ChangeRunner:
                     yield step._replace(device=array.name)
 
     def send_step(self, step: Step, **fields: object) -> Reply:
-        """Send the request in the step's row of `ACTIONS`, with `fields` as further arguments."""
+        """Send the daemon the request for `step.action`, with `fields` as further arguments."""
         action = ACTIONS[step.action]
         fields |= {flag.replace("-", "_"): self.command.has(flag) for flag in action.flags}
         if action.subject:
@@ -86,10 +85,8 @@ class ChangeRunner:
     def report_done(
         self, verb: Verb, reply: Reply, text: str, *actions: str, **subject: str
     ) -> None:
-        """Record a successful change and print `text`, or print the plan in a dry run.
-
-        `actions` replace the dry run's `Action.plan_text`. `subject` goes into the JSON result.
-        """
+        """Record a successful change and print `text`. `subject` goes into the JSON result.
+        A dry run prints "Would ..." instead, with the phrases in `actions` if any are given."""
         result: dict[str, object] = {"action": verb, **subject}
         result |= {"state": reply.state, "text": reply.text}
         self.results.append(result)
@@ -120,7 +117,7 @@ class ChangeRunner:
 
     @contextmanager
     def reporting_refusals(self, **subject: str) -> Iterator[None]:
-        """Report a refusal that ends the block, set the exit code, and go on after the block."""
+        """Catch a RefusedError from the `with` block, print it, and set the exit code."""
         try:
             yield
         except RefusedError as error:
@@ -135,7 +132,6 @@ class ChangeRunner:
         self.output.error(str(error))
 
     def report_waiting(self, reply: Reply) -> None:
-        """Print why the request is waiting, unless the same reason was just printed."""
         if reply.text and reply.text != self._last_wait_text:
             self._last_wait_text = reply.text
             self.output.info(f"waiting: {reply.text}")
@@ -147,7 +143,7 @@ class ChangeRunner:
 
 
 def request(runner: ChangeRunner, step: Step, **fields: object) -> None:
-    """Run a step that its row of `ACTIONS` describes completely."""
+    """Send a simple action's request to the daemon, and print its success message."""
     text = done_text(step)  # The change may remove the device that the message names.
     runner.report_step(step, runner.send_step(step, **fields), text)
 
@@ -162,10 +158,8 @@ def _subject(step: Step) -> dict[str, str]:
 
 
 def new_proposal_id() -> str:
-    """Return a new proposal ID. The cluster executes requests with the same ID only once.
-
-    The format is `user@host/UUID`, so that `--history` can show who requested the change.
-    """
+    """Return a request ID, `user@host/UUID`. The cluster executes each ID only once, and
+    `--history` shows the user and host."""
     user = user_name(own_credentials().login_uid)
     return f"{user}@{safe_name(os.uname().nodename)}/{values.uuid(os.urandom(16).hex())}"
 

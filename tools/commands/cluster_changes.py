@@ -1,4 +1,4 @@
-"""The changes of nodes and daemons that need more than a row in `cli/actions.py`."""
+"""Actions on nodes and daemons that need more than the generic `changes.request`."""
 
 import os
 import time
@@ -34,7 +34,7 @@ def sync_speed(runner: ChangeRunner, step: Step) -> None:
 
 
 def fence_ack(runner: ChangeRunner, step: Step) -> None:
-    """Declare a node fenced. On a terminal, the abbreviation `--fence` asks to confirm."""
+    """Declare a node fenced. On a terminal, ask first if the user typed only `--fence`."""
     node = step.device
     if runner.command.fence_ack_abbreviated and not runner.dry_run and os.isatty(0):
         cause = (
@@ -50,10 +50,8 @@ def fence_ack(runner: ChangeRunner, step: Step) -> None:
 
 
 def fence_drill(runner: ChangeRunner, step: Step) -> None:
-    """Fence a node as a test. If the node is the writer, first make this node the writer.
-
-    The request is never resent, which could fence the node twice.
-    """
+    """Fence a node as a test. If that node is the writer, first make the local node the writer.
+    The request is never resent, because a repeat could fence the node twice."""
     node = step.device
     status, args = queries.status(runner.client), NodeArgs(new_proposal_id(), node)
     if status.writer == node and not runner.dry_run:

@@ -25,7 +25,7 @@ def create(runner: ChangeRunner) -> None:
 
 
 def _confirm(runner: ChangeRunner, refusal: Reason) -> None:
-    """Ask the user to confirm a refused `--create`, as mdadm does. Raise if they decline."""
+    """Ask "Continue creating array?", as mdadm does. Raise RefusedError unless the user agrees."""
     answer = runner.output.ask(refusal.cause, "Continue creating array? ")
     if not answer:
         text = f"no answer; {refusal.hint}" if answer is None else "create aborted."
@@ -33,7 +33,6 @@ def _confirm(runner: ChangeRunner, refusal: Reason) -> None:
 
 
 def create_args(command: Command) -> CreateArgs:
-    """Build the request for a validated `--create` command."""
     given = command.options
     level = values.level(given["level"])
     layout = values.raid10_layout(given["layout"]) if "layout" in given else None

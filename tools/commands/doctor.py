@@ -132,7 +132,7 @@ def _different_settings(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
 
 
 def _fewer_paths(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
-    """Compare the nodes' multipath counts, since a path that was never set up reports no fault."""
+    """Warn if a node has fewer multipath paths than its peers, which no local check can detect."""
     most: defaultdict[str, int] = defaultdict(int)
     for member in (member for checkup in checkups.values() for member in checkup.members):
         most[member.uuid] = max(most[member.uuid], member.paths)
@@ -160,7 +160,6 @@ def _different_versions(status: ClusterStatus) -> Iterator[Finding]:
 
 
 def _group_by_value(values: Mapping[str, str]) -> str:
-    """Group nodes by value, as in "1 on a, b and 2 on c"."""
     names = defaultdict(list)
     for name, value in values.items():
         names[value].append(name)

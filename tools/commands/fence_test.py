@@ -42,7 +42,7 @@ def run(command: Command, client: Client, output: Output) -> int:
     for name, found in daemons.items():
         if not isinstance(found, NodeCheckup):
             output.error(f"the daemon on {name} was not tested: {found}")
-    # If a daemon is too old or the user has read-only access, only the settings file is tested.
+    # A daemon that is too old, or denies this user, is skipped and does not fail the command.
     failed = any(
         isinstance(found, ControlError) and found.refusal.code not in _UNTESTABLE_CODES
         for found in daemons.values()
@@ -61,7 +61,7 @@ def run(command: Command, client: Client, output: Output) -> int:
 
 
 def daemon_problems(node: str, daemons: Mapping[str, object]) -> Iterator[str]:
-    """Yield why other daemons cannot fence `node`. Their settings may differ from the file."""
+    """Yield the reasons why other nodes' daemons, with their own settings, cannot fence `node`."""
     for name, found in daemons.items():
         if name != node and isinstance(found, NodeCheckup):
             power = next((one for one in found.checkup.power if one.node == node), None)

@@ -35,7 +35,6 @@ def grow(runner: ChangeRunner) -> None:
 
 
 def grow_args(command: Command) -> GrowArgs:
-    """Build the request for a validated `--grow` command."""
     given = command.options
     size = values.device_sectors(given["size"]) if "size" in given else None
     disks = values.count(given["raid-devices"], "raid devices", 1) if "size" not in given else None

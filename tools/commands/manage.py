@@ -26,7 +26,6 @@ def manage(runner: ChangeRunner) -> None:
 
 
 def manage_args(command: Command) -> ManageArgs:
-    """Build one request for all member changes of a validated `--manage` command."""
     spares = [step.daemon_path for step in command.steps if step.action == "with"]
     steps = []
     for step in command.steps:
@@ -89,7 +88,6 @@ def _change_members(runner: ChangeRunner, array: str) -> None:
 
 
 def _confirm_add(runner: ChangeRunner, args: ManageArgs, refusal: Reason) -> bool:
-    """Ask whether to overwrite the new devices. Never ask if stdin is not a terminal."""
     only_adds = all(step.verb in (Verb.ADD, Verb.ATTACH) for step in args.steps)
     may_ask = os.isatty(0) and not (runner.dry_run or runner.command.has("json"))
     if refusal.code != Code.NEEDS_CONFIRMATION or not (only_adds and may_ask):

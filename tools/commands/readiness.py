@@ -26,7 +26,7 @@ from mdcluster.tools.render.health import describe
 DEFAULT_TIMEOUT = "90"
 POLL_S = 0.5
 WHY_INTERVAL_S = 2.0
-"""Interval between `--why` queries, which is long because each involves every node."""
+"""Interval between `--why` queries. It is long because each query involves every node."""
 REPLY_TIMEOUT_S = 5.0
 RETRY_S = 2.0
 _TRANSIENT_CODES = (
@@ -96,7 +96,7 @@ def local_device(array: ArrayDetail) -> str:
         with suppress(OSError):
             ours = (md / "metadata_version").read_text() == "external:mdcluster\n"
             active = (md / "array_state").read_text() not in ("clear\n", "inactive\n")
-            # An array that was started only for a sync has size 0.
+            # md reports size 0 for an array that runs only to resync and serves no I/O.
             if ours and active and int((md.parent / "size").read_text()):
                 return f"/dev/{name}"
     return ""

@@ -55,7 +55,6 @@ def detail(command: Command, client: Client, output: Output) -> int:
 def _selected_arrays(
     steps: tuple[Step, ...], client: Client, *, include_stopped: bool = False
 ) -> list[str]:
-    """Return the named arrays, or the cluster's arrays for `--scan`."""
     if steps[0].device:
         return [step.device for step in steps]
     found = queries.arrays(client)
@@ -101,7 +100,7 @@ def cluster(command: Command, client: Client, output: Output) -> int:
 
 
 _CLUSTER_WIDE_CAUSES = ("writer", "refused", "lease", "md_hangs", "state_directory")
-"""Wait causes that affect every array, so `--why ARRAY` always shows them."""
+"""Reasons for being stuck that affect every array, so `--why ARRAY` always shows them."""
 
 
 def why(command: Command, client: Client, output: Output) -> int:
@@ -158,10 +157,8 @@ def wait_for_sync(name: str, client: Client, output: Output) -> bool:
 
 
 def wait_clean(command: Command, client: Client, output: Output) -> int:
-    """Run `--wait-clean`, which returns at once. Return 2 for an unknown array.
-
-    There is nothing to wait for, because bitmaps, not superblocks, track writes in flight.
-    """
+    """Run `--wait-clean`, which need not wait because bitmaps, not superblocks, track writes in
+    flight. Return 2 for an unknown array."""
     arrays = queries.arrays(client)
     known = {word for array in arrays for word in (array.name, array.uuid)}
     names = [step.device for step in command.steps if step.device] or [a.name for a in arrays]
@@ -174,7 +171,7 @@ def wait_clean(command: Command, client: Client, output: Output) -> int:
 
 
 def check_timing(command: Command, output: Output) -> int:
-    """Print the safety proof for this node's timing and fencing. Return 1 if a rule is violated."""
+    """Print the rules that this node's timeouts must obey for safety. Return 1 if any is broken."""
     from mdcluster.config.settings import SETTINGS_FILE, load_settings  # noqa: PLC0415
     from mdcluster.core.timing import proof, violations  # noqa: PLC0415
     from mdcluster.fence.build import describe_fencing  # noqa: PLC0415

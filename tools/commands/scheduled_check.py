@@ -18,7 +18,7 @@ from mdcluster.tools.commands.reports import wait_for_sync
 from mdcluster.tools.output import Output, device_of
 
 DEFAULT_DAYS = "25"
-"""With 25 days, a weekly timer checks every fourth week, even after a start three days late."""
+"""Days between checks. A weekly timer then checks every fourth week, even if run 3 days late."""
 DAY_S = 86_400
 
 

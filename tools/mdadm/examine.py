@@ -1,7 +1,4 @@
-"""`mdcadm --examine`: superblocks read directly from devices, without the daemon.
-
-The output follows mdadm 4.2, Examine.c and super1.c (brief_examine_super1).
-"""
+"""`mdcadm --examine`, which needs no daemon. It follows mdadm 4.2's Examine.c and super1.c."""
 
 from __future__ import annotations
 
@@ -52,7 +49,7 @@ def run(command: Command, output: Output) -> int:
         found = [replace(m, problems=(*m.problems, *forks.get(m.path, ()))) for m in members]
         return _report(found, command, output)
     code = 0
-    # An ARRAY line covers several members, so with `--brief` mdadm gets all devices or none.
+    # An ARRAY line covers several members, so `--brief` passes all devices or none to real mdadm.
     for batch in [members] if command.brief else [[device] for device in members]:
         theirs = [device for device in batch if _needs_mdadm(device, command)]
         paths = [device.path for device in batch]
@@ -110,15 +107,13 @@ def _report(members: list[scan.ScannedDevice], command: Command, output: Output)
 
 
 def _skip_silently(device: scan.ScannedDevice, command: Command) -> bool:
-    """Return whether to skip a device silently: `--brief` skips non-members, and `--scan` also
-    skips devices that cannot be opened."""
     if any(isinstance(problem, errors.DeviceError) for problem in device.problems):
         return command.has("scan")
     return command.brief
 
 
 def _all_devices(config: str | None) -> list[str]:
-    """List the devices to scan. Like mdadm (conf_get_devs), reverse each pattern's matches."""
+    """List the devices to scan, with each DEVICE glob in reverse order (mdadm's conf_get_devs)."""
     from mdcluster.tools.mdadm.mdadmconf import device_patterns  # noqa: PLC0415
 
     words = device_patterns(config) or ["partitions"]
@@ -171,7 +166,6 @@ def _print_member(one: ExaminedMember, command: Command, output: Output) -> None
 
 
 def _md_cluster_name(one: ExaminedMember) -> str:
-    """Return the md-cluster name in the member's bitmap header, or "" if there is none."""
     found = one.superblock
     at = sb.SUPER_OFFSET_BYTES + found.bitmap_offset * sb.SECTOR
     if not found.feature_map & sb.FEATURE_BITMAP or at < 0:
@@ -208,7 +202,7 @@ _ARRAY_IDENTITY_FIELDS: Final = (
 
 
 def _array_lines(members: list[ExaminedMember], verbose: bool) -> str:
-    """Format one ARRAY line per array. Like mdadm, print the last array found first."""
+    """Format one ARRAY line per array, in reverse order of discovery as mdadm does."""
     groups: dict[tuple[object, ...], list[ExaminedMember]] = {}
     for one in members:
         key = tuple(getattr(one.superblock, name) for name in _ARRAY_IDENTITY_FIELDS)

@@ -78,7 +78,6 @@ def run(command: Command, output: Output) -> int:
 
 
 def _read(path: str) -> DeviceBitmaps | str:
-    """Return the device's bitmaps, or a message if it has none. May raise MetadataError."""
     scanned_device = scan.read_member(path)
     one = scanned_device.superblock
     if one is not None and one.has_guard_bit and scanned_device.header is not None:
@@ -121,7 +120,7 @@ def _read_cluster_slots(scanned_device: scan.ScannedDevice) -> DeviceBitmaps:
 def _read_native_bitmap(
     device: DeviceReader, at: int, one: Superblock | None
 ) -> DeviceBitmaps | str:
-    """Read md's native bitmap at byte offset `at`. `one` is None for a bitmap file."""
+    """Read md's own bitmap at byte `at`. A bitmap file has no superblock, so `one` is None."""
     length = BITMAP_HEADER_BYTES
     if at < 0 or at + length > device.size_bytes:
         return f"{device.path} doesn't have bitmap"

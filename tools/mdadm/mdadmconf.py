@@ -1,7 +1,4 @@
-"""Parser for the ARRAY, DEVICE and monitoring lines of mdadm.conf(5).
-
-As in mdadm 4.2 (config.c), a keyword may be abbreviated to three letters.
-"""
+"""Parser for mdadm.conf(5). As in mdadm's config.c, three letters of a keyword are enough."""
 
 from __future__ import annotations
 
@@ -59,7 +56,6 @@ class MonitorConf(NamedTuple):
 
 
 def read_arrays(path: str | None) -> list[ArrayLine]:
-    """Return the ARRAY lines in file order, except for lines marked <ignore>."""
     return parse_arrays(_read_config(path))
 
 
@@ -69,7 +65,7 @@ def parse_arrays(text: str) -> list[ArrayLine]:
 
 
 def load(path: str | None) -> MonitorConf:
-    """Read the monitor settings from `path`, or from the default mdadm.conf if `path` is None."""
+    """Read the `--monitor` settings from `path`, or from the default mdadm.conf if it is None."""
     return parse(_read_config(path))
 
 
@@ -89,7 +85,7 @@ def _read_config(path: str | None) -> str:
 
 
 def parse(text: str) -> MonitorConf:
-    """Parse the monitor settings. Unknown lines are skipped, and a keyword's first value wins."""
+    """Parse MAILADDR, PROGRAM and other `--monitor` settings. A keyword's first value wins."""
     found: dict[str, str] = {}
     spares: dict[str, int] = {}
     for keyword, words in _lines(text):
@@ -121,7 +117,7 @@ def _read(path: str) -> str:
         raise ConfError(f"{path} is larger than {FILE_BYTES_MAX >> 20} MiB")
     utf16 = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = raw.decode("utf-16" if utf16 else "utf-8-sig", "replace")
-    if text.count("\0") > len(text) // 4:  # A few NULs spoil only their own lines.
+    if text.count("\0") > len(text) // 4:  # Tolerate a few NULs, which affect only their lines.
         raise ConfError(f"{path} contains NUL bytes (UTF-16, or not a text file); save it as UTF-8")
     return text.lstrip()  # An indented first line must not continue the previous file's last line.
 
@@ -164,7 +160,6 @@ def _array_line(words: list[str]) -> ArrayLine:
 
 
 def _spares(line: ArrayLine) -> dict[str, int]:
-    """Map the line's array name and UUID to its "spares=" count."""
     if line.spares is None:
         return {}
     names = [array_name_of(line.device).rpartition("/")[2].lower()] if line.device else []

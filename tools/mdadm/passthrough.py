@@ -82,7 +82,7 @@ def _run_local_steps(command: Command, theirs: list[Step], output: Output) -> in
 
 
 def real_mdadm() -> tuple[str, dict[str, str]]:
-    """Return mdadm's executable and an environment that detects a loop back to mdcadm."""
+    """Return mdadm's path, and an environment marked so that mdcadm notices if it runs itself."""
     program = os.environ.get(MDADM_ENV) or "mdadm"
     if os.environ.get(_LOOP_GUARD_ENV):
         raise UsageError(f"{program} leads back to mdcadm; set {MDADM_ENV} to the real mdadm", 1)
@@ -96,7 +96,6 @@ def _cannot_run(program: str, error: OSError) -> UsageError:
 
 
 def _steps_for_mdadm(command: Command) -> list[Step]:
-    """Return the misc-mode steps for mdadm: steps on local arrays and on non-cluster devices."""
     arrays = {
         s.device: _local_array_name(s.device) for s in command.steps if s.action in _ARRAY_ACTIONS
     }
@@ -117,7 +116,6 @@ def _steps_for_mdadm(command: Command) -> list[Step]:
 
 
 def _has_other_metadata(path: str) -> bool:
-    """Return whether the device has an md superblock version that only mdadm can read."""
     from mdcluster.metadata.errors import UnsupportedError  # noqa: PLC0415
     from mdcluster.metadata.scan import read_member  # noqa: PLC0415
 
@@ -128,10 +126,7 @@ def _has_other_metadata(path: str) -> bool:
 
 
 def is_for_mdadm(command: Command) -> bool:
-    """Return whether mdadm should run the whole command.
-
-    Raise UsageError if the command mixes local arrays with cluster arrays or devices.
-    """
+    """Return whether mdadm should run the command. Raise UsageError for a local/cluster mix."""
     if command.action in _ALWAYS_MDADM_ACTIONS:
         return True
     if command.mode is Mode.INCREMENTAL:
@@ -172,7 +167,7 @@ def _targets_local_arrays(
 
 def _starts_local_array(command: Command) -> bool:
     if not command.array:
-        return False  # `--assemble --scan` means the cluster's arrays.
+        return False  # A bare `--assemble --scan` starts cluster arrays, not local ones.
     devices = _device_paths(command)
     known = _known_arrays(command)
     if _names_cluster_array(command.array, known):
@@ -191,7 +186,7 @@ def _starts_local_array(command: Command) -> bool:
 
 
 def _is_local_in_config(command: Command, known: frozenset[str]) -> bool:
-    """Return whether mdadm.conf has an ARRAY line for the array that matches no cluster array."""
+    """Return whether mdadm.conf describes `command.array` as an array outside the cluster."""
     from mdcluster.tools.mdadm.mdadmconf import ConfError, read_arrays  # noqa: PLC0415
 
     try:
@@ -211,12 +206,10 @@ def _line_matches_cluster(line: ArrayLine, known: frozenset[str]) -> bool:
 
 
 def _is_local_incremental(command: Command) -> bool:
-    """Return whether mdadm may run `--incremental`, which it must not do on cluster devices.
-
-    mdcadm fails for a cluster member, so that udev's rules leave the device to the daemon.
-    """
+    """Return whether mdadm may run `--incremental`. For a cluster member the command must fail,
+    so that udev's rules leave the device to the daemon."""
     if command.has("scan"):
-        return not _cluster_kernel_arrays()  # mdadm would start the daemon's half-built arrays.
+        return not _cluster_kernel_arrays()  # mdadm would start arrays that we are assembling.
     for word in command.devices:
         gone = command.has("fail") or command.has("remove")
         if gone and _is_attached(os.path.basename(word)):
@@ -229,9 +222,6 @@ def _is_local_incremental(command: Command) -> bool:
 def _is_attached(device: str) -> bool:
     """Return whether a cluster array uses `device` (a kernel name), even if it was unplugged."""
     return any(device in _member_kernel_names(array) for array in _cluster_kernel_arrays())
-
-
-# --- arrays on this host ---------------------------------------------------------------------
 
 
 def _local_array_name(word: str) -> str:
@@ -257,7 +247,7 @@ def _kernel_name(path: str) -> str:
 
 
 def _refuse_name_in_use(word: str) -> None:
-    """Refuse a new array the name of a local array, or the user would write to the wrong array.
+    """Refuse to reuse a local array's name, or the user would write to the wrong array.
     An array in state "clear" does not count: merely opening an md device node creates one."""
     kernel = _local_array_name(word)
     if kernel and _attribute(kernel, "md/array_state") != "clear":
@@ -269,7 +259,6 @@ def _is_cluster_array(kernel: str) -> bool:
 
 
 def _attribute(kernel: str, name: str) -> str:
-    """Read a block device's sysfs attribute. Return "" if it is unreadable."""
     try:
         with open(f"{SYS}/block/{kernel}/{name}") as file:
             return file.read(64).strip()
@@ -292,7 +281,7 @@ def _member_kernel_names(kernel: str) -> list[str]:
 
 
 def _below_error_gates(device: str) -> set[str]:
-    """Return the members underneath an error gate, or `device` itself if it is no error gate."""
+    """Return the disks below `device` if it is an error gate, and otherwise `{device}`."""
     if not _attribute(device, "dm/name").startswith("mdcluster-gate-"):
         return {device}
     slaves = _list_directory(f"{SYS}/block/{device}/slaves")
@@ -304,9 +293,6 @@ def _list_directory(folder: str) -> list[str]:
         return sorted(os.listdir(folder))
     except OSError:
         return []
-
-
-# --- the cluster's arrays and devices --------------------------------------------------------
 
 
 def expand_short_names(command: Command) -> None:

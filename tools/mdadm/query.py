@@ -2,7 +2,6 @@
 
 `--query` asks the daemon about names that are not local devices, which may be cluster arrays. It
 also asks about cluster members, because the local kernel cannot know whether other nodes use them.
-
 The output follows mdadm 4.2, Query.c and super1.c (examine_badblocks_super1).
 """
 
@@ -62,7 +61,6 @@ def query(command: Command, output: Output) -> int:
 def _query_cluster_array(
     word: str, command: Command
 ) -> tuple[dict[str, object] | None, str] | None:
-    """Return the JSON data and text for a cluster array, or None if the daemon knows none."""
     from mdcluster.control.arrays import ArrayStateName, MemberStateName  # noqa: PLC0415
 
     try:
@@ -84,7 +82,6 @@ def _query_cluster_array(
 
 
 def _detail(name: str, command: Command) -> ArrayDetail:
-    """Fetch an array's details. Raise MdclusterError if the daemon or the array is missing."""
     from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
     from mdcluster.tools import queries  # noqa: PLC0415
 
@@ -113,7 +110,6 @@ def _device_number(path: str) -> str | None:
 
 
 def _read_md_array(number: str | None) -> dict[str, object] | None:
-    """Read an active md array's level, device counts and size. Return None for other devices."""
     if number is None:
         return None
     md = _SYSFS / number / "md"
@@ -145,10 +141,7 @@ def _member_activity(
     path: str, one: Superblock | None, number: str | None, command: Command
 ) -> tuple[str, str | None]:
     """Return mdadm's word for the member's activity, and the path of the array that uses it.
-
-    Without an answer from the daemon, a cluster member that is unused here is "undetected",
-    because other nodes may be using it.
-    """
+    If the daemon is down, a cluster member unused here is "undetected": other nodes may use it."""
     if one is not None and one.has_guard_bit:
         with suppress(MdclusterError):
             array = _detail(str(one.set_uuid), command)

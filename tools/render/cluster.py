@@ -15,7 +15,6 @@ STATE_COLOURS: Final = {"alive": "green", "suspect": "yellow", "silent": "red", 
 
 
 def cluster_text(status: ClusterStatus, output: Output) -> str:
-    """Format the `--cluster` report. `output` only decides whether colours are used."""
     lines = [*_header_lines(status), "", *_nodes(status, output)]
     if refused := list(_refusals(status)):
         lines += ["", "Refused", *refused]
@@ -33,7 +32,7 @@ def cluster_text(status: ClusterStatus, output: Output) -> str:
 
 
 def why_lines(waiting: Sequence[WaitInfo]) -> Iterator[str]:
-    """Yield each wait's reason, then a line with its age, its blockers and its end condition."""
+    """Yield two lines per wait: its reason, then its age, who it waits on and when it will end."""
     for wait in waiting:
         yield one_line(f"{wait.subject}: {wait.reason}")
         age = f"for {duration(wait.since_ms)}" if wait.since_ms else ""
@@ -108,7 +107,6 @@ def _nodes(status: ClusterStatus, output: Output) -> Iterator[str]:
 
 
 def _refusals(status: ClusterStatus) -> Iterator[str]:
-    """Yield the reasons why links were refused, without repeating a reason for the same node."""
     for node in status.nodes:
         for why in dict.fromkeys(link.refusal for link in node.links if link.refusal):
             yield "  " + one_line(f"{node.name}: {why}")
@@ -127,7 +125,6 @@ def _row(node: NodeInfo, local_uuid: str) -> tuple[str, ...]:
 
 
 def node_state(node: NodeInfo) -> str:
-    """Return the node's state as a key of `STATE_COLOURS`."""
     if not node.alive:
         return "fenced" if node.fenced else "silent"
     return "suspect" if node.suspect else "alive"

@@ -38,14 +38,11 @@ _STATES: Final = {
     MemberStateName.FAULTY: " faulty",
 }
 _UNUSABLE_HERE: Final = ("lease", "leaving", "left", "path")
-"""Wait causes that make the array unusable on this node, such as a lost lease or lost paths."""
-
-
-# --- array state -------------------------------------------------------------------------
+"""Reasons for being stuck that make an array unusable on this node, such as a lost I/O lease."""
 
 
 def roles_in_sync(array: ArrayDetail) -> list[bool]:
-    """Return, for each role, whether an in-sync member fills it."""
+    """Return, for each RAID slot (md's role), whether an in-sync member fills it."""
     roles = {member.role for member in array.members if member.state is MemberStateName.IN_SYNC}
     return [role in roles for role in range(array.raid_disks)]
 
@@ -75,7 +72,6 @@ def test_exit_code(array: ArrayDetail) -> int:
 
 
 def md_uuid(text: str) -> str:
-    """Format a UUID as mdadm does. Text that is not a UUID is only escaped."""
     digits = text.replace("-", "").replace(":", "")
     if len(digits) != 32:
         return printable(text)
@@ -83,7 +79,6 @@ def md_uuid(text: str) -> str:
 
 
 def state_text(array: ArrayDetail) -> str:
-    """Return the value of the "State" row, such as "clean, degraded, recovering"."""
     if array.state is ArrayStateName.INACTIVE:
         return "inactive, forked" if array.forked else "inactive"
     words: list[str] = [array.state]
@@ -104,11 +99,7 @@ def state_text(array: ArrayDetail) -> str:
     return text
 
 
-# --- the full report ---------------------------------------------------------------------
-
-
 def detail_text(array: ArrayDetail, typed_path: str = "") -> str:
-    """Format `--detail`. If given, `typed_path` replaces the device path in the heading."""
     blocks = (
         _header_rows(array, typed_path),
         _count_rows(array),
@@ -199,7 +190,7 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     if array.nbd_uri:
         yield _row("NBD Address", printable(array.nbd_uri))
     for member in array.members:
-        if member.ordering:  # This row has no path, since scripts find a member's row by its path.
+        if member.ordering:  # Omit the member's path: scripts grep for it to find the device table.
             text = f"{member.write_cache}, {'FUA' if member.fua else 'no FUA'}"
             text += f", ordering: {member.ordering}"
             yield _row(f"Member {member.number} Cache", printable(text))
@@ -265,7 +256,7 @@ def _snapshot(array: ArrayDetail) -> Iterator[str]:
 
 
 def _member_table(array: ArrayDetail) -> Iterator[str]:
-    """Yield the member table: each role and its replacement, then spares and faulty members."""
+    """Yield the device table: each RAID slot and its replacement, then spare and faulty members."""
     yield "    Number   Major   Minor   RaidDevice State"
     first = {m.role: m for m in array.members if m.role >= 0 and not m.replacement}
     second = {m.role: m for m in array.members if m.role >= 0 and m.replacement}
@@ -307,9 +298,6 @@ def _mirror_set_suffix(array: ArrayDetail, role: int) -> str:
     return f" set-{chr(ord('A') + role % copies)}"
 
 
-# --- machine-readable output -------------------------------------------------------------
-
-
 def quoted(text: str) -> str:
     """Quote `text` if it has blanks or quotes. Text with both kinds of quote is not handled."""
     if not any(char in text for char in " \t'\""):
@@ -319,7 +307,6 @@ def quoted(text: str) -> str:
 
 
 def brief_text(array: ArrayDetail, verbose: bool = False, no_devices: bool = False) -> str:
-    """Format the ARRAY line that `--brief` and `--scan` print."""
     inactive = array.state is ArrayStateName.INACTIVE
     words = ["INACTIVE-ARRAY" if inactive else "ARRAY", device_of(printable(array.name))]
     if verbose:
@@ -339,7 +326,6 @@ def brief_text(array: ArrayDetail, verbose: bool = False, no_devices: bool = Fal
 
 
 def export_text(array: ArrayDetail) -> str:
-    """Format the KEY=value lines of `--export`, for udev rules and scripts."""
     name = printable(array.name)
     lines = [
         f"MD_LEVEL=raid{array.level}",

@@ -29,7 +29,7 @@ def member_action(verb: Verb, device: str, by: str = "") -> str:
 
 
 def summary(data: object, actions: Sequence[str]) -> str:
-    """Summarise a plan, as in "Would fail b, add d and recover 251 MiB", and list its risks."""
+    """Summarise a dry run, as in "Would add /dev/sdd and recover 251 MiB", and list its risks."""
     plan = from_json(DryRunData, data, "answer to a dry run", strict=False)
     if _does_nothing(plan):
         return "Would change nothing.\n"

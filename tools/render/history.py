@@ -13,7 +13,7 @@ from mdcluster.control.verbs import HistoryArgs, Verb
 from mdcluster.tools.output import one_line
 
 PAGES_MAX: Final = 64
-"""Limit on the pages fetched. A daemon's whole history fits in fewer pages."""
+"""Most requests for one `--history`. Each returns a page of events, and fewer always suffice."""
 NUMBER_MAX: Final = 1 << 53
 
 
@@ -25,7 +25,6 @@ class History(NamedTuple):
 
 
 def fetch(client: Client) -> History:
-    """Fetch the whole history page by page. Raise ControlError if a request fails."""
     entries: list[HistoryEntry] = []
     first = 0
     for _ in range(PAGES_MAX):
@@ -39,7 +38,6 @@ def fetch(client: Client) -> History:
 
 
 def latest(client: Client, count: int) -> tuple[HistoryEntry, ...]:
-    """Fetch at most `count` of the newest entries."""
     last = client.query(Verb.HISTORY, HistoryArgs(NUMBER_MAX), HistoryData).last
     return client.query(Verb.HISTORY, HistoryArgs(max(last - count, 0)), HistoryData).entries
 
@@ -68,14 +66,12 @@ def _lines(entries: tuple[HistoryEntry, ...]) -> Iterator[str]:
 
 
 def describe_event(event: str, array: str, node: str, text: str, by: str) -> str:
-    """Describe an event for the user, as in "changed data: ... (requested by root@a)"."""
     about = ", ".join(filter(None, (array, node)))
     requester = f" (requested by {by})" if by else ""
     return f"{title(event)}{' ' if about else ''}{about}{': ' if text else ''}{text}{requester}"
 
 
 def local_time(text: str, time_format: str = "%Y-%m-%d %H:%M:%S") -> str:
-    """Format an ISO 8601 timestamp in local time. Return "?" if it is invalid."""
     try:
         return datetime.fromisoformat(text).astimezone().strftime(time_format)
     except (ValueError, OverflowError, OSError):

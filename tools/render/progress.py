@@ -47,7 +47,7 @@ class LineProgress:
         self._output.info(f"{self._device}: {': '.join(filter(None, words)) or 'waiting'}")
 
     def close(self) -> None:
-        """Do nothing, since plain lines leave no terminal state to restore."""
+        """Do nothing, since printing lines does not change the terminal's state."""
 
 
 class BarProgress:
@@ -83,7 +83,6 @@ class BarProgress:
 
 
 def make_progress(device: str, output: Output) -> ProgressDisplay:
-    """Return a bar if stdout and stderr are capable terminals and `--quiet` is off, else lines."""
     drawn = output.is_terminal and output.err.isatty() and os.environ.get("TERM", "dumb") != "dumb"
     if drawn and not output.quiet:
         return BarProgress(device)
@@ -91,7 +90,7 @@ def make_progress(device: str, output: Output) -> ProgressDisplay:
 
 
 def _reason(sync: SyncInfo | None, text: str) -> str:
-    """Return why the sync operation is waiting. While it runs, its waits are too brief to show."""
+    """Return why the sync operation is paused, or "" while it runs, when delays are only brief."""
     return "" if sync is not None and sync.state == "running" else text
 
 

@@ -26,7 +26,7 @@ NBD_PORT = 10809
 
 
 class Reporter:
-    """Prints each change of the export's state and publishes it for `systemctl status`."""
+    """Prints each state change of `--serve` and publishes it for `systemctl status`."""
 
     def __init__(self, array: str, uri: str, output: Output, *, as_json: bool) -> None:
         self._array, self._uri = array, uri
@@ -49,7 +49,6 @@ class Reporter:
 
 
 def run(command: Command, path: str, output: Output) -> int:
-    """Serve the array until SIGTERM, SIGINT or SIGHUP arrives."""
     if len(command.named_devices) != 1:
         raise UsageError("--serve takes one array; run it once for each, with different ports")
     address = _address(command.options.get("listen", ""))
@@ -113,7 +112,7 @@ def _tls_options(command: Command) -> list[str]:
 
 @contextmanager
 def _lock(run_dir: Path, array: ArrayDetail) -> Iterator[None]:
-    """Allow one server per array on this node. One would deactivate the other's array."""
+    """Allow one `--serve` per array on this node, as a second would deactivate the array."""
     fd = os.open(run_dir / f"serve-{array.uuid}.lock", os.O_RDONLY | os.O_CREAT, 0o600)
     try:
         try:

@@ -11,10 +11,10 @@ from urllib.parse import parse_qs, urlsplit
 
 
 class PinnedDevice:
-    """An array's device until its next stop. `device` is valid in a process that inherits `fds`."""
+    """An array's device, valid until the array stops. A child process needs `fds` to open it."""
 
     def __init__(self, device: str) -> None:
-        """Pin a block device or an NBD URI. Raise OSError if the array's socket is gone."""
+        """`device` is a block device or an NBD URI. Raise OSError if the URI's socket is gone."""
         self.device = device
         self.fds: tuple[int, ...] = ()
         self._socket = ""

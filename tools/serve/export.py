@@ -1,4 +1,4 @@
-"""One node's part in an export. The exclusive array is active where the client is connected.
+"""NBD export of an array that is active on one node at a time: where the client is connected.
 
 md can suspend a write indefinitely, so no client timeout makes a retry on another node safe: the
 first attempt could later overwrite newer data. The array is therefore activated for each connection
@@ -48,7 +48,7 @@ def check_servable(array: ArrayDetail, status: ClusterStatus) -> None:
 
 
 class Export:
-    """Serves one array. It listens only while it can serve, so that clients try the next node."""
+    """Serves one array over NBD. While it cannot, its port is closed so clients try other nodes."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class Export:
         self._report = report
         self._listener: socket.socket | None = None
         self._lease_until_ms = 0
-        self._activated = False  # It is also True if an `--activate` request may have succeeded.
+        self._activated = False  # True if the array is, or may be, activated on this node
         self._degraded_since_ms: int | None = None
 
     def run(self) -> None:
@@ -174,7 +174,7 @@ class Export:
         try:
             activate(degraded=waited)
         except RefusedError:
-            # `degraded_wait_ms` counts only while a start without the missing member would succeed.
+            # Start the `degraded_wait_ms` timer only if a degraded start would succeed.
             activate(degraded=True, dry_run=True)
             self._degraded_since_ms = since_ms or boottime_ms()
             raise
@@ -186,7 +186,7 @@ class Export:
         self._activated = False
 
     def _report_waiting(self, reply: Reply) -> None:
-        if reply.text and boottime_ms() > self._lease_until_ms:  # Report only long waits.
+        if reply.text and boottime_ms() > self._lease_until_ms:  # Ignore waits within one lease.
             self._report("waiting", reply.text)
 
     def _renew_lease(self) -> ClusterStatus:

@@ -17,9 +17,8 @@ PROGRAM = "qemu-nbd"
 START_TIMEOUT_S = 60.0
 EXIT_TIMEOUT_S = 1.0
 RECONNECT_DELAY_S = 86_400
-"""How long qemu-nbd holds requests after an embedded array's daemon dies.
-
-The client would not retry an I/O error, so requests wait until qemu-nbd is killed (`device.py`)."""
+"""How long qemu-nbd delays requests after the embedded driver's daemon dies. This is in effect
+until qemu-nbd is killed, because the NBD client would not retry an I/O error."""
 PR_SET_PDEATHSIG = 1
 
 
@@ -28,7 +27,7 @@ class StartError(MdclusterError):
 
 
 def tls_options(directory: str) -> list[str]:
-    """Return options that authenticate clients by keys.psk if it exists, else by certificates."""
+    """Return qemu-nbd's TLS options: pre-shared keys if keys.psk exists, else certificates."""
     psk = os.path.exists(os.path.join(directory, "keys.psk"))
     kind = "tls-creds-psk" if psk else "tls-creds-x509,verify-peer=on"
     return [f"--object={kind},id=tls,endpoint=server,dir={_escaped(directory)}", "--tls-creds=tls"]
@@ -59,9 +58,7 @@ def server(
     options: list[str], *, capture: bool = False, fds: tuple[int, ...] = ()
 ) -> Iterator[socket.socket]:
     """Yield a connection to a new qemu-nbd, which inherits `fds` and dies with this thread.
-
-    With `capture`, qemu-nbd's messages go into the StartError instead of stderr.
-    """
+    With `capture`, qemu-nbd's messages go into the StartError instead of stderr."""
     with (
         tempfile.TemporaryDirectory(prefix="mdcadm-") as folder,
         socket.socket(socket.AF_UNIX) as connection,
@@ -100,7 +97,7 @@ def server(
 
 
 def _kill_with_parent() -> Callable[[], None]:
-    """Return a hook that kills the child with its parent. An orphan could keep the array open."""
+    """Return a `preexec_fn` that kills qemu-nbd with its parent, lest it keep the array open."""
     parent, prctl = os.getpid(), ctypes.CDLL(None).prctl
 
     def arm() -> None:

@@ -1,4 +1,4 @@
-"""The TCP side of an export: the listener, and a relay that passes bytes only under the I/O lease.
+"""The TCP listener of `--serve`, and a relay that forwards bytes only under the I/O lease.
 
 qemu-nbd never gets the client's socket, because it cannot be killed while md suspends its write and
 would keep the connection open. The relay also stops passing data if this process hangs.

@@ -1,4 +1,4 @@
-"""Set-up's automatic choices of addresses, shared disks and fencing. This module does no I/O."""
+"""How `mdcadm --setup` chooses addresses, shared disks and fencing. This module does no I/O."""
 
 import ipaddress
 import re
@@ -58,7 +58,7 @@ def is_stable_path(path: str) -> bool:
 
 
 def shared_disks(seen: Sequence[Sequence[DiskInfo]]) -> list[SharedDisk]:
-    """Return the disks in every host's list in `seen`, matched by serial number and size."""
+    """Return the disks that all hosts see, by serial and size. `seen` has one list per host."""
     found = []
     for serial, size_bytes in dict.fromkeys((x.serial, x.size_bytes) for x in seen[0] if x.serial):
         views = [[x for x in xs if (x.serial, x.size_bytes) == (serial, size_bytes)] for xs in seen]
@@ -77,8 +77,8 @@ def shared_disks(seen: Sequence[Sequence[DiskInfo]]) -> list[SharedDisk]:
 def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> Table:
     """Return the fencing settings to add. `disks` must not include the quorum disk.
 
-    A watchdog is the last resort, since it resets all hosts during a long loss of quorum. A fence
-    agent is not enough with sites, because a site's fence devices fail together with the site.
+    A watchdog is the last resort, since it resets all hosts during a long loss of quorum. In a
+    multi-site cluster a fence agent is not enough, because fence devices fail with their site.
     """
     fence = settings.fence
     if fence.reservations or fence.watchdog or fence.order or settings.driver.kind != "kernel":
@@ -92,7 +92,7 @@ def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> Table:
 
 
 def check_agent(settings: Settings, voters: Sequence[str]) -> None:
-    """Require distinct fence options per voter, since a guess could power off the wrong host."""
+    """Require fence agent options that identify each voter, or the wrong host could be fenced."""
     if (agent := settings.fence.agent) is None:
         return
     for name in voters:

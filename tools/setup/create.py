@@ -73,7 +73,7 @@ def _steps(
         run_on_all(stale, lambda host: host.write(ConfigFile.CLUSTERIPS, whole))
 
     def write_settings() -> None:
-        for host in hosts:  # The first host comes first, since a repeated set-up reads its file.
+        for host in hosts:  # Keep this order: a rerun of `--setup` prefers the first host's file.
             if files.values_of(host.files[ConfigFile.SETTINGS]) != files.values_of(text):
                 steps.write_settings(host, text)
 
@@ -112,7 +112,7 @@ def _check_clusterips(host: HostSession, planned: dict[str, NodeLine], *, force:
 
 
 def _base_settings(hosts: Sequence[HostSession]) -> str:
-    """Return the settings file that includes all other hosts' settings, else the first host's."""
+    """Return the mdcluster.toml that has every host's settings, or else the first host's file."""
     texts = [host.files[ConfigFile.SETTINGS] for host in hosts]
     complete = (new for new in texts if not any(files.lost_keys(old, new) for old in texts))
     return next(complete, texts[0])
@@ -157,7 +157,7 @@ def _one_disk(host: HostSession, path: str) -> DiskInfo:
 
 def _format_witness(hosts: Sequence[HostSession], path: str) -> None:
     hosts[0].call(Op.INIT_WITNESS, path=path)
-    _witness_disk(hosts, path, is_new=False)  # Every host must now see the new witness ID.
+    _witness_disk(hosts, path, is_new=False)  # Verify that every host sees the formatted disk.
 
 
 def _shared_disks(

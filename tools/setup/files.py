@@ -88,8 +88,8 @@ def without_fence_options(text: str, name: str) -> str:
 
 
 def _verify_or_rebuild(text: str, wanted: dict[Key, Any]) -> str:
-    """Return `text` if its values equal `wanted`, else rebuild it without comments. tomlkit
-    misplaces keys in some layouts."""
+    """Return the TOML `text` if its values equal `wanted`. Otherwise tomlkit has misplaced a key,
+    so generate new text from `wanted`, without comments."""
     try:
         if values_of(text) == wanted:
             return text
@@ -116,7 +116,6 @@ def has_secrets(text: str) -> bool:
 
 
 def display_lines(text: str) -> list[str]:
-    """Format one line per setting, with passwords hidden."""
     values = values_of(text).items()
     return [
         f"{'.'.join(key)} = "

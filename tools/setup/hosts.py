@@ -27,7 +27,7 @@ from mdcluster.version import VERSION
 
 SSH: Final = ("ssh", "-T", "-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=20", "--")
 HELPER_COMMAND: Final = (
-    # Resolve the program's path first, because sudo's search path may lack /usr/local/bin.
+    # Resolve mdclusterd's path first, because sudo's search path may lack /usr/local/bin.
     "sh -c 'test $(id -u) = 0 && exec mdclusterd --provision; "
     'exec sudo -n "$(command -v mdclusterd || echo mdclusterd)" --provision\''
 )
@@ -118,7 +118,7 @@ class HostSession:
 
 
 class Sessions(ExitStack):
-    """A set of host sessions. They open one by one, as ssh may ask for a password or host key."""
+    """ssh sessions with hosts, opened one by one since ssh may ask for a password or host key."""
 
     def open(self, target: str) -> HostSession:
         host = HostSession(target)

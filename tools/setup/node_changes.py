@@ -41,7 +41,7 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
     _check_new_host(new, others, text, force=force)
 
     def write_new() -> None:
-        # The settings come first, because they name the state directory for the node's new key.
+        # Write mdcluster.toml first: it names the state directory, where the new key is stored.
         steps.write_settings(new, text)
         own = replace(line, keys=(new.call(Op.KEYGEN),) if keyed else ())
         whole = files.with_node(local.files[ConfigFile.CLUSTERIPS], own)

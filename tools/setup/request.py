@@ -19,7 +19,7 @@ Table = dict[str, Any]
 
 @dataclass
 class HostSpec:
-    """A parsed `[USER@]HOST[,OPTION...]`. `line_options` are copied into clusterips unchanged."""
+    """A parsed `[USER@]HOST[,OPTION...]`. `line_options` go into /etc/clusterips unchanged."""
 
     target: str
     name: str = ""

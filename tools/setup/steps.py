@@ -20,7 +20,7 @@ POLL_S: Final = 0.25
 
 
 class SetupStep(NamedTuple):
-    """One step of a plan. Every step must be safe to repeat."""
+    """One step of `--setup`, `--add-node` or `--remove-node`. It must be safe to repeat."""
 
     text: str
     run: Callable[[], object]
@@ -43,7 +43,7 @@ def step_on_all(text: str, hosts: Sequence[HostSession], op: Op, **args: object)
 def new_node_lines(
     specs: Sequence[HostSpec], hosts: Sequence[HostSession], others: Sequence[NodeLine] = ()
 ) -> list[NodeLine]:
-    """Return the hosts' clusterips lines, without keys, and set each `HostSession.name`."""
+    """Return the hosts' /etc/clusterips lines, without public keys, and set each `host.name`."""
     resolved = [[] if spec.addresses else resolve(spec.target) for spec in specs]
     peers = [node.addresses[0].host for node in others]
     peers += [
@@ -72,7 +72,6 @@ def fence_options(specs: Sequence[HostSpec], hosts: Sequence[HostSession]) -> di
 def host_tests(
     settings: Settings, new: Sequence[tuple[HostSession, NodeLine]], everyone: Sequence[HostSession]
 ) -> Iterator[SetupStep]:
-    """Yield the network test and the kernel self-test for hosts whose daemon is not running yet."""
     idle = [(host, line) for host, line in new if not host.survey.running]
 
     def try_network() -> None:
@@ -107,7 +106,7 @@ def write_settings(host: HostSession, text: str) -> None:
 
 
 def reload_all(hosts: Sequence[HostSession]) -> None:
-    """Reload all hosts. The writer is last, so that all know the nodes before the voters change."""
+    """Reload each daemon, the writer last, so all know the new nodes before the voters change."""
     status = hosts[0].status()
     writer = status.writer if status else ""
     for group in (False, True):
@@ -131,7 +130,6 @@ def wait_until(
 
 
 def wait_joined(hosts: Sequence[HostSession], settings: Settings) -> SetupStep:
-    """Return a step that waits until all hosts see each other and all votes are available."""
 
     def joined(status: ClusterStatus) -> bool:
         up = {x.name for x in status.nodes if x.alive and x.role is not NodeRole.UNKNOWN}
