@@ -118,7 +118,7 @@ def _clock_slew_problems(drift_ppm: int) -> Iterator[str]:
         return
     files = [path for pattern in CHRONY_CONFIG_GLOBS for path in sorted(ROOT.glob(pattern))]
     try:
-        text = "\n".join(path.read_text(errors="recomm") for path in files)
+        text = "\n".join(path.read_text(errors="replace") for path in files)
     except OSError:  # This user may not be allowed to read chrony's files.
         return
     rates = re.findall(r"(?im)^\s*maxslewrate\s+(\d+(?:\.\d*)?)\s*$", text)

@@ -15,7 +15,7 @@ from mdcluster.core import effects, events, messages, upgrade
 from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.leader.memory import WriterMemory
-from mdcluster.core.leader.term import REFRESH_INTERVAL_MS, WriterTerm
+from mdcluster.core.leader.term import WriterTerm
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
@@ -263,7 +263,6 @@ class Node:
             messages.PrepareReply: self._on_late_round_reply,
             messages.ProbeReply: self._on_late_round_reply,
             messages.NodeReport: self._on_late_report,
-            "patrol": lambda key: self.env.set_timer_in(key, REFRESH_INTERVAL_MS),
         }
 
     def _dispatch(self, key: type | str, *args: object) -> None:

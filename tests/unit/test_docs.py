@@ -83,6 +83,8 @@ def test_architecture_names_every_package_and_only_paths_that_exist() -> None:
     packages = [*ROOT.glob("mdcluster/*/__init__.py"), *ROOT.glob("mdcluster/core/*/__init__.py")]
     assert [p.parent.name for p in packages if f"`{p.parent.name}/`" not in text] == []
     tops = ("mdcluster", "daemon", "tools", "tests", "docs")
-    paths = [f"{p}{'/' * p.is_dir()}" for top in tops for p in (ROOT / top, *(ROOT / top).rglob("*"))]
+    paths = [
+        f"{p}{'/' * p.is_dir()}" for top in tops for p in (ROOT / top, *(ROOT / top).rglob("*"))
+    ]
     named = set(re.findall(r"`([\w/]+(?:/|\.py))`", text))
     assert [name for name in named if not any(p.endswith(f"/{name}") for p in paths)] == []

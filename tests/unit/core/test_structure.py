@@ -1,0 +1,33 @@
+"""The core's structure: no import circle, and a handler for every input."""
+
+import ast
+from graphlib import TopologicalSorter
+from pathlib import Path
+from typing import get_args
+
+from mdcluster.core import events, messages
+from tests.support.writer_world import elected
+
+ROOT = Path(__file__).parents[3]
+
+
+def imports_of(path):
+    for node in ast.walk(ast.parse(path.read_text())):
+        if isinstance(node, ast.ImportFrom):
+            yield node.module
+            yield from (f"{node.module}.{alias.name}" for alias in node.names)
+
+
+def test_the_core_has_no_import_circle_even_for_types():
+    graph = {
+        ".".join(path.relative_to(ROOT).with_suffix("").parts): set(imports_of(path))
+        for path in ROOT.glob("mdcluster/core/**/*.py")
+    }
+    assert "mdcluster.core.env" in graph["mdcluster.core.node"]
+    TopologicalSorter(graph).prepare()  # raises CycleError, which names the circle
+
+
+def test_a_writer_handles_every_event_and_message():
+    node = elected(1).node
+    inputs = {*get_args(events.Event), *get_args(messages.Message)}
+    assert inputs - node._handlers.keys() - node.term.handlers.keys() == set()
