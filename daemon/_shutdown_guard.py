@@ -60,7 +60,7 @@ def guard_shutdown(watchdog: Path | None) -> None:
     for array in external_arrays(METADATA_TYPE):
         with suppress(DriverError):
             for gate in gates_of(array):
-                gate.end_standby()  # systemd would hang flushing a suspended dm device.
+                gate.disable_auto_park()  # systemd would hang flushing a suspended dm device.
 
 
 def _system_state() -> str:

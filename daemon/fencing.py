@@ -115,7 +115,7 @@ async def start_fencing(
             settings.fence.reservations,
             settings.timing,
             None if node.election.spectator else settings.paths.run_dir / "registered",
-            in_use=in_use,
+            members_in_use=in_use,
             knows_writer=lambda: node.election.is_writer or node.known_writer() is not None,
         )
         reservations = MemberReservations(registrations, registry)
@@ -142,14 +142,14 @@ async def start_fencing(
             lambda: driver.in_use.keys() & to_refresh(node),
         )
         owned.callback(asyncio.create_task(keeping).cancel)
-        owned.callback(asyncio.create_task(_report_lockout(node, reservations, feed)).cancel)
+        owned.callback(asyncio.create_task(_report_preemption(node, reservations, feed)).cancel)
     chain = ReloadableChain(node, observer, reservation, registrations)
     chain.configure(settings)
     owned.callback(chain.close)
     return chain, reservations
 
 
-async def _report_lockout(
+async def _report_preemption(
     node: Node, reservations: MemberReservations, feed: Callable[[Event], None]
 ) -> None:
     """Poll for the loss of this node's reservation key, which an idle node would not notice."""

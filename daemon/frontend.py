@@ -90,7 +90,7 @@ class Frontend:
             access, queries, monitor, proposals, verbs, events_after, service, shutdown
         )
         entries = node.stable_state.entries.values()
-        names = partial(naming.commit_names, node, disks.registry)
+        names = partial(naming.display_names, node, disks.registry)
         proposers = partial(naming.names_by_boot_id, node, runtime)
         runtime.on_commit = ChangeReporter(entries, names, proposers).on_commit
         read_gid = group_id(live.settings.control.read_group)

@@ -13,19 +13,19 @@ log = logging.getLogger("mdcluster.daemon")
 
 
 async def write_leave_records(
-    left: Sequence[LeaveRecord], store: Store, disks: MemberDisks
+    new_records: Sequence[LeaveRecord], store: Store, disks: MemberDisks
 ) -> None:
     """Store the records in the journal, then on the members, so a restarted daemon knows them."""
     start = store.contents.start
-    records = (*start.leave_records, *left)
-    kept = {one.array: one for one in records if one.incarnation == left[0].incarnation}
+    records = (*start.leave_records, *new_records)
+    kept = {one.array: one for one in records if one.incarnation == new_records[0].incarnation}
     try:
         await asyncio.to_thread(store.append, [replace(start, leave_records=tuple(kept.values()))])
     except StoreError as error:
         log.warning("other nodes will wait for this one, or fence it: %s", error)
         return
     states = {state.uuid: state for state in disks.arrays()}
-    for record in (one for one in left if one.array in states):
+    for record in (one for one in new_records if one.array in states):
         state = states[record.array]
         if not await disks.leave_records.write(state, record):
             why = f"no member of {state.name} is writable"

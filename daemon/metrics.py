@@ -13,7 +13,7 @@ from mdcluster.handlers.queries import Queries
 from mdcluster.md.driver import MdDriver
 from mdcluster.metrics.recorder import Recorder
 from mdcluster.metrics.server import MetricsServer
-from mdcluster.metrics.snapshot import families
+from mdcluster.metrics.snapshot import metric_families
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.observe import notifications
 from mdcluster.runtime.timed_journal import TimedJournal
@@ -37,7 +37,7 @@ def start_metrics(
     def collect() -> Iterator[Metric]:
         suspended_s = recorder.suspended_ages_s(node.suspensions.reports())
         counters = member_counters(driver) if driver else ()
-        yield from families(*queries.metrics_snapshot(), suspended_s, counters)
+        yield from metric_families(*queries.metrics_snapshot(), suspended_s, counters)
         yield from recorder.registry.collect()
 
     serving = asyncio.create_task(MetricsServer(listen.host, listen.port, collect).run())

@@ -94,7 +94,7 @@ class Peers:
 
     def add_mesh_status(self, status: ClusterStatus) -> ClusterStatus:
         """Return `status` with counts of refused connections and warnings about keys added."""
-        counts, latest = sorted(self.mesh.refusals.items()), self.mesh.latest_refusals
+        counts, latest = sorted(self.mesh.refusal_counts.items()), self.mesh.latest_refusals
         return status._replace(
             keys=self.mesh.roster.key is not None,
             refused=tuple(RefusalCount(reason, total, latest[reason]) for reason, total in counts),
@@ -116,9 +116,9 @@ class Peers:
         self._departing.update({x.name: x for x in self._listed if x.name not in names})
         self._file, self._listed = file, new
         self._update_mesh()
-        self._set_hello(dataclasses.replace(self._hello, voters_digest=file.digest()))
+        self._set_hello(dataclasses.replace(self._hello, voters_digest=file.voters_digest()))
 
-    def refused_by(self, file: ClusterFile) -> set[str]:
+    def rejected_by(self, file: ClusterFile) -> set[str]:
         """Return the peers whose keys a daemon started with `file` would reject."""
         keys = {node.name: set(node.keys) for node in file.nodes}
         peers = (*self._listed, *self._departing.values())

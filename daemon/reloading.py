@@ -17,11 +17,11 @@ def reloadable_part(running: Settings, new: Settings) -> Settings:
         sites=new.sites,
         quorum=new.quorum,
         timing=replace(new.timing, **at_start) if same_watchdog else running.timing,
-        fence=_fencing(running, new),
+        fence=_reloadable_fencing(running, new),
     )
 
 
-def _fencing(running: Settings, new: Settings) -> FenceSettings:
+def _reloadable_fencing(running: Settings, new: Settings) -> FenceSettings:
     """Keep the old `[fence]` if the watchdog, the driver or the use of reservations has changed,
     because running arrays depend on all three."""
     old, fence = running.fence, new.fence

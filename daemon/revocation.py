@@ -2,7 +2,7 @@
 
 The revoked node sees only a lost link and assumes that this node has failed. If it is or can become
 the writer, it will fence this node. So the writer role moves to a trusted node first, then the link
-is cut, and last the core removes the revoked node's vote (`core/rules/cluster/revocation.py`).
+is cut, and last the core removes the revoked node's vote (`core/quorum/revocation.py`).
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from mdcluster.config.errors import ConfigError
 from mdcluster.core.events import ChangeRequested, Event, KeysRevoked
 from mdcluster.core.model.changes import TransferWriter
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.core.rules.cluster.revocation import electable_revoked, have_quorum
+from mdcluster.core.quorum.revocation import have_quorum, revoked_with_quorum
 from mdcluster.core.rules.cluster.witness_votes import next_step
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.peers import Peers
@@ -75,7 +75,7 @@ class Revocations:
             f"the key of {voter.name} is revoked, but it still has a vote: with the witness it can "
             f"be the writer and fence this node; power {voter.name} off, or withdraw its access to "
             "the witness"
-            for voter in electable_revoked(view.cluster, self._revoked)
+            for voter in revoked_with_quorum(view.cluster, self._revoked)
         ]
 
     def _could_be_elected(self, names: set[str]) -> bool:
@@ -103,7 +103,7 @@ class Revocations:
     async def before_stop(self, clusterips: Path, peers: Peers, driver: MdDriver) -> None:
         """Revoke the peers that the next daemon will reject, while the writer role can still move.
         The next daemon will have no link over which to ask a revoked writer for the role."""
-        names = await _refused_at_start(clusterips, peers, driver)
+        names = await _rejected_by_next_daemon(clusterips, peers, driver)
         if self._could_be_elected(names):
             log.warning("revoking the key of %s before the stop", ", ".join(sorted(names)))
             try:
@@ -125,7 +125,7 @@ class Revocations:
                 return
             # The witness's vote count is adjusted only after the witness stores a voter's removal.
             adjusted = next_step(view.cluster, witness) == witness
-            if adjusted and not electable_revoked(view.cluster, self._revoked):
+            if adjusted and not revoked_with_quorum(view.cluster, self._revoked):
                 return
             await asyncio.sleep(POLL_S)
 
@@ -140,7 +140,7 @@ def rekeyed(old: ClusterFile, new: ClusterFile) -> set[str]:
     return {x.name for x in new.nodes if x.name in before and before[x.name].isdisjoint(x.keys)}
 
 
-async def _refused_at_start(clusterips: Path, peers: Peers, driver: MdDriver) -> set[str]:
+async def _rejected_by_next_daemon(clusterips: Path, peers: Peers, driver: MdDriver) -> set[str]:
     """Return the peers to revoke before this daemon stops. A changed key or deleted clusterips line
     counts only if arrays stay running, so that this node could be fenced while it is down.
     Otherwise all daemons may be stopping for a planned change."""
@@ -148,7 +148,7 @@ async def _refused_at_start(clusterips: Path, peers: Peers, driver: MdDriver) ->
         file = load_cluster_file(clusterips)
     except ConfigError:
         return set()
-    refused = peers.refused_by(file) if file.uses_keys else set()
+    refused = peers.rejected_by(file) if file.uses_keys else set()
     if refused - revoked_in(file) and await _leaves_arrays_running(driver):
         return refused
     return refused & revoked_in(file)
@@ -177,7 +177,7 @@ def _why_unsafe(view: NodeView, revoked: set[str]) -> str:
         step = "run mdcadm --transfer with the name of a trusted node"
     elif not writer or (view.role == "writer" and not view.ready):
         cause, step = "there is no writer", "wait until mdcadm --cluster shows a trusted writer"
-    elif electable_revoked(view.cluster, revoked) and not view.witness_usable:
+    elif revoked_with_quorum(view.cluster, revoked) and not view.witness_usable:
         cause, step = "this node cannot use the witness", "repair its access to the witness"
     else:
         return ""

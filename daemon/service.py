@@ -14,7 +14,7 @@ from mdcluster.config.keystore import KeyPair, load_key_pair
 from mdcluster.config.settings import Settings
 from mdcluster.core import events
 from mdcluster.core.local.departures import shutdown_extra_ms
-from mdcluster.core.timing import withhold_after
+from mdcluster.core.timing import vote_delay_ms
 from mdcluster.core.view import NodeView
 from mdcluster.daemon import startup
 from mdcluster.daemon._cpu_demand import watch_cpu_demand
@@ -98,7 +98,7 @@ class Service:
         core, timing = self._core, self._live.settings.timing
         if core.previous_lease_ms > timing.lease_ms:
             record = dataclasses.replace(core.store.contents.start, lease_ms=timing.lease_ms)
-            wait_s = withhold_after(timing, core.previous_lease_ms) / 1000
+            wait_s = vote_delay_ms(timing, core.previous_lease_ms) / 1000
             asyncio.get_running_loop().call_later(wait_s, core.runtime.persist, record)
 
     async def _log_config_warnings(self) -> None:
@@ -172,7 +172,7 @@ class Service:
         live.config = dataclasses.replace(config, cluster_file=new, own_node=line)
         network.peers.reload(new, line)
         network.revocations.revoke(revoked_in(new) | rekeyed(config.cluster_file, new))
-        runtime.feed(events.ClusteripsChanged(live.node_specs(), new.digest()))
+        runtime.feed(events.ClusteripsChanged(live.node_specs(), new.voters_digest()))
         network.witnesses.configure(settings.quorum)
         runtime.feed(events.LimitsChanged(live.sync_limits()))
         if settings.timing.watchdog_ms == live.settings.timing.watchdog_ms:

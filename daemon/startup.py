@@ -33,7 +33,6 @@ from mdcluster.daemon.revocation import Revocations
 from mdcluster.daemon.timings import current_hello, starting_timing, with_live_timing
 from mdcluster.fence.process import ProcessLock, is_only_daemon
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, configured_watchdog
-from mdcluster.handlers.health_samples import HealthSampler
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.error_gate_driver import ERROR_GATES_LEVEL, ErrorGateDriver
 from mdcluster.md.kernel import _helper
@@ -45,10 +44,11 @@ from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.mesh.hello import Hello
 from mdcluster.runtime import observe
 from mdcluster.runtime.effects.executor import Executor
-from mdcluster.runtime.effects.header_poll import OwnershipWatch
+from mdcluster.runtime.effects.header_poll import HeaderPoller
 from mdcluster.runtime.effects.local_arrays import LocalArrays
 from mdcluster.runtime.effects.reservations import MemberReservations
 from mdcluster.runtime.effects.snapshots import inherit_arrays
+from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.runtime.history import History
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import StartRecord, Store
@@ -135,7 +135,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
         is_only_daemon=here_alone,
         in_use_by=driver.in_use_by,
         ownership=ownership,
-        on_members=node.stable_state.version_on_members,
+        version_on_members=node.stable_state.version_on_members,
     )
     owned.push_async_callback(cleanup.write_leave_records, store, disks)
     owned.push_async_callback(cleanup.close_devices, driver, disks)
@@ -149,7 +149,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
         retry_min_ms=timing.retry_min_ms,
         retry_max_ms=timing.retry_max_ms,
         write_deadline_ms=timing.write_deadline_ms,
-        stalled_ms=timing.suspect_ms,
+        stall_threshold_ms=timing.suspect_ms,
         watchdog=watchdog,
     )
     runtime.cluster_uuid = node.stable_state.cluster.uuid
@@ -168,7 +168,7 @@ async def start_effects(owned: AsyncExitStack, live: LiveConfig, core: Core) -> 
         owned, settings, node, driver, disks.registry, runtime.feed, live.addresses
     )
     arrays = LocalArrays(
-        runtime.me, driver, disks, spectator=spectator, known=core.known, overwritten=saved
+        runtime.me, driver, disks, spectator=spectator, known=core.known, sector_backups=saved
     )
     sampler = HealthSampler(driver, disks.registry, node.stable_state.array)
 
@@ -176,7 +176,7 @@ async def start_effects(owned: AsyncExitStack, live: LiveConfig, core: Core) -> 
         return (state.uuid for state in disks.arrays()) if node.election.is_writer else ()
 
     deadline_ms = node.env.timing.probe_deadline_ms
-    watch = OwnershipWatch(
+    watch = HeaderPoller(
         core.ownership, driver, disks.registry, deadline_ms, sampler, writers_arrays
     )
     executor = Executor(
@@ -212,7 +212,7 @@ def build_network(
         boot_id=me.boot_id,
         boot_count=core.store.contents.start.start_count,
         versions=PROTOCOL_VERSIONS,
-        voters_digest=config.cluster_file.digest(),
+        voters_digest=config.cluster_file.voters_digest(),
         timing_digest=digest(settings.timing),
         cluster_uuid=runtime.cluster_uuid,
     )
@@ -308,7 +308,7 @@ def _node_config(
         may_lose_bits=may_lose_bits,
         has_metadata_write=has_metadata_write,
         node_specs=live.node_specs(),
-        clusterips_digest=config.cluster_file.digest(),
+        clusterips_digest=config.cluster_file.voters_digest(),
         spectator=config.own_node.spectator,
         limits=live.sync_limits(),
         degraded_wait_ms=policy.degraded_wait_ms,
@@ -340,7 +340,7 @@ class _Cleanup:
         try:
             async with asyncio.timeout(CLOSE_DEADLINE_S):
                 await driver.close()
-                await disks.workers.idle()
+                await disks.workers.wait_idle()
             self._io_drained = True
         except TimeoutError:
             what = f"I/O to a device has not completed within {CLOSE_DEADLINE_S:g} s"

@@ -34,8 +34,8 @@ def current_hello(node: Node, hello: Hello) -> Hello:
         versions=(cluster.level, LEVEL),
         # "/reset" keeps nodes started with `--reset-timing` apart from nodes that use committed
         # timings, because mixing the two is unsafe.
-        timing_digest=digest(timing) + "/reset" * upgrade.resetting,
-        watchdog_ms=timing.watchdog_ms if cluster.timing and not upgrade.resetting else None,
+        timing_digest=digest(timing) + "/reset" * upgrade.resetting_timing,
+        watchdog_ms=timing.watchdog_ms if cluster.timing and not upgrade.resetting_timing else None,
     )
 
 

@@ -36,17 +36,17 @@ def is_error_gate(device: Path) -> bool:
     return attribute(device, "dm/name").startswith(ERROR_GATE_PREFIX)
 
 
-def write_cache(device: Path) -> str:
+def write_cache_mode(device: Path) -> str:
     """Return "write back" or "write through". A partition has the cache mode of its disk."""
     return attribute(
         device / ".." if attribute(device, "partition") else device, "queue/write_cache"
     )
 
 
-def stacked_on(device: Path) -> set[str]:
+def names_above(device: Path) -> set[str]:
     """Return the names of all partitions and holders above a device, recursively."""
     above = [*device.glob("holders/*"), *(one.parent for one in device.glob("*/partition"))]
-    return {name for one in above for name in (one.name, *stacked_on(one))}
+    return {name for one in above for name in (one.name, *names_above(one))}
 
 
 def disks_below(device: Path) -> list[Path]:

@@ -6,14 +6,14 @@ Any other array becomes `/dev/md_NAME` (md.c, add_named_array). All are also `/d
 
 from typing import Final
 
-NUMBERED_MINORS: Final = 512
+FIRST_NAMED_MINOR: Final = 512
 """The first minor number that the kernel gives to arrays named md_NAME (md.c, mddev_alloc_unit)."""
-_NUMERALS: Final = frozenset(map(str, range(NUMBERED_MINORS)))
+_NUMERIC_NAMES: Final = frozenset(map(str, range(FIRST_NAMED_MINOR)))
 
 
 def is_number(name: str) -> bool:
     """Return whether `name` can become `/dev/mdN`: a number below 512 without leading zeros."""
-    return name in _NUMERALS
+    return name in _NUMERIC_NAMES
 
 
 def kernel_names(name: str) -> tuple[str, ...]:

@@ -30,14 +30,14 @@ def read_bounded(path: Path | str, bytes_max: int, *, follow: bool = True) -> by
         return _read(fd, bytes_max + 1)
 
 
-def _read(fd: int, most: int) -> bytes:
+def _read(fd: int, bytes_max: int) -> bytes:
     ready = select.poll()
     ready.register(fd, select.POLLIN)
     data = bytearray()
-    while len(data) < most:
+    while len(data) < bytes_max:
         if not ready.poll(READ_TIMEOUT_S * 1000):
             raise TimeoutError(errno.ETIMEDOUT, f"read timed out after {READ_TIMEOUT_S:g} s")
-        piece = os.read(fd, most - len(data))
+        piece = os.read(fd, bytes_max - len(data))
         if not piece:
             break
         data += piece

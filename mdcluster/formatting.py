@@ -38,7 +38,7 @@ def format_local(time_s: int, pattern: str = "") -> str:
         return str(time_s)
 
 
-def _scaled(size_bytes: int) -> tuple[str, int, int]:
+def _size_in_units(size_bytes: int) -> tuple[str, int, int]:
     """Return mdadm's unit letter, and the size in hundredths of the binary and decimal unit."""
     limit_unit = next(unit for unit in _UNITS if unit[0] is None or size_bytes < unit[0])
     _, letter, shift, decimal = limit_unit
@@ -46,7 +46,7 @@ def _scaled(size_bytes: int) -> tuple[str, int, int]:
     return letter, binary, (size_bytes // (decimal // 200) + 1) // 2
 
 
-def _hundredths(value: int) -> str:
+def _format_hundredths(value: int) -> str:
     return f"{value // 100}.{value % 100:02d}"
 
 
@@ -54,13 +54,17 @@ def human_size(size_bytes: int) -> str:
     """Format a size as mdadm does, like ` (64.00 MiB 67.11 MB)`. Return '' below 5000 KiB."""
     if size_bytes < 5000 * 1024:
         return ""
-    letter, binary, decimal = _scaled(size_bytes)
-    return f" ({_hundredths(binary)} {letter}iB {_hundredths(decimal)} {letter}B)"
+    letter, binary, decimal = _size_in_units(size_bytes)
+    return f" ({_format_hundredths(binary)} {letter}iB {_format_hundredths(decimal)} {letter}B)"
 
 
 def human_size_brief(size_bytes: int, *, binary: bool = False) -> str:
     """Format a size like `67.11MB`, or like `64.00MiB` if `binary`. Return '' below 5000 KiB."""
     if size_bytes < 5000 * 1024:
         return ""
-    letter, in_binary, decimal = _scaled(size_bytes)
-    return f"{_hundredths(in_binary)}{letter}iB" if binary else f"{_hundredths(decimal)}{letter}B"
+    letter, in_binary, decimal = _size_in_units(size_bytes)
+    return (
+        f"{_format_hundredths(in_binary)}{letter}iB"
+        if binary
+        else f"{_format_hundredths(decimal)}{letter}B"
+    )

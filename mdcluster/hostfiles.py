@@ -12,7 +12,7 @@ import sysconfig
 from collections.abc import Iterator
 from pathlib import Path
 
-SHARE = Path(__file__).parent / "share"
+SHARE_DIR = Path(__file__).parent / "share"
 COMMANDS = ("mdclusterd", "mdcadm", "mdcinspect")
 TARGETS = {
     "systemd/*": "etc/systemd/system/{}",
@@ -35,7 +35,7 @@ TARGETS = {
 
 def files(root: Path) -> Iterator[tuple[Path, Path]]:
     for pattern, target in TARGETS.items():
-        for source in sorted(SHARE.glob(pattern)):
+        for source in sorted(SHARE_DIR.glob(pattern)):
             yield source, root / target.format(source.name)
 
 

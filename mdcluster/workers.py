@@ -37,7 +37,7 @@ _Jobs = queue.SimpleQueue[Callable[[], None] | None]
 @dataclass(slots=True, eq=False)
 class _DeviceQueue:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    users: int = 0
+    callers: int = 0
     overdue: bool = False
 
 
@@ -45,12 +45,12 @@ class Workers:
     """A thread pool for one event loop. Calls with the same key (a device path) never overlap."""
 
     def __init__(self, threads_max: int = THREADS_MAX) -> None:
-        self._turns: dict[str, _DeviceQueue] = {}
-        self._threads = 0
-        self._started_s = 0.0  # when a thread last began a call
+        self._queues: dict[str, _DeviceQueue] = {}
+        self._busy_threads = 0
+        self._last_start_s = 0.0  # when a thread last began a call
         self._threads_max = threads_max
         self._idle_threads = 0
-        self._starting = asyncio.Semaphore(IDLE_THREADS_MAX)
+        self._start_limiter = asyncio.Semaphore(IDLE_THREADS_MAX)
         self._jobs: _Jobs = queue.SimpleQueue()
         self._idle = asyncio.Event()
         self._idle.set()
@@ -59,14 +59,14 @@ class Workers:
     @property
     def outstanding(self) -> int:
         """The number of calls still running in threads, even if their deadline has passed."""
-        return self._threads
+        return self._busy_threads
 
-    async def idle(self) -> None:
+    async def wait_idle(self) -> None:
         """Wait until no call is running in a thread, not even a call past its deadline."""
         await self._idle.wait()
 
     def is_overdue(self, key: str) -> bool:
-        queue = self._turns.get(key)
+        queue = self._queues.get(key)
         return queue is not None and queue.overdue
 
     async def run(
@@ -78,13 +78,13 @@ class Workers:
     ) -> T:
         """Run `call` in a thread and return its result. At the deadline, raise `IoTimeoutError`,
         unless `keep_waiting` returns True, which extends the wait by another `deadline_ms`."""
-        queue = self._turns.setdefault(key, _DeviceQueue())
+        queue = self._queues.setdefault(key, _DeviceQueue())
         if queue.overdue:
             raise IoTimeoutError(
                 f"{key}: an earlier I/O request timed out and is still pending; the device hangs, "
                 "see the kernel log"
             )
-        queue.users += 1
+        queue.callers += 1
         loop = asyncio.get_running_loop()
         end_s = loop.time() + deadline_ms / 1000
         try:
@@ -93,12 +93,12 @@ class Workers:
                     raise _timeout_error(key, deadline_ms)
                 end_s += deadline_ms / 1000
         except BaseException:
-            self._leave(key, queue)
+            self._leave_queue(key, queue)
             raise
         future: asyncio.Future[T] | None = None
         queued_s = loop.time()
         try:
-            async with self._starting:
+            async with self._start_limiter:
                 await self._wait_for_thread(key, deadline_ms)
                 end_s += loop.time() - queued_s  # The wait for a thread extends the deadline.
                 future = self._start(key, queue, call)
@@ -106,7 +106,7 @@ class Workers:
         finally:
             if future is None:
                 queue.lock.release()
-                self._leave(key, queue)
+                self._leave_queue(key, queue)
         while not future.done():
             done, _ = await asyncio.wait({future}, timeout=max(end_s - loop.time(), 0))
             if not done and not keep_waiting():
@@ -117,28 +117,28 @@ class Workers:
 
     async def _wait_for_thread(self, key: str, deadline_ms: int) -> None:
         """Wait for a free thread, since an immediate error could fail a healthy member."""
-        while self._threads >= self._threads_max:
-            if (time.monotonic() - self._started_s) * 1000 >= deadline_ms:
-                raise IoTimeoutError(f"{key}: {self._threads} device I/O requests are hung")
+        while self._busy_threads >= self._threads_max:
+            if (time.monotonic() - self._last_start_s) * 1000 >= deadline_ms:
+                raise IoTimeoutError(f"{key}: {self._busy_threads} device I/O requests are hung")
             await asyncio.sleep(START_INTERVAL_S)
 
-    def _leave(self, key: str, queue: _DeviceQueue) -> None:
-        queue.users -= 1
-        if not queue.users:
-            self._turns.pop(key, None)
+    def _leave_queue(self, key: str, queue: _DeviceQueue) -> None:
+        queue.callers -= 1
+        if not queue.callers:
+            self._queues.pop(key, None)
 
     def _start(self, key: str, queue: _DeviceQueue, call: Callable[[], T]) -> "asyncio.Future[T]":
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
 
         def returned(result: T | None, error: BaseException | None) -> None:
-            self._threads -= 1
+            self._busy_threads -= 1
             self._recycle_thread()
-            if not self._threads:
+            if not self._busy_threads:
                 self._idle.set()
             queue.overdue = False
             queue.lock.release()
-            self._leave(key, queue)
+            self._leave_queue(key, queue)
             if error is None:
                 future.set_result(result)  # type: ignore[arg-type]
             else:
@@ -155,8 +155,8 @@ class Workers:
             with contextlib.suppress(RuntimeError):  # The loop is closed, so no caller is waiting.
                 loop.call_soon_threadsafe(returned, result, error)
 
-        self._threads += 1
-        self._started_s = time.monotonic()
+        self._busy_threads += 1
+        self._last_start_s = time.monotonic()
         self._idle.clear()
         self._dispatch(work)
         return future
@@ -166,7 +166,9 @@ class Workers:
         if self._idle_threads:
             self._idle_threads -= 1
         else:
-            threading.Thread(target=_serve, args=(self._jobs,), name="member", daemon=True).start()
+            threading.Thread(
+                target=_run_jobs, args=(self._jobs,), name="member", daemon=True
+            ).start()
 
     def _recycle_thread(self) -> None:
         if self._idle_threads < IDLE_THREADS_MAX:
@@ -193,7 +195,7 @@ async def _try_acquire(lock: asyncio.Lock, end_s: float) -> bool:
         return False
 
 
-def _serve(jobs: _Jobs) -> None:
+def _run_jobs(jobs: _Jobs) -> None:
     while (work := jobs.get()) is not None:
         work()
         del work  # An idle thread must not keep the last call's result and caller alive.
@@ -214,11 +216,11 @@ def reporting_thread_crashes(on_crash: Callable[[BaseException], None]) -> Itera
     thread's work would stop unnoticed."""
     loop, before = asyncio.get_running_loop(), threading.excepthook
 
-    def tell(ended: threading.ExceptHookArgs) -> None:
+    def report(ended: threading.ExceptHookArgs) -> None:
         if ended.exc_value is not None and not loop.is_closed():
             loop.call_soon_threadsafe(on_crash, ended.exc_value)
 
-    threading.excepthook = tell
+    threading.excepthook = report
     try:
         yield
     finally:

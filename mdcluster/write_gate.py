@@ -33,27 +33,27 @@ class WriteGate:
     def __init__(self, clock_ms: Callable[[], int] = boottime_ms) -> None:
         self._clock_ms = clock_ms
         # Term and deadline are replaced as one tuple, so that other threads never see a mix.
-        self._grant: tuple[int, int] = (0, 0)
-        self._refused = 0
+        self._term_and_deadline: tuple[int, int] = (0, 0)
+        self._refused_count = 0
 
     def open(self, term: int, until_ms: int) -> None:
         """Allow writes until `until_ms`. Raise `WriteGateClosedError` for an outdated `term`."""
-        if term < self._grant[0]:
+        if term < self._term_and_deadline[0]:
             raise WriteGateClosedError(
-                f"write gate: cannot open term {term} after term {self._grant[0]}"
+                f"write gate: cannot open term {term} after term {self._term_and_deadline[0]}"
             )
-        self._grant = (term, until_ms)
+        self._term_and_deadline = (term, until_ms)
 
     def close(self) -> None:
-        self._grant = (self._grant[0], 0)
+        self._term_and_deadline = (self._term_and_deadline[0], 0)
 
     def check(self) -> None:
         """Raise `WriteGateClosedError` unless the write gate is open now."""
-        term, until_ms = self._grant
+        term, until_ms = self._term_and_deadline
         now_ms = self._clock_ms()
         if now_ms < until_ms:
             return
-        self._refused += 1
+        self._refused_count += 1
         if until_ms == 0:
             raise WriteGateClosedError("write refused: this node is not the writer")
         raise WriteGateClosedError(
@@ -62,12 +62,12 @@ class WriteGate:
 
     @property
     def is_open(self) -> bool:
-        return self._clock_ms() < self._grant[1]
+        return self._clock_ms() < self._term_and_deadline[1]
 
     @property
     def term(self) -> int:
-        return self._grant[0]
+        return self._term_and_deadline[0]
 
     @property
     def refused_count(self) -> int:
-        return self._refused
+        return self._refused_count

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from mdcluster.errors import MdclusterError
 from mdcluster.tools.cli import grammar
-from mdcluster.tools.cli.actions import ACTIONS, ACTIVATE_WITH_TIMEOUT, Needs
+from mdcluster.tools.cli.actions import ACTIONS, ACTIVATE_WITH_TIMEOUT, CallStyle
 from mdcluster.tools.cli.checks import check
 from mdcluster.tools.cli.command import Command, HelpRequest
 from mdcluster.tools.cli.values import UsageError
@@ -91,15 +91,15 @@ def _run_action(command: Command, output: Output) -> int:
     action = ACTIONS[command.action]
     if command.action == "activate" and command.has("timeout") and not command.has("dry-run"):
         action = ACTIVATE_WITH_TIMEOUT
-    if action.needs is Needs.NOTHING:
+    if action.call_style is CallStyle.NOTHING:
         return int(action.load()(command, output))
     from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
 
     path = socket_path(command.options.get("socket"))
-    if action.needs is Needs.SOCKET:
+    if action.call_style is CallStyle.SOCKET:
         return int(action.load()(command, path, output))
     with Client(path) as client:
-        if action.needs is Needs.CLIENT:
+        if action.call_style is CallStyle.CLIENT:
             return int(action.load()(command, client, output))
         from mdcluster.tools.commands.changes import ChangeRunner  # noqa: PLC0415
 

@@ -44,7 +44,7 @@ class View(NamedTuple):
     """A subcommand of `mdcinspect`. With `needs_rings`, the scan also reads the commit rings."""
 
     make_report: Callable[[ScanResult], Report]
-    text: str
+    description: str
     example: str
     needs_rings: bool = False
 
@@ -74,7 +74,7 @@ VIEWS: Final = {
         needs_rings=True,
     ),
     "quorum-disk": View(
-        inspect_voters.quorum,
+        inspect_voters.voters_report,
         "cluster records on the disks: nodes, incarnations, newest commits, nonces",
         "mdcinspect quorum-disk /dev/sdb /dev/sdc",
         needs_rings=True,
@@ -107,7 +107,7 @@ _HELP_FOOTER: Final = (
 
 
 def _parser() -> argparse.ArgumentParser:
-    views = "\n".join(f"  {name:<12} {view.text}" for name, view in _COMMANDS.items())
+    views = "\n".join(f"  {name:<12} {view.description}" for name, view in _COMMANDS.items())
     parser = argparse.ArgumentParser(
         prog="mdcinspect",
         description="Show the metadata on md members (devices or image files).",
@@ -119,7 +119,7 @@ def _parser() -> argparse.ArgumentParser:
     for name, view in _COMMANDS.items():
         one = subparsers.add_parser(
             name,
-            description=f"Show {view.text}.",
+            description=f"Show {view.description}.",
             epilog=_example(view),
             formatter_class=argparse.RawDescriptionHelpFormatter,
         )
@@ -188,11 +188,11 @@ def _scan_until_stable(view: View, paths: Sequence[str]) -> tuple[Report, list[M
     Members are read one after another, so a commit in flight can look like an inconsistency until
     the next scan. There are at most `SCANS_MAX` scans.
     """
-    known_at: Mapping[UUID, tuple[int, int]] = {}
+    known_versions: Mapping[UUID, tuple[int, int]] = {}
     before: set[tuple[str, str]] = set()
     for _ in range(SCANS_MAX):
-        report, known_at = _scan_once(view, paths, known_at)
-        here = {(problem.kind, problem.where.path) for problem in report.problems}
+        report, known_versions = _scan_once(view, paths, known_versions)
+        here = {(problem.kind, problem.location.path) for problem in report.problems}
         if here <= before:
             break
         before = here
@@ -201,19 +201,19 @@ def _scan_until_stable(view: View, paths: Sequence[str]) -> tuple[Report, list[M
 
 
 def _scan_once(
-    view: View, paths: Sequence[str], known_at: Mapping[UUID, tuple[int, int]]
+    view: View, paths: Sequence[str], known_versions: Mapping[UUID, tuple[int, int]]
 ) -> tuple[Report, Mapping[UUID, tuple[int, int]]]:
     disks = [path for path in paths if view is VIEWS["quorum-disk"] and is_quorum_disk(path)]
-    found = scan([path for path in paths if path not in disks], view.needs_rings, known_at)
+    found = scan([path for path in paths if path not in disks], view.needs_rings, known_versions)
     report = view.make_report(found)
-    report.problems += find_forks(found.all_members)
+    report.problems += find_forks(found.all_devices)
     for path in disks:
         add_quorum_disk(report, path)
     return report, found.newest_versions
 
 
 def _print_json(view: str, report: Report, problems: Sequence[MetadataError]) -> None:
-    document = {view: report.data, "problems": [problem.as_dict() for problem in problems]}
+    document = {view: report.json_items, "problems": [problem.as_dict() for problem in problems]}
     if report.witnesses:
         document["witnesses"] = report.witnesses
     print(json.dumps(document, indent=2))

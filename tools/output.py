@@ -123,16 +123,16 @@ def duration(ms: int) -> str:
     return f"{ms / 3_600_000:.1f} h"
 
 
-def device_of(name: str) -> str:
+def array_path(name: str) -> str:
     """Return the array's path. Array "0" is /dev/md0, unless another array uses that device."""
-    link, device = link_of(name), f"/dev/md{name}"
+    link, device = array_link(name), f"/dev/md{name}"
     if not is_number(name):
         return link
     free = not os.path.exists(device) and not os.path.exists(link)
     return device if free or os.path.realpath(link) == device else link
 
 
-def link_of(name: str) -> str:
+def array_link(name: str) -> str:
     """Return the array's /dev/md link, escaped as in mdadm. A UUID is returned unchanged."""
     if len(name) > NAME_MAX:
         return name

@@ -55,7 +55,7 @@ class SupportBundle:
         else:
             lines = self._daemon_file(name, config)
         secrets = secret_values(config.running) | secret_values(config.loaded)
-        return Diagnostics(_newest_that_fit([without_secrets(line, secrets) for line in lines]))
+        return Diagnostics(_tail_within_limit([without_secrets(line, secrets) for line in lines]))
 
     def _daemon_file(self, name: str, config: Configuration) -> list[str]:
         match name:
@@ -102,7 +102,7 @@ def _json_lines(records: Iterable[Any]) -> list[str]:
     return [json.dumps(to_json(record)) for record in records]
 
 
-def _newest_that_fit(lines: list[str]) -> tuple[str, ...]:
+def _tail_within_limit(lines: list[str]) -> tuple[str, ...]:
     kept: list[str] = []
     room_bytes = RESULT_MAX_BYTES - 100
     for line in reversed(lines):

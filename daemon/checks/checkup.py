@@ -206,6 +206,6 @@ def _unapplied_changes(config: Configuration) -> Iterator[Finding]:
 
 
 def _checksum(file: ClusterFile) -> str:
-    """Return a checksum that, unlike `ClusterFile.digest`, covers keys and spectators."""
+    """Return a checksum that, unlike `ClusterFile.voters_digest`, covers keys and spectators."""
     lines = "\n".join(sorted(map(render_line, file.nodes)))
     return f"checksum {hashlib.sha256(lines.encode()).hexdigest()[:8]}"

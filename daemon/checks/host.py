@@ -6,13 +6,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import attribute, sysfs_dir, write_cache
+from mdcluster.blockdev import attribute, sysfs_dir, write_cache_mode
 from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.fence import checks
 from mdcluster.fence.build import host_fencing_problems
 from mdcluster.fence.stall import longest_stall_ms, stall_warnings
-from mdcluster.md.kernel.device.array_device import OLD_MD, TESTED_KERNELS, kernel_version
+from mdcluster.md.kernel.device.array_device import OLD_MD_SERIES, TESTED_KERNELS, kernel_version
 from mdcluster.md.kernel.error_gates.gates import has_multipath
 from mdcluster.members.discovery.device_scan import candidate_paths
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE, load_path_cache
@@ -94,7 +94,9 @@ def _likely_members(settings: Settings) -> list[str]:
 def _volatile_caches(settings: Settings) -> Iterator[str]:
     """Warn about write-back caches. The kernel's `md_flush_request` can issue a write without
     waiting for the flush that must precede the write."""
-    if kernel_version() == OLD_MD:  # Other old kernels may have a vendor's backport of the flaw.
+    if (
+        kernel_version() == OLD_MD_SERIES
+    ):  # Other old kernels may have a vendor's backport of the flaw.
         return
     since = ".".join(map(str, UNORDERED_FLUSH_SINCE))
     if paths := [path for path in _likely_members(settings) if _has_volatile_cache(path)]:
@@ -109,7 +111,7 @@ def _volatile_caches(settings: Settings) -> Iterator[str]:
 
 def _has_volatile_cache(path: str) -> bool:
     device = sysfs_dir(path)
-    return device is not None and write_cache(device) == "write back"
+    return device is not None and write_cache_mode(device) == "write back"
 
 
 def _clock_slew_problems(drift_ppm: int) -> Iterator[str]:

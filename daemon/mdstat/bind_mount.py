@@ -111,15 +111,17 @@ def run_mount_child(file: str, target: str) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     if not os.path.samefile(NAMESPACE, "/proc/self/ns/mnt"):
         namespace = os.open(NAMESPACE, os.O_RDONLY | os.O_CLOEXEC)
-        _check(libc.setns(namespace, CLONE_NEWNS), f"enter {NAMESPACE}")
+        _check_errno(libc.setns(namespace, CLONE_NEWNS), f"enter {NAMESPACE}")
     for _ in range(STALE_MOUNTS_MAX):
         if not is_mounted_over(file, target):
             break
-        _check(libc.umount2(target.encode(), MNT_DETACH), f"unmount a stale {file} from {target}")
+        _check_errno(
+            libc.umount2(target.encode(), MNT_DETACH), f"unmount a stale {file} from {target}"
+        )
     print("clear", flush=True)
     if not os.read(0, 4096):
         return
-    _check(libc.mount(file.encode(), target.encode(), None, MS_BIND, None), "mount --bind")
+    _check_errno(libc.mount(file.encode(), target.encode(), None, MS_BIND, None), "mount --bind")
     try:
         while select.select([0], [], [], KEEPALIVE_TIMEOUT_S)[0]:
             if not os.read(0, 4096):
@@ -127,10 +129,10 @@ def run_mount_child(file: str, target: str) -> None:
         raise OSError(f"mdclusterd was unresponsive for {KEEPALIVE_TIMEOUT_S:g} s")
     finally:
         if is_mounted_over(file, target):
-            _check(libc.umount2(target.encode(), MNT_DETACH), f"umount {target}")
+            _check_errno(libc.umount2(target.encode(), MNT_DETACH), f"umount {target}")
 
 
-def _check(result: int, what: str) -> None:
+def _check_errno(result: int, what: str) -> None:
     if result != 0:
         raise OSError(f"{what}: {os.strerror(ctypes.get_errno())}")
 

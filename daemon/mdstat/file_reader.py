@@ -9,13 +9,13 @@ The child runs as `python3 file_reader.py FD` and answers each input byte with t
 import os
 import sys
 
-KERNEL_BYTES_MAX = 1 << 20
+MDSTAT_MAX_BYTES = 1 << 20
 HEADER_BYTES = 4
 
 
 def read_all(fd: int) -> bytes:
     content = b""
-    while len(content) < KERNEL_BYTES_MAX and (part := os.pread(fd, 1 << 16, len(content))):
+    while len(content) < MDSTAT_MAX_BYTES and (part := os.pread(fd, 1 << 16, len(content))):
         content += part
     return content
 

@@ -134,7 +134,7 @@ class MdstatCopy:
         """Unmount and delete the daemon's mdstat files, so that nobody reads stale status."""
         self._closed = True
         with contextlib.suppress(TimeoutError):  # A write in progress would recreate the files.
-            await asyncio.wait_for(self._workers.idle(), REFRESH_S)
+            await asyncio.wait_for(self._workers.wait_idle(), REFRESH_S)
         await asyncio.to_thread(self._remove_files)
 
     def _remove_files(self) -> None:

@@ -145,24 +145,24 @@ def run_sandbox(directory: str, *, sites: bool = False) -> None:
 def _run(root: Path) -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     print(f"Starting nodes {', '.join(NODES)} in {root} ...", flush=True)
-    boxes = {name: SiteStorage(root, *site) for name, site in SITES.items() if has_sites(root)}
+    storages = {name: SiteStorage(root, *site) for name, site in SITES.items() if has_sites(root)}
     nodes = [_SandboxNode(root, name) for name in NODES]
     ready, deadline = False, time.monotonic() + START_TIMEOUT_S
     try:
         while not signal.sigpending() & set(STOP_SIGNALS):
             powered = []
             for name, node in zip(NODES, nodes, strict=True):
-                if name in boxes and boxes[name].is_off:
+                if name in storages and storages[name].is_off:
                     node.power_off()
                 else:
                     powered.append(node)
-            for storage in boxes.values():
+            for storage in storages.values():
                 storage.apply_power_state()
             for node in powered:
                 node.supervise()
             if not ready and all(node.has_writer() for node in powered):
                 ready = True
-                steps = SITE_STEPS if boxes else NEXT_STEPS
+                steps = SITE_STEPS if storages else NEXT_STEPS
                 print(steps.format(root=shlex.quote(str(root)), delay=RESTART_DELAY_S), flush=True)
             if not ready and time.monotonic() > deadline:
                 raise ConfigError(f"no writer after {START_TIMEOUT_S} s; see {root}/*/log")

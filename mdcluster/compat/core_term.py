@@ -218,7 +218,7 @@ class Keeper:
         self._term.voters.reconcile()
 
     def forget(self, array: Any) -> None:
-        self._memory.unowned.forget(array)
+        self._memory.unowned_syncs.forget(array)
         WriterTerm.forget(self._term, array)
 
     def note_missing(self, array: str, incarnation: Any, missing: Any, problem: str) -> None:
@@ -278,7 +278,9 @@ class Membership:
 
     def incarnations_of(self, node: Any) -> Any:
         stored, seen = self._stable_state, self._connections.incarnations.values()
-        known = stored.running_incarnations.union(stored.unfenced, stored.cluster.writers, seen)
+        known = stored.running_incarnations.union(
+            stored.with_deferred_fence, stored.cluster.writers, seen
+        )
         return {incarnation for incarnation in known if incarnation.node == node}
 
     def on_heartbeat(self, sender: Any, msg: Any, digest: int, clusterips_digest: str) -> None:

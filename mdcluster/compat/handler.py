@@ -18,7 +18,6 @@ from mdcluster.core.view import NodeView
 from mdcluster.handlers.dispatcher import Dispatcher, NodeVerbHandler, Reloader
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.health_monitor import HealthMonitor
-from mdcluster.handlers.health_samples import HealthSampler
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import Proposals
 from mdcluster.handlers.queries import MeshInfo, Queries
@@ -29,6 +28,7 @@ from mdcluster.mesh.roster import LinkStatus
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.requests import RequestBuilder
 from mdcluster.runtime.effects.snapshots import LocalSnapshots
+from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.runtime.loop import Runtime
 from mdcluster.status.differences import DisplayNames
 

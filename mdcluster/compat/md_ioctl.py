@@ -4,7 +4,7 @@ import struct
 from dataclasses import dataclass
 from typing import Final
 
-from mdcluster.md.kernel.linux.ioctl import _ARRAY_INFO, _NAMES, MD_MAJOR, MdDevice
+from mdcluster.md.kernel.linux.ioctl import _ARRAY_INFO, _IOCTL_NAMES, MD_MAJOR, MdDevice
 
 _VERSION: Final = struct.Struct("=3i")
 _DISK_INFO: Final = struct.Struct("=5i")
@@ -12,7 +12,7 @@ _DISK_INFO: Final = struct.Struct("=5i")
 
 def _request(name: str, number: int, read_bytes: int = 0) -> int:
     request = (2 << 30 | read_bytes << 16 if read_bytes else 0) | MD_MAJOR << 8 | number
-    _NAMES[request] = name
+    _IOCTL_NAMES[request] = name
     return request
 
 

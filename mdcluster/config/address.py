@@ -9,8 +9,8 @@ from mdcluster.config.errors import ConfigError
 DEFAULT_PORT = 17946
 """The default TCP port for connections between nodes. IANA has assigned no service to it."""
 
-_LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
-_ZONE = re.compile(r"[A-Za-z0-9_.-]{1,15}")
+_DNS_LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+_IPV6_ZONE = re.compile(r"[A-Za-z0-9_.-]{1,15}")
 _HOST_CHARS_MAX = 253
 
 
@@ -47,13 +47,15 @@ def parse_address(text: str) -> Address:
     host, colon, port = text.partition(":")
     port_number = _port(port, len(host) + 1) if colon else DEFAULT_PORT
     if not host:
-        raise AddressError("expected an address, found nothing before ':'" if colon else _EMPTY)
+        raise AddressError(
+            "expected an address, found nothing before ':'" if colon else _EMPTY_ADDRESS_ERROR
+        )
     if re.fullmatch(r"[0-9.]+", host):
         return Address(_ipv4(host), port_number)
     return Address(_host_name(host), port_number)
 
 
-_EMPTY = "expected an address, found nothing"
+_EMPTY_ADDRESS_ERROR = "expected an address, found nothing"
 
 
 def _suggest_brackets(text: str) -> str:
@@ -94,7 +96,7 @@ def _ipv6(text: str) -> str:
         raise AddressError(f"expected an IPv6 address in brackets, found {bare!r}", 1) from None
     if address.ipv4_mapped:
         raise AddressError(f"an IPv4 address in IPv6 form: write {address.ipv4_mapped}", 1)
-    if percent and not _ZONE.fullmatch(zone):
+    if percent and not _IPV6_ZONE.fullmatch(zone):
         raise AddressError(f"expected an interface name after '%', found {zone!r}", len(bare) + 2)
     if address.is_link_local and not zone:
         raise AddressError(f"a link-local address needs its interface: [{bare}%eth0]", 1)
@@ -112,7 +114,7 @@ def _host_name(text: str) -> str:
         raise AddressError(f"a host name has at most {_HOST_CHARS_MAX} characters")
     offset = 0
     for label in text.lower().split("."):
-        if not _LABEL.fullmatch(label):
+        if not _DNS_LABEL.fullmatch(label):
             raise AddressError(
                 f"expected an IP address or a host name of letters, digits, '-' and '.', "
                 f"found {text!r}",

@@ -11,10 +11,10 @@ from mdcluster.control.checkup import Finding, Topic, errors, warnings
 
 def cluster_findings(settings: Settings, nodes: Sequence[NodeLine]) -> list[Finding]:
     voters = [node.name for node in nodes if not node.spectator]
-    return [*_same_fence_options(settings, voters), *_no_common_family(nodes)]
+    return [*_duplicate_fence_options(settings, voters), *_ip_version_mismatches(nodes)]
 
 
-def _same_fence_options(settings: Settings, voters: Sequence[str]) -> Iterator[Finding]:
+def _duplicate_fence_options(settings: Settings, voters: Sequence[str]) -> Iterator[Finding]:
     if (agent := settings.fence.agent) is None:
         return
     groups = {
@@ -28,7 +28,7 @@ def _same_fence_options(settings: Settings, voters: Sequence[str]) -> Iterator[F
         )
 
 
-def _no_common_family(nodes: Sequence[NodeLine]) -> Iterator[Finding]:
+def _ip_version_mismatches(nodes: Sequence[NodeLine]) -> Iterator[Finding]:
     for one, other in combinations(nodes, 2):
         versions = _ip_versions(one), _ip_versions(other)
         if all(versions) and versions[0].isdisjoint(versions[1]):

@@ -40,7 +40,7 @@ _SITE_OPTIONS = ("site", "preferred")
 """Option words that are also valid node names, so that files of earlier releases stay valid."""
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_CHARS_MAX - 1}}}")
 _TOKEN = re.compile(r"[^ \t]+")
-_IMPLIED_ADDRESSES = {"localhost": ("127.0.0.1", "::1")}
+_WELL_KNOWN_HOSTS = {"localhost": ("127.0.0.1", "::1")}
 """The addresses that a host name always has, regardless of DNS (RFC 6761)."""
 _ADDRESS_LIKE = re.compile(r"[0-9.]*\.[0-9.]*|.*[:,\[\]].*")
 
@@ -78,7 +78,7 @@ class ClusterFile:
         """Whether connections between nodes are authenticated and encrypted."""
         return any(node.keys or node.revoked for node in self.nodes)
 
-    def digest(self) -> str:
+    def voters_digest(self) -> str:
         """Return a SHA-256 hex digest of the voter lines, ignoring order, keys and comments."""
         lines = sorted(render_line(replace(node, keys=(), revoked=False)) for node in self.voters)
         return hashlib.sha256("\n".join(["mdcluster voters 1", *lines]).encode()).hexdigest()
@@ -180,14 +180,14 @@ def _warnings(file: str, nodes: list[NodeLine]) -> Iterator[str]:
         first, *others = node.addresses
         if first.port == DEFAULT_PORT and _is_port(node.name):
             first = replace(first, port=int(node.name))
-            meant = replace(node, name=str(first), addresses=(first, *others))
+            intended = replace(node, name=str(first), addresses=(first, *others))
             cause = f"{node.name} is taken as the node's name, not as its port"
         elif first.host == "localhost" and "127.0.0.1" in hosts:
-            meant = replace(node, addresses=(replace(first, host="127.0.0.1"), *others))
+            intended = replace(node, addresses=(replace(first, host="127.0.0.1"), *others))
             cause = "localhost and 127.0.0.1 are the same machine"
         else:
             continue
-        yield f"{file}:{node.line}: {cause}; did you mean '{render_line(meant)}'?"
+        yield f"{file}:{node.line}: {cause}; did you mean '{render_line(intended)}'?"
 
 
 def _is_port(word: str) -> bool:
@@ -213,9 +213,9 @@ class _Parser:
         self._file = file
         self._errors: list[ConfigProblem] = []
         self._nodes: list[NodeLine] = []
-        self._address_lines: dict[Address, int] = {}
-        self._name_lines: dict[str, int] = {}
-        self._key_lines: dict[str, int] = {}
+        self._line_by_address: dict[Address, int] = {}
+        self._line_by_name: dict[str, int] = {}
+        self._line_by_key: dict[str, int] = {}
 
     def parse(self, data: bytes | str) -> ClusterFile:
         for number, line in enumerate(self._lines(data), start=1):
@@ -276,7 +276,7 @@ class _Parser:
         others = [token for token in rest if token not in key_tokens + site_tokens]
         spectator, priority = self._parse_options(number, others)
         if len(self._errors) == before:
-            first = self._name_lines.setdefault(name.lower(), number)
+            first = self._line_by_name.setdefault(name.lower(), number)
             if first != number:
                 self._add_error(number, name_column, f"the name {name!r} is taken by line {first}")
         if len(self._nodes) == NODES_MAX:
@@ -297,9 +297,9 @@ class _Parser:
             except AddressError as error:
                 self._add_error(number, column + error.offset, str(error))
             else:
-                hosts = (address.host, *_IMPLIED_ADDRESSES.get(address.host, ()))
+                hosts = (address.host, *_WELL_KNOWN_HOSTS.get(address.host, ()))
                 same = {Address(host, address.port) for host in hosts}
-                first = min(self._address_lines.setdefault(one, number) for one in same)
+                first = min(self._line_by_address.setdefault(one, number) for one in same)
                 if same & here:
                     self._add_error(number, column, f"the address {address} is listed twice")
                 elif first != number:
@@ -394,7 +394,7 @@ class _Parser:
             if error := self._key_error(key, len(keys)):
                 self._add_error(number, column, error)
             else:
-                self._key_lines[key] = number
+                self._line_by_key[key] = number
                 keys.append(key)
         return tuple(keys), False
 
@@ -405,9 +405,9 @@ class _Parser:
             decode_key(key)
         except ValueError as error:
             return f"invalid key: {error}; copy the output of mdclusterd --keygen on that node"
-        if key in self._key_lines:
+        if key in self._line_by_key:
             return (
-                f"this key is already on line {self._key_lines[key]}; each node needs its own "
+                f"this key is already on line {self._line_by_key[key]}; each node needs its own "
                 "(mdclusterd --keygen; add --rotate for a new one)"
             )
         return f"more than {KEYS_MAX} keys; remove the oldest" if index == KEYS_MAX else ""

@@ -18,8 +18,8 @@ class ConfigProblem:
     text: str
 
     def __str__(self) -> str:
-        place = [str(number) for number in (self.line, self.column) if number]
-        return f"{':'.join([self.file, *place])}: {self.text}"
+        position = [str(number) for number in (self.line, self.column) if number]
+        return f"{':'.join([self.file, *position])}: {self.text}"
 
 
 class InvalidValueError(ValueError):

@@ -13,11 +13,11 @@ PROVIDERS = ("reboot", "agent", "watchdog", "process", "reservation")
 OPTIONS_MAX = 32
 OPTION_CHARS_MAX = 256
 NODES_MAX = 64
-INPUT_BYTES_MAX = 3500
+AGENT_STDIN_BYTES_MAX = 3500
 """The size limit for the options on a fence agent's stdin, which must fit in one pipe write."""
 RESERVED_OPTIONS = ("action", "option")
-DEADLINE_LIMITS = (100, 600_000)
-SETTLE_LIMITS = (0, 3_600_000)
+DEADLINE_LIMITS_MS = (100, 600_000)
+SETTLE_LIMITS_MS = (0, 3_600_000)
 
 Options = Mapping[str, str]
 
@@ -152,10 +152,10 @@ def find_conflicts(
     """Yield (section, key, message) for each conflict between fencing settings."""
     order_ = settings.providers(driver_kind)
     yield from _watchdog_conflicts(settings, timing)
-    for word, there in (("watchdog", settings.watchdog), ("agent", settings.agent)):
-        if word in order_ and there is None:
+    for word, configured in (("watchdog", settings.watchdog), ("agent", settings.agent)):
+        if word in order_ and configured is None:
             yield "fence", "order", f'fence.order names "{word}", but there is no fence.{word}'
-        if word not in order_ and there is not None:
+        if word not in order_ and configured is not None:
             yield "fence", "order", f'fence.{word} is set, but fence.order does not name "{word}"'
     if "process" in order_ and driver_kind == "kernel":
         text = "kernel arrays keep running after the daemon exits"
@@ -199,6 +199,8 @@ def _agent_conflicts(agent: AgentSettings | None) -> Iterator[tuple[str, str, st
     for name, own in agent.nodes.items() if agent is not None else ():
         assert agent is not None
         every = {**agent.options, **own}
-        if sum(len(f"{k}={v}\n".encode()) for k, v in every.items()) > INPUT_BYTES_MAX:
-            text = f"the options for {name[:60]} are longer than {INPUT_BYTES_MAX} bytes in all"
+        if sum(len(f"{k}={v}\n".encode()) for k, v in every.items()) > AGENT_STDIN_BYTES_MAX:
+            text = (
+                f"the options for {name[:60]} are longer than {AGENT_STDIN_BYTES_MAX} bytes in all"
+            )
             yield "fence.agent", "nodes", text

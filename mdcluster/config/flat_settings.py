@@ -14,7 +14,7 @@ _PUBLIC_OPTIONS = frozenset(
     | {"password_script", "identity_file", "status_file"}
 )
 """The fence agent options that are safe to show. Any other option may be a credential."""
-_SHARED_PREFIXES = (
+_CLUSTER_WIDE_PREFIXES = (
     *("cluster_name", "timing.", "policy.", "resync.", "driver.kind", "driver.error_gate"),
     *("quorum.last_man_standing", "quorum.etcd_prefix", "fence.preempt_abort"),
     *("fence.agent.verify", "fence.agent.action", "fence.agent.settle_ms"),
@@ -32,7 +32,7 @@ def flatten_settings(settings: Settings) -> dict[str, str]:
 
 def shared_settings(settings: Settings) -> dict[str, str]:
     flat = flatten_settings(settings)
-    found = {key: value for key, value in flat.items() if key.startswith(_SHARED_PREFIXES)}
+    found = {key: value for key, value in flat.items() if key.startswith(_CLUSTER_WIDE_PREFIXES)}
     return found | {"fence.order": ", ".join(settings.fence.providers(settings.driver.kind))}
 
 

@@ -29,11 +29,11 @@ PROVISIONAL_NODE_FILE = "node.begun"
 LOCK_FILE = "lock"
 KEYS_DIR = "keys"
 _TEMP_PREFIX = ".node-"
-_LINE = re.compile(
+_IDENTITY_LINE = re.compile(
     rb"mdcluster-node 1 ([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}) crc32 ([0-9a-f]{8})\n"
 )
 _FILE_BYTES_MAX = 256
-_NOT_STATE = frozenset({LOCK_FILE, NODE_FILE, KEYS_DIR, "lost+found"})
+_NON_STATE_FILES = frozenset({LOCK_FILE, NODE_FILE, KEYS_DIR, "lost+found"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,7 +143,7 @@ def _parse(path: Path, data: bytes) -> uuid.UUID:
             f"{path} has format {int(head[1])}, and this version of mdcluster reads format 1. "
             "Nothing was changed: install the version that wrote it"
         )
-    line = _LINE.fullmatch(data)
+    line = _IDENTITY_LINE.fullmatch(data)
     if line is None or zlib.crc32(line[1]) != int(line[2], 16):
         raise IdentityError(
             f"{path} is damaged ({len(data)} bytes, no valid identity) and cannot be regenerated "
@@ -156,7 +156,7 @@ def _parse(path: Path, data: bytes) -> uuid.UUID:
 def _require_no_state(state_dir: Path) -> None:
     try:
         with os.scandir(state_dir) as entries:
-            names = {entry.name for entry in entries} - _NOT_STATE
+            names = {entry.name for entry in entries} - _NON_STATE_FILES
             others = sorted(name for name in names if not name.startswith(_TEMP_PREFIX))
     except OSError as error:
         raise _unusable_error(state_dir, error) from error

@@ -17,7 +17,7 @@ from mdcluster.config.identity import KEYS_DIR
 from mdcluster.config.keytext import decode_key, encode_key
 from mdcluster.files import read_bounded, sync_dir
 
-_HEADER: Final = "mdcluster-secret-key 1 "
+_KEY_FILE_PREFIX: Final = "mdcluster-secret-key 1 "
 _FILE_BYTES_MAX: Final = 256
 
 
@@ -41,7 +41,7 @@ def keygen(state_dir: Path, *, rotate: bool = False) -> KeyPair:
     """Return the newest key pair. Generate one first if there is none or if `rotate` is set."""
     files = _key_files(state_dir)
     if files and not rotate:
-        return _read(files[-1])
+        return _read_key_pair(files[-1])
     folder = state_dir / KEYS_DIR
     path = folder / f"{int(files[-1].stem) + 1 if files else 1}.secret"
     pair = KeyPair.generate()
@@ -49,21 +49,21 @@ def keygen(state_dir: Path, *, rotate: bool = False) -> KeyPair:
         state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         folder.mkdir(mode=0o700, exist_ok=True)
         with tempfile.NamedTemporaryFile("w", dir=folder) as file:
-            file.write(f"{_HEADER}{encode_key(pair.secret, secret=True)}\n")
+            file.write(f"{_KEY_FILE_PREFIX}{encode_key(pair.secret, secret=True)}\n")
             file.flush()
             os.fsync(file.fileno())
             os.link(file.name, path)  # Unlike a rename, a link never replaces an existing key.
         for directory in (folder, state_dir, state_dir.parent):
             sync_dir(directory)
     except OSError as error:
-        raise _unusable(path, error) from error
+        raise _unusable_error(path, error) from error
     return pair
 
 
 def newest_public_key(state_dir: Path) -> str:
     """Return the node's newest public key, or "" if the node has no key pair."""
     files = _key_files(state_dir)
-    return _read(files[-1]).public if files else ""
+    return _read_key_pair(files[-1]).public if files else ""
 
 
 def load_key_pair(state_dir: Path, me: NodeLine, clusterips: Path | str) -> KeyPair | None:
@@ -76,7 +76,7 @@ def load_key_pair(state_dir: Path, me: NodeLine, clusterips: Path | str) -> KeyP
         )
     if not me.keys:
         return None
-    for pair in [_read(path) for path in _key_files(state_dir)]:
+    for pair in [_read_key_pair(path) for path in _key_files(state_dir)]:
         if pair.public == me.keys[-1]:
             return pair
     raise ConfigError(
@@ -95,23 +95,25 @@ def _key_files(state_dir: Path) -> list[Path]:
     except FileNotFoundError:
         return []
     except OSError as error:
-        raise _unusable(folder, error) from error
+        raise _unusable_error(folder, error) from error
     return sorted(files, key=lambda path: int(path.stem))
 
 
-def _read(path: Path) -> KeyPair:
+def _read_key_pair(path: Path) -> KeyPair:
     try:
         mode = stat.S_IMODE(path.stat().st_mode)
         text = read_bounded(path, _FILE_BYTES_MAX).decode(errors="replace")
     except OSError as error:
-        raise _unusable(path, error) from error
+        raise _unusable_error(path, error) from error
     if mode & 0o077:
         raise ConfigError(
             f"{path}: other users have access to this secret key (mode {mode:04o}); chmod 600 it, "
             "and rotate the key if it may have been copied"
         )
     try:
-        return KeyPair.from_secret(decode_key(text.removeprefix(_HEADER).strip(), secret=True))
+        return KeyPair.from_secret(
+            decode_key(text.removeprefix(_KEY_FILE_PREFIX).strip(), secret=True)
+        )
     except ValueError as error:
         raise ConfigError(
             f"{path}:1: invalid secret key: {error}; restore the file, or remove it and run "
@@ -119,7 +121,7 @@ def _read(path: Path) -> KeyPair:
         ) from None
 
 
-def _unusable(path: Path, error: OSError) -> IdentityError:
+def _unusable_error(path: Path, error: OSError) -> IdentityError:
     return IdentityError(
         f"{path} cannot be used: {error.strerror}; run as the daemon's user, and check the free "
         "space and [paths] state_dir"

@@ -28,7 +28,12 @@ def local_addresses() -> frozenset[str]:
     """Return this machine's host names and canonical IP addresses, including loopback."""
     host = socket.gethostname().lower()
     loopback = {"127.0.0.1", "::1", "localhost"}
-    return frozenset(loopback | {host, host.partition(".")[0]} | _ipv4() | _ipv6())
+    return frozenset(
+        loopback
+        | {host, host.partition(".")[0]}
+        | _local_ipv4_addresses()
+        | _local_ipv6_addresses()
+    )
 
 
 def local_hosts(hosts: Iterable[str]) -> frozenset[str]:
@@ -48,7 +53,7 @@ def _is_local(host: str, local: frozenset[str]) -> bool:
     return any(text in local or ipaddress.ip_address(text).is_loopback for text in texts)
 
 
-def _ipv4() -> set[str]:
+def _local_ipv4_addresses() -> set[str]:
     buffer = array.array("B", bytes(_IFREQ_BYTES * _INTERFACES_MAX))
     address, length = buffer.buffer_info()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
@@ -61,7 +66,7 @@ def _ipv4() -> set[str]:
     }
 
 
-def _ipv6() -> set[str]:
+def _local_ipv6_addresses() -> set[str]:
     try:
         with _IF_INET6.open("rb") as file:
             data = file.read(_IF_INET6_BYTES_MAX)

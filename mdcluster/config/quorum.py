@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 from mdcluster.config.errors import InvalidValueError
 
 ENDPOINTS_MAX = 9
-TIMEOUT_LIMITS = (50, 60_000)
+TIMEOUT_LIMITS_MS = (50, 60_000)
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,7 @@ FILE_BYTES_MAX = 64 * 1024
 KEY_PARTS_MAX = 32
 """The limit on the parts of a dotted key, because tomllib's cost is quadratic in their number."""
 _KEY_PART = r"""[ \t]*+(?:[A-Za-z0-9_-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+"""
-_DEEP_KEY = re.compile(rf"(?:^|[\[{{,])(?:{_KEY_PART}\.){{{KEY_PARTS_MAX}}}", re.MULTILINE)
+_TOO_DEEP_KEY = re.compile(rf"(?:^|[\[{{,])(?:{_KEY_PART}\.){{{KEY_PARTS_MAX}}}", re.MULTILINE)
 PATH_CHARS_MAX = 1024
 MEMBERS_MAX = 256
 PARTITIONS = "partitions"
@@ -148,7 +148,7 @@ def parse_settings(data: bytes | str, file: str = SETTINGS_FILE) -> Settings:
         column = error.start - raw.rfind(b"\n", 0, error.start)
         text = "expected UTF-8 text, found other bytes"
         raise SettingsError([ConfigProblem(file, line, column, text)]) from None
-    if deep := _DEEP_KEY.search(text):
+    if deep := _TOO_DEEP_KEY.search(text):
         line = text.count("\n", 0, deep.start()) + 1
         raise SettingsError(
             [ConfigProblem(file, line, 0, f"a key has more than {KEY_PARTS_MAX} parts")]
@@ -165,8 +165,8 @@ def _syntax_error(file: str, text: str, error: ValueError | RecursionError) -> C
     if isinstance(error, RecursionError):
         return ConfigProblem(file, 0, 0, "values are nested too deeply")
     what, _, where = str(error)[:300].rpartition(" (at ")
-    if place := re.fullmatch(r"line (\d+), column (\d+)\)", where):
-        return ConfigProblem(file, int(place[1]), int(place[2]), f"not TOML: {what}")
+    if position := re.fullmatch(r"line (\d+), column (\d+)\)", where):
+        return ConfigProblem(file, int(position[1]), int(position[2]), f"not TOML: {what}")
     if where == "end of document)":
         line, column = text.count("\n") + 1, len(text) - text.rfind("\n")
         return ConfigProblem(file, line, column, f"not TOML: {what}")
@@ -221,7 +221,7 @@ def _choice(*words: str) -> Callable[[object], str]:
     return check
 
 
-def _name(value: object) -> str:
+def _cluster_name(value: object) -> str:
     if not isinstance(value, str) or not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,31}", value):
         raise InvalidValueError("a name of up to 32 letters, digits, '.', '_' and '-'")
     return value
@@ -233,7 +233,7 @@ def _group(value: object) -> str:
     return value
 
 
-def _absolute(value: object) -> str:
+def _absolute_path(value: object) -> str:
     if (
         not isinstance(value, str)
         or not value.startswith("/")
@@ -245,11 +245,11 @@ def _absolute(value: object) -> str:
 
 
 def _absolute_or_none(value: object) -> str | None:
-    return None if value == "" else _absolute(value)
+    return None if value == "" else _absolute_path(value)
 
 
 def _path(value: object) -> Path:
-    return Path(_absolute(value))
+    return Path(_absolute_path(value))
 
 
 def _path_or_none(value: object) -> Path | None:
@@ -268,16 +268,16 @@ def _glob(item: object) -> str:
     if item == PARTITIONS:
         return PARTITIONS
     try:
-        return _absolute(item)
+        return _absolute_path(item)
     except InvalidValueError as error:
         raise InvalidValueError(
             f"{error}, or {PARTITIONS!r}, in place of {_describe_value(item)}"
         ) from None
 
 
-_Checks = dict[str, Callable[[object], object]]
-_SECTIONS: dict[str, _Checks] = {
-    "cluster": {"name": _name},
+_Validators = dict[str, Callable[[object], object]]
+_VALIDATORS: dict[str, _Validators] = {
+    "cluster": {"name": _cluster_name},
     "timing": {f.name: _integer(*limits(f.name)) for f in fields(Timing)},
     "paths": {f.name: _path for f in fields(Paths)},
     "driver": {"kind": _choice("embedded", "kernel"), "members": _globs, "error_gate": _boolean},
@@ -301,13 +301,13 @@ _SECTIONS: dict[str, _Checks] = {
         "disk": _absolute_or_none,
         "etcd": quorum.parse_endpoints,
         "last_man_standing": _boolean,
-        "etcd_prefix": _absolute,
+        "etcd_prefix": _absolute_path,
         "etcd_ca_file": _absolute_or_none,
         "etcd_cert_file": _absolute_or_none,
         "etcd_key_file": _absolute_or_none,
         "etcd_user": quorum.parse_user,
         "etcd_password_file": _absolute_or_none,
-        "etcd_timeout_ms": _integer(*quorum.TIMEOUT_LIMITS),
+        "etcd_timeout_ms": _integer(*quorum.TIMEOUT_LIMITS_MS),
     },
     "mdstat": {"bind": _path_or_none},
     "metrics": {"listen": metrics.parse_listen},
@@ -327,13 +327,13 @@ _SECTIONS: dict[str, _Checks] = {
         "command": _path,
         "options": fencing.parse_options,
         "nodes": fencing.parse_nodes,
-        "deadline_ms": _integer(*fencing.DEADLINE_LIMITS),
-        "settle_ms": _integer(*fencing.SETTLE_LIMITS),
+        "deadline_ms": _integer(*fencing.DEADLINE_LIMITS_MS),
+        "settle_ms": _integer(*fencing.SETTLE_LIMITS_MS),
         "verify": _boolean,
         "action": _choice("off", "reboot"),
     },
 }
-_TOP_LEVEL_SECTIONS = [name for name in _SECTIONS if "." not in name] + ["sites"]
+_TOP_LEVEL_SECTIONS = [name for name in _VALIDATORS if "." not in name] + ["sites"]
 
 
 class _SettingsReader:
@@ -352,8 +352,8 @@ class _SettingsReader:
                     f"{did_you_mean(section, _TOP_LEVEL_SECTIONS)}; "
                     f"expected one of {', '.join(_TOP_LEVEL_SECTIONS)}",
                 )
-        values = {name: self._section(name, _table_of(document, name)) for name in _SECTIONS}
-        timing, level_2_timing = _timings(values["timing"])
+        values = {name: self._section(name, _table_of(document, name)) for name in _VALIDATORS}
+        timing, level_2_timing = _timings_with_defaults(values["timing"])
         settings = Settings(
             cluster_name=values["cluster"].get("name", Settings().cluster_name),
             timing=timing,
@@ -376,8 +376,8 @@ class _SettingsReader:
         return settings
 
     def _add_error(self, section: str, key: str, text: str) -> None:
-        places = self._positions
-        own = places.get((section, key)) or places.get((f"{section}.{key}", ""))
+        positions = self._positions
+        own = positions.get((section, key)) or positions.get((f"{section}.{key}", ""))
         line, column = own or (0, 0)
         if len(self._errors) < ERRORS_MAX:
             self._errors.append(ConfigProblem(self._file, line, column, text))
@@ -388,10 +388,10 @@ class _SettingsReader:
                 name, "", f"expected a section [{name}], found {_describe_value(table)}"
             )
             return {}
-        checks = _SECTIONS[name]
+        checks = _VALIDATORS[name]
         values: dict[str, Any] = {}
         for key, value in table.items():
-            if f"{name}.{key}" in _SECTIONS:
+            if f"{name}.{key}" in _VALIDATORS:
                 continue  # A subsection such as `[fence.agent]` is read separately.
             if key not in checks:
                 self._add_error(
@@ -452,7 +452,7 @@ class _SettingsReader:
             )
 
 
-def _timings(values: dict[str, int]) -> tuple[Timing, Timing]:
+def _timings_with_defaults(values: dict[str, int]) -> tuple[Timing, Timing]:
     """Fill in omitted timings twice: with the current defaults, and with feature level 2's.
 
     If only one result is safe, return it twice, so that a file of an earlier release stays valid.
@@ -485,7 +485,9 @@ def _quoted(word: str) -> str:
     return ascii(word if len(word) <= 60 else word[:57] + "...")
 
 
-_HEADER = re.compile(r"[ \t]*\[[ \t]*([A-Za-z0-9_-]{1,64}(?:\.[A-Za-z0-9_-]{1,64}){0,3})[ \t]*\]")
+_SECTION_HEADER = re.compile(
+    r"[ \t]*\[[ \t]*([A-Za-z0-9_-]{1,64}(?:\.[A-Za-z0-9_-]{1,64}){0,3})[ \t]*\]"
+)
 _KEY = re.compile(r"[ \t]*(?:([A-Za-z0-9_-]{1,64})[ \t]*\.[ \t]*)?([A-Za-z0-9_-]{1,64})[ \t]*=")
 
 
@@ -495,14 +497,14 @@ def _key_positions(text: str) -> dict[tuple[str, str], tuple[int, int]]:
     tomllib reports no positions, so this function scans the text. It can miss keys near multi-line
     strings, quoted keys and inline tables, and an error message then has no position.
     """
-    places: dict[tuple[str, str], tuple[int, int]] = {}
+    positions: dict[tuple[str, str], tuple[int, int]] = {}
     section = ""
     for number, line in enumerate(text.split("\n"), start=1):
-        if header := _HEADER.match(line):
+        if header := _SECTION_HEADER.match(line):
             section = header[1]
-            places.setdefault((section, ""), (number, header.start(1) + 1))
+            positions.setdefault((section, ""), (number, header.start(1) + 1))
         elif key := _KEY.match(line):
             owner = section or key[1] or key[2]
             name = key[2] if section or key[1] else ""
-            places.setdefault((owner, name), (number, key.start(2) + 1))
-    return places
+            positions.setdefault((owner, name), (number, key.start(2) + 1))
+    return positions

@@ -10,13 +10,15 @@ _HARDWARE_SETTINGS = ("device_timeout_ms", "drift_ppm", "watchdog_ms")
 """Timings that describe the hardware. Changing one would not make the cluster any safer."""
 
 
-def repair(timing: Timing, user_set: Collection[str]) -> dict[str, int]:
+def find_safe_timings(timing: Timing, user_set: Collection[str]) -> dict[str, int]:
     """Return new values that together satisfy every timing rule, or {} if none are found.
 
     The settings named in `user_set` are changed only if no other setting helps.
     """
     changes: dict[str, int] = {}
-    raised: dict[str, bool] = {}  # A setting only rises or only falls, so the search cannot cycle.
+    is_rising: dict[
+        str, bool
+    ] = {}  # A setting only rises or only falls, so the search cannot cycle.
     for _ in range(_STEPS_MAX):
         trial = replace(timing, **changes)
         broken = next((rule for rule in RULES if not rule.is_satisfied(trial)), None)
@@ -26,12 +28,12 @@ def repair(timing: Timing, user_set: Collection[str]) -> dict[str, int]:
             (name, value)
             for name, value in suggest_fixes(broken, trial)
             if name not in _HARDWARE_SETTINGS
-            and raised.get(name) in (None, value > getattr(trial, name))
+            and is_rising.get(name) in (None, value > getattr(trial, name))
         ]
         if not options:
             break
         name, value = min(options, key=lambda option: option[0] in user_set)
-        changes[name], raised[name] = value, value > getattr(trial, name)
+        changes[name], is_rising[name] = value, value > getattr(trial, name)
     return {}
 
 
@@ -40,7 +42,7 @@ def timing_errors(timing: Timing) -> list[str]:
     errors, defaults = sorted(violations(timing)), Timing()
     if errors:
         chosen = [name for name, ms in asdict(timing).items() if ms != getattr(defaults, name)]
-        changes = repair(timing, chosen)
+        changes = find_safe_timings(timing, chosen)
         if len(changes) > 1:
             settings = ", ".join(f"{name} = {value}" for name, value in changes.items())
             errors[-1] += f" To satisfy all rules, set on every node: {settings}"

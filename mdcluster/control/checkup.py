@@ -78,7 +78,7 @@ def warnings(topic: Topic, *texts: str) -> list[Finding]:
     return [Finding(Severity.WARNING, topic, text) for text in texts]
 
 
-def verdict(findings: tuple[Finding, ...]) -> str:
+def summarize_findings(findings: tuple[Finding, ...]) -> str:
     """Return a summary such as "1 error, 2 warnings" or "no problems found"."""
     counts = {word: sum(one.severity == word for one in findings) for word in reversed(Severity)}
     parts = [f"{count} {word}{'s' * (count > 1)}" for word, count in counts.items() if count]

@@ -32,7 +32,7 @@ def socket_path(option: str | None = None) -> str:
     return option or os.environ.get(protocol.SOCKET_ENV) or protocol.SOCKET_PATH
 
 
-_NOT_FORWARDED: Final = (Code.NO_WRITER, Code.UNAVAILABLE)
+_LOCAL_REFUSAL_CODES: Final = (Code.NO_WRITER, Code.UNAVAILABLE)
 """Refusals that the local daemon gives on its own. An earlier try may still have succeeded."""
 OUTCOME_UNKNOWN_ADVICE: Final = (
     "the request was sent before the connection was lost, so the change may have been made; "
@@ -96,17 +96,17 @@ class Client:
         proposal ID, so it never runs twice. Other failures raise `ControlError`.
         """
         lost: errors.ConnectionLostError | None = None
-        changes = isinstance(args, ChangeArgs) and not dry_run
+        is_change = isinstance(args, ChangeArgs) and not dry_run
         timeout_s = self._reconnect_timeout_s * (WAIT_RECONNECT_FACTOR if verb is Verb.WAIT else 1)
         self._last_received_s = time.monotonic()
         while True:
             try:
                 return self._exchange(verb, args, progress, dry_run)
             except RefusedError as error:
-                if lost is None or not changes or error.code not in _NOT_FORWARDED:
+                if lost is None or not is_change or error.code not in _LOCAL_REFUSAL_CODES:
                     raise
-                told = Reason(Code.OUTCOME_UNKNOWN, error.refusal.cause, OUTCOME_UNKNOWN_ADVICE)
-                raise RefusedError(verb, told) from None
+                reason = Reason(Code.OUTCOME_UNKNOWN, error.refusal.cause, OUTCOME_UNKNOWN_ADVICE)
+                raise RefusedError(verb, reason) from None
             except errors.NoDaemonError:
                 self.close()
                 if lost is None:  # The request was never sent, so there is nothing to retry.
@@ -120,7 +120,7 @@ class Client:
                 break
             time.sleep(RETRY_S)
         assert lost is not None
-        if changes:
+        if is_change:
             raise errors.ConnectionLostError(
                 f"{lost}; the change may have been made; check mdcadm --history before you retry"
             )
@@ -143,7 +143,7 @@ class Client:
 
     def fileno(self) -> int:
         """Return a descriptor for `select`, readable when `read_messages` would not block."""
-        return self._connected().fileno()
+        return self._ensure_connected().fileno()
 
     def read_messages(self) -> list[protocol.Reply | protocol.EventLine]:
         """Read the socket once and return all complete messages, or raise `ConnectionLostError`."""
@@ -178,7 +178,7 @@ class Client:
         self._last_id += 1
         line = protocol.encode(build_request(self._last_id, verb, args, dry_run=dry_run))
         try:
-            self._connected().sendall(line)
+            self._ensure_connected().sendall(line)
         except OSError as error:
             if error.errno not in (errno.EPIPE, errno.ECONNRESET):
                 raise errors.ConnectionLostError(
@@ -200,7 +200,7 @@ class Client:
 
     def _read(self) -> bytes:
         try:
-            data = self._connected().recv(65536)
+            data = self._ensure_connected().recv(65536)
         except TimeoutError:
             raise errors.DaemonSilentError(
                 f"the daemon on {self.path} has been silent for {self._silence_timeout_s:g} s: "
@@ -217,21 +217,21 @@ class Client:
         self._last_received_s = time.monotonic()
         return data
 
-    def _connected(self) -> socket.socket:
+    def _ensure_connected(self) -> socket.socket:
         if self._socket is None:
             self._socket = self._connect()
         return self._socket
 
     def _connect(self) -> socket.socket:
-        made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        made.settimeout(CONNECT_TIMEOUT_S)
+        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        sock.settimeout(CONNECT_TIMEOUT_S)
         try:
-            made.connect(self.path)
+            sock.connect(self.path)
         except OSError as error:
-            made.close()
+            sock.close()
             raise errors.NoDaemonError(self._describe_connect_error(error)) from None
-        made.settimeout(self._silence_timeout_s)
-        return made
+        sock.settimeout(self._silence_timeout_s)
+        return sock
 
     def _describe_connect_error(self, error: OSError) -> str:
         if isinstance(error, FileNotFoundError | ConnectionRefusedError):

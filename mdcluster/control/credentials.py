@@ -8,7 +8,7 @@ import struct
 from typing import Final, NamedTuple
 
 _UCRED: Final = struct.Struct("iII")
-_NO_LOGIN: Final = 0xFFFFFFFF
+_LOGIN_UID_UNSET: Final = 0xFFFFFFFF
 _NAME_CHARS_MAX: Final = 32
 
 
@@ -21,11 +21,11 @@ class Credentials(NamedTuple):
 
 def peer_credentials(sock: socket.socket) -> Credentials:
     pid, uid, _ = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
-    return _of_process(pid, uid)
+    return _process_credentials(pid, uid)
 
 
 def own_credentials() -> Credentials:
-    return _of_process(os.getpid(), os.geteuid())
+    return _process_credentials(os.getpid(), os.geteuid())
 
 
 def user_name(uid: int) -> str:
@@ -40,10 +40,10 @@ def safe_name(text: str) -> str:
     return re.sub(r"[^\w.-]", "_", text, flags=re.ASCII)[:_NAME_CHARS_MAX]
 
 
-def _of_process(pid: int, uid: int) -> Credentials:
+def _process_credentials(pid: int, uid: int) -> Credentials:
     try:
         with open(f"/proc/{pid}/loginuid") as file:
             login_uid = int(file.read())
     except (OSError, ValueError):
-        login_uid = _NO_LOGIN
-    return Credentials(uid, uid if login_uid == _NO_LOGIN else login_uid)
+        login_uid = _LOGIN_UID_UNSET
+    return Credentials(uid, uid if login_uid == _LOGIN_UID_UNSET else login_uid)

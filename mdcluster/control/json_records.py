@@ -53,13 +53,13 @@ def from_json(cls: type[T], raw: object, where: str, *, strict: bool = True) -> 
     values = {}
     for name, kind in kinds.items():
         if name in raw:
-            values[name] = _value(kind, raw[name], f"{where}.{name}", strict)
+            values[name] = _decode_value(kind, raw[name], f"{where}.{name}", strict)
         elif name not in optional:
             raise ProtocolError(f"{where}: field {name!r} is missing")
     return cls(**values)
 
 
-def _value(kind: Any, raw: object, where: str, strict: bool) -> Any:
+def _decode_value(kind: Any, raw: object, where: str, strict: bool) -> Any:
     if isinstance(kind, types.UnionType):
         if raw is None:
             return None
@@ -70,7 +70,7 @@ def _value(kind: Any, raw: object, where: str, strict: bool) -> Any:
         if len(raw) > ITEMS_MAX:
             raise ProtocolError(f"{where}: {len(raw)} items, at most {ITEMS_MAX} are allowed")
         item = get_args(kind)[0]
-        return tuple(_value(item, one, f"{where}[{i}]", strict) for i, one in enumerate(raw))
+        return tuple(_decode_value(item, one, f"{where}[{i}]", strict) for i, one in enumerate(raw))
     if hasattr(kind, "_fields"):
         return from_json(kind, raw, where, strict=strict)
     if issubclass(kind, StrEnum):
@@ -79,10 +79,10 @@ def _value(kind: Any, raw: object, where: str, strict: bool) -> Any:
                 f"{where}: expected one of {', '.join(kind)}, got {_describe_value(raw)}"
             )
         return kind(raw)
-    return _scalar(kind, raw, where)
+    return _decode_scalar(kind, raw, where)
 
 
-def _scalar(kind: type, raw: object, where: str) -> object:
+def _decode_scalar(kind: type, raw: object, where: str) -> object:
     if kind is float and type(raw) is int:
         raw = float(max(-INT_MAX, min(raw, INT_MAX)))
     if type(raw) is not kind:

@@ -33,8 +33,8 @@ _SYNC_LABELS: Final = {
 _BITS_PER_PAGE: Final = 2048  # PAGE_COUNTER_RATIO of md-bitmap.h
 
 
-_HEAD: Final = "Personalities :"
-_TAIL: Final = "unused devices:"
+_PERSONALITIES_PREFIX: Final = "Personalities :"
+_UNUSED_PREFIX: Final = "unused devices:"
 _CLUSTER_MARKER: Final = "super external:mdcluster "
 
 
@@ -50,33 +50,35 @@ class MdstatRenderer:
     """Renders mdstat text, and caches the text of each array from one call to the next."""
 
     def __init__(self) -> None:
-        self._kernel = self._text = ""
+        self._kernel_text = self._text = ""
         self._arrays: tuple[MdstatArray, ...] | None = None
-        self._texts: dict[int, tuple[MdstatArray, str, str]] = {}  # id() -> (array, device, text)
+        self._array_texts: dict[
+            int, tuple[MdstatArray, str, str]
+        ] = {}  # id() -> (array, device, text)
 
     def render(self, arrays: Sequence[MdstatArray], kernel: str) -> str:
-        if (tuple(arrays), kernel) != (self._arrays, self._kernel):
+        if (tuple(arrays), kernel) != (self._arrays, self._kernel_text):
             self._text, self._arrays = self._render(arrays, kernel), tuple(arrays)
         return self._text
 
     def _render(self, arrays: Sequence[MdstatArray], kernel: str) -> str:
-        known = self._texts if kernel == self._kernel else {}
-        seconds = dict(re.findall(r"^(\S+) : .*\n(?=(.*))", kernel, re.MULTILINE))
-        texts = [known.get(id(array)) or _rendered(array, seconds) for array in arrays]
-        self._kernel, self._texts = kernel, {id(one[0]): one for one in texts}
+        known = self._array_texts if kernel == self._kernel_text else {}
+        second_lines = dict(re.findall(r"^(\S+) : .*\n(?=(.*))", kernel, re.MULTILINE))
+        texts = [known.get(id(array)) or _render_array(array, second_lines) for array in arrays]
+        self._kernel_text, self._array_texts = kernel, {id(one[0]): one for one in texts}
         names, others, unused = _parse_kernel_text(kernel, {device for _, device, _ in texts})
         needed = [f"raid{array.level}" for array in arrays] if names else _PERSONALITIES
         names += [name for name in dict.fromkeys(needed) if name not in names]
-        head = f"{_HEAD} {''.join(f'[{name}] ' for name in names)}"
+        head = f"{_PERSONALITIES_PREFIX} {''.join(f'[{name}] ' for name in names)}"
         return "\n".join([head, *others, *[text for _, _, text in texts], unused]) + "\n"
 
 
-def _rendered(array: MdstatArray, second_lines: dict[str, str]) -> tuple[MdstatArray, str, str]:
-    device = _device(array, second_lines)
+def _render_array(array: MdstatArray, second_lines: dict[str, str]) -> tuple[MdstatArray, str, str]:
+    device = _device_name(array, second_lines)
     return array, device, "\n".join(_array_lines(array._replace(device=device)))
 
 
-def _device(array: MdstatArray, second_lines: dict[str, str]) -> str:
+def _device_name(array: MdstatArray, second_lines: dict[str, str]) -> str:
     """Return the array's kernel name, which is `md_N` if a non-cluster array has or had `mdN`.
 
     `second_lines` maps each device in /proc/mdstat to the second line of its description.
@@ -91,12 +93,12 @@ def _device(array: MdstatArray, second_lines: dict[str, str]) -> str:
 def _parse_kernel_text(kernel: str, ours: Container[str]) -> tuple[list[str], list[str], str]:
     """Split /proc/mdstat into personalities, lines of non-cluster arrays and the "unused" line."""
     names: list[str] = []
-    unused = f"{_TAIL} <none>"
+    unused = f"{_UNUSED_PREFIX} <none>"
     arrays: list[list[str]] = []
     for line in kernel.splitlines():
-        if line.startswith(_HEAD):
+        if line.startswith(_PERSONALITIES_PREFIX):
             names = re.findall(r"\[([^]]+)\]", line)
-        elif line.startswith(_TAIL):
+        elif line.startswith(_UNUSED_PREFIX):
             unused = line
         elif re.match(r"\S+ : ", line):
             arrays.append([line])
@@ -128,7 +130,7 @@ def _array_lines(array: MdstatArray) -> Iterator[str]:
         yield from health
         yield "       "
         return
-    yield f"{blocks}{_geometry_text(array)} {_roles(array)}"
+    yield f"{blocks}{_geometry_text(array)} {_role_status_text(array)}"
     if array.sync is not None:
         yield f"      {sync_line(array.sync)}"
     bitmap = [] if array.bitmap is None else [f"      {_bitmap(array.bitmap)}"]
@@ -155,7 +157,7 @@ def _geometry_text(array: MdstatArray) -> str:
     return f" {array.chunk_sectors // 2}K chunks {array.layout & 255} near-copies"
 
 
-def _roles(array: MdstatArray) -> str:
+def _role_status_text(array: MdstatArray) -> str:
     in_sync = {member.role for member in array.members if member.state is MemberStateName.IN_SYNC}
     flags = "".join("U" if role in in_sync else "_" for role in range(array.raid_disks))
     return f"[{array.raid_disks}/{flags.count('U')}] [{flags}]"

@@ -105,7 +105,7 @@ def encode(message: Request | Reply | EventLine) -> bytes:
 
 def decode_request(line: bytes) -> Request:
     raw = _parse_object(line)
-    number = request_id(raw)
+    number = parsed_request_id(raw)
     if number == NO_ID:
         raise ProtocolError(f"field 'id': expected an integer from 1 to {ID_MAX}")
     verb, args = raw.get("verb"), raw.get("args", {})
@@ -150,7 +150,7 @@ def _cures(raw: object) -> tuple[Cure, ...]:
     return tuple(from_json(Cure, one, "field 'cures'", strict=False) for one in raw)
 
 
-def request_id(raw: object) -> int:
+def parsed_request_id(raw: object) -> int:
     """Return the request ID in a parsed line, or `NO_ID` if it is missing or invalid."""
     number = raw.get("id") if isinstance(raw, dict) else None
     return number if type(number) is int and 1 <= number <= ID_MAX else NO_ID
@@ -159,7 +159,7 @@ def request_id(raw: object) -> int:
 def id_of_line(line: bytes) -> int:
     """Return the request ID in a possibly malformed line, or `NO_ID`, for use in an error reply."""
     try:
-        return request_id(_parse_object(line))
+        return parsed_request_id(_parse_object(line))
     except ProtocolError:
         return NO_ID
 

@@ -49,30 +49,30 @@ class ReplySink:
     """Sends the replies to one request: any number of `waiting`, then one `done` or `refused`."""
 
     def __init__(
-        self, number: int, send: Callable[[Reply], None], caller: access.Caller | None = None
+        self, request_id: int, send: Callable[[Reply], None], caller: access.Caller | None = None
     ) -> None:
         self.caller = caller
-        self._number = number
+        self._request_id = request_id
         self._send = send
         self._last_wait: Reply | None = None
         self.finished = False
 
     def waiting(self, text: str, data: Any = None) -> None:
         assert not self.finished, "a final reply was given"
-        self._last_wait = Reply(self._number, ReplyState.WAITING, text, data)
+        self._last_wait = Reply(self._request_id, ReplyState.WAITING, text, data)
         self._send(self._last_wait)
 
     def done(self, text: str = "", data: Any = None) -> None:
         """Send the final success reply. `data` is a named tuple, JSON values or None."""
-        self._finish(Reply(self._number, ReplyState.DONE, text, data))
+        self._finish(Reply(self._request_id, ReplyState.DONE, text, data))
 
     def refused(self, text: str) -> None:
-        self._finish(Reply(self._number, ReplyState.REFUSED, text))
+        self._finish(Reply(self._request_id, ReplyState.REFUSED, text))
 
     def send_keepalive(self) -> None:
         """Repeat the last `waiting` reply, so that the client does not time out."""
         if not self.finished:
-            self._send(self._last_wait or Reply(self._number, ReplyState.WAITING))
+            self._send(self._last_wait or Reply(self._request_id, ReplyState.WAITING))
 
     def _finish(self, reply: Reply) -> None:
         assert not self.finished, "a final reply was given"
@@ -172,8 +172,8 @@ class ControlServer:
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         credentials = peer_credentials(writer.get_extra_info("socket"))
         read_only = self._read_gid is not None and credentials.uid not in (0, os.geteuid())
-        turn = self._read_only_throttle if read_only else None
-        client = _Client(reader, writer, self._handler, self._keepalive_s, turn)
+        throttle = self._read_only_throttle if read_only else None
+        client = _Client(reader, writer, self._handler, self._keepalive_s, throttle)
         limit = access.READ_ONLY_CLIENTS_MAX if read_only else CLIENTS_MAX
         if sum(other.read_only == read_only for other in self._clients) >= limit:
             busy = Reason(Code.BUSY, f"too many clients: {limit} are connected")
@@ -210,14 +210,16 @@ class _Client:
         self._handler = handler
         self._keepalive_s = keepalive_s
         self._requests: dict[int, asyncio.Task[None]] = {}
-        self._lines: asyncio.Queue[bytes] = asyncio.Queue(QUEUE_MAX_LINES)
+        self._output_queue: asyncio.Queue[bytes] = asyncio.Queue(QUEUE_MAX_LINES)
         self._queued_bytes = 0
-        self._kinds: tuple[str, ...] | None = None
+        self._subscribed_kinds: tuple[str, ...] | None = None
         self._dropped = False
         self.ended = asyncio.Event()
 
     def is_subscribed(self, kind: str) -> bool:
-        return self._kinds is not None and (not self._kinds or kind in self._kinds)
+        return self._subscribed_kinds is not None and (
+            not self._subscribed_kinds or kind in self._subscribed_kinds
+        )
 
     def send(self, reply: Reply) -> None:
         """Queue a reply, or a refusal in its place if the reply is too long or not valid JSON."""
@@ -230,11 +232,11 @@ class _Client:
     def send_line(self, line: bytes) -> None:
         if self._dropped:
             return
-        if self._queued_bytes + len(line) > QUEUE_MAX_BYTES or self._lines.full():
+        if self._queued_bytes + len(line) > QUEUE_MAX_BYTES or self._output_queue.full():
             self.drop("it is not reading its replies")
             return
         self._queued_bytes += len(line)
-        self._lines.put_nowait(line)
+        self._output_queue.put_nowait(line)
 
     def drop(self, why: str) -> None:
         if not self._dropped:
@@ -250,8 +252,8 @@ class _Client:
         try:
             async with asyncio.timeout(self._keepalive_s):
                 # A closing transport discards writes, and would log a warning for each line.
-                while not (self._lines.empty() or transport.is_closing()):
-                    self._writer.write(self._lines.get_nowait())
+                while not (self._output_queue.empty() or transport.is_closing()):
+                    self._writer.write(self._output_queue.get_nowait())
                 await self._writer.drain()
         except (OSError, TimeoutError):
             transport.abort()
@@ -306,7 +308,7 @@ class _Client:
             text = f"too many requests: {IN_FLIGHT_MAX} are in flight on this connection"
         else:
             if isinstance(args, EventsArgs):
-                self._kinds = args.kinds
+                self._subscribed_kinds = args.kinds
             task = asyncio.create_task(self._answer(request))
             self._requests[request.id] = task
             return
@@ -315,7 +317,7 @@ class _Client:
     async def _answer(self, request: Request) -> None:
         """Run the handler for one request, and send a final reply even if the handler fails."""
         sink = ReplySink(request.id, self.send, self.caller)
-        reminder = asyncio.create_task(self._send_keepalives(sink))
+        keepalives = asyncio.create_task(self._send_keepalives(sink))
         try:
             if request.verb == Verb.EVENTS:
                 sink.waiting("subscribed")
@@ -335,7 +337,7 @@ class _Client:
                 text = f"{request.verb}: internal error in the daemon; see its log"
                 sink.refused(Reason(Code.INTERNAL, text))
         finally:
-            reminder.cancel()
+            keepalives.cancel()
             self._requests.pop(request.id, None)
 
     async def _send_keepalives(self, sink: ReplySink) -> None:
@@ -347,7 +349,7 @@ class _Client:
         """Send one line at a time, so that a slow client's backlog stays in the bounded queue."""
         with contextlib.suppress(OSError):
             while True:
-                line = await self._lines.get()
+                line = await self._output_queue.get()
                 self._writer.write(line)
                 await self._writer.drain()
                 self._queued_bytes -= len(line)

@@ -24,7 +24,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
+from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 
 NEVER = -1
 ALWAYS = 1 << 62

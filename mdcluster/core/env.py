@@ -53,12 +53,12 @@ class Jitter:
     """
 
     def __init__(self, seed: int) -> None:
-        self._x = seed & 0xFFFFFFFFFFFFFFFF
+        self._state = seed & 0xFFFFFFFFFFFFFFFF
 
     def between(self, low: int, high: int) -> int:
         """Return an integer from `low` to `high`, inclusive."""
-        self._x = (self._x * 6364136223846793005 + 1442695040888963407) & 0xFFFFFFFFFFFFFFFF
-        return low + (self._x >> 33) % (high - low + 1)
+        self._state = (self._state * 6364136223846793005 + 1442695040888963407) & 0xFFFFFFFFFFFFFFFF
+        return low + (self._state >> 33) % (high - low + 1)
 
 
 class Env:
@@ -73,16 +73,16 @@ class Env:
         self.now_ms = now_ms
         self.timers = Timers()
         self.jitter = Jitter(config.seed)
-        self._out: list[Effect] = []
+        self._effects: list[Effect] = []
 
     def emit(self, *effects: Effect) -> None:
-        self._out.extend(effects)
+        self._effects.extend(effects)
 
     def send(self, to: NodeId, message: Message, *, urgent: bool = False) -> None:
-        self._out.append(Send(to, message, urgent))
+        self._effects.append(Send(to, message, urgent))
 
     def notify(self, kind: str, **facts: str | int) -> None:
-        self._out.append(Notify(kind, tuple(facts.items())))
+        self._effects.append(Notify(kind, tuple(facts.items())))
 
     def set_timer_in(self, key: TimerKey, delay_ms: int) -> None:
         self.timers.set(key, self.now_ms + delay_ms)
@@ -102,5 +102,5 @@ class Env:
         return self.sites.get(self.name_of(node), "")
 
     def take_effects(self) -> list[Effect]:
-        out, self._out = self._out, []
+        out, self._effects = self._effects, []
         return out

@@ -9,7 +9,7 @@ from mdcluster.core.model.cluster import Witness
 from mdcluster.core.model.features import LEVEL
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
+from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 from mdcluster.core.timing import Timing
 
 

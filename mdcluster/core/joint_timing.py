@@ -16,49 +16,49 @@ from mdcluster.core.model.ids import TimingValues
 from mdcluster.core.timing import Timing
 
 _COMMITTED_FIELDS = tuple(f.name for f in fields(Timing) if f.name != "watchdog_ms")
-_MINIMISED_FIELDS = frozenset({"heartbeat_ms", "grace_ms", "hold_target_ms", "retry_min_ms"})
+_SHORTER_WINS_FIELDS = frozenset({"heartbeat_ms", "grace_ms", "hold_target_ms", "retry_min_ms"})
 
 
 @dataclass(frozen=True, slots=True)
 class JointTiming(Timing):
-    """Timings that are safe with peers on the old or the new timings, which `sides` holds."""
+    """Timings that are safe with peers on the old or the new timings, which `old_and_new` holds."""
 
-    sides: tuple[Timing, ...] = ()
+    old_and_new: tuple[Timing, ...] = ()
 
     @property
     def lease_usable_ms(self) -> int:
-        return min(side.lease_usable_ms for side in self.sides)
+        return min(side.lease_usable_ms for side in self.old_and_new)
 
     @property
     def io_lease_usable_ms(self) -> int:
-        return min(side.io_lease_usable_ms for side in self.sides)
+        return min(side.io_lease_usable_ms for side in self.old_and_new)
 
     @property
     def watchdog_fence_ms(self) -> int | None:
-        return max(side.watchdog_fence_ms or 0 for side in self.sides) or None
+        return max(side.watchdog_fence_ms or 0 for side in self.old_and_new) or None
 
     @property
     def watchdog_reset_ms(self) -> int:
-        return max(side.watchdog_reset_ms for side in self.sides)
+        return max(side.watchdog_reset_ms for side in self.old_and_new)
 
     @property
-    def expiry_ms(self) -> int:
+    def all_leases_expired_ms(self) -> int:
         """How long until all leases and grace periods under the old and new timings have ended."""
         return max(
             self.on_any_clock(max(side.lease_ms, side.io_lease_ms) + side.grace_ms)
-            for side in self.sides
+            for side in self.old_and_new
         )
 
 
 def joint(old: Timing, new: Timing) -> JointTiming:
     values = {
-        name: (min if name in _MINIMISED_FIELDS else max)(getattr(old, name), getattr(new, name))
+        name: (min if name in _SHORTER_WINS_FIELDS else max)(getattr(old, name), getattr(new, name))
         for name in _COMMITTED_FIELDS
     }
-    return JointTiming(**values, watchdog_ms=old.watchdog_ms, sides=(old, new))
+    return JointTiming(**values, watchdog_ms=old.watchdog_ms, old_and_new=(old, new))
 
 
-def values_of(timing: Timing) -> TimingValues:
+def committed_values(timing: Timing) -> TimingValues:
     return tuple((name, getattr(timing, name)) for name in _COMMITTED_FIELDS)
 
 

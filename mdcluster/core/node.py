@@ -43,14 +43,14 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.model.ranges import coarsened
+from mdcluster.core.model.ranges import merged_to_count
 from mdcluster.core.quorum import election, witness
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.reconfigure import WitnessSetup
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.quorum.waiver import Waiver
 from mdcluster.core.quorum.witness import WitnessVoter
-from mdcluster.core.rules.sync.bad_sectors import SUSPECT_MAX
+from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX
 from mdcluster.core.upgrade import Upgrade
 from mdcluster.core.view import NodeView, view_of
 from mdcluster.core.why import no_writer
@@ -95,7 +95,7 @@ class Node:
         self.me = config.me
         self._start_number = stored.start_number
         self.gated_in_flight = 0  # the number of `GATED_EFFECTS` effects in progress
-        self._query_from: tuple[NodeId, int] | None = None
+        self._report_requested_by: tuple[NodeId, int] | None = None
         self._apply_wait_ms: dict[str, int] = {}
         self._late_reports: set[Incarnation] = set()
         self.term: WriterTerm | None = None  # None unless this node is the writer
@@ -115,7 +115,9 @@ class Node:
         self.departures.leave_records = {
             one.array: one for one in stored.leave_records if one.incarnation == self.me
         }
-        self.departures.may_record = lambda: self.stable_state.cluster.level >= LeaveRecord.SINCE
+        self.departures.may_save_leave_records = lambda: (
+            self.stable_state.cluster.level >= LeaveRecord.SINCE
+        )
         self._inherit(frozenset(config.inherited))
         self._handlers = self._base_handlers()
 
@@ -142,7 +144,7 @@ class Node:
             env,
             self.stable_state,
             self._on_applied_here,
-            self.suspensions.on_state,
+            self.suspensions.lift_if_sync_ended,
             lambda array: array in self.departures.left,
         )
         self.proposer = Proposer(
@@ -235,7 +237,7 @@ class Node:
             messages.Transfer: self.election.on_transfer,
             messages.Heartbeat: self.on_heartbeat,
             messages.WitnessReport: self.witness_setup.on_report,
-            messages.ReportRequest: self.on_query,
+            messages.ReportRequest: self.on_report_request,
             messages.ProposeReply: lambda s, m: self.proposer.on_reply(m),
             messages.DryRunReply: self.on_dry_run_reply,
             messages.Replicate: self.on_replicate,
@@ -255,8 +257,8 @@ class Node:
             proposer.TIMER: lambda k: self.proposer.on_timer(k[1]),
             "apply": lambda k: self.replica.retry(k[1]),
             upgrade.TIMER: lambda _: self.upgrade.announce(),
-            departures.FAILED_TIMER: self.on_failed_timer,
-            departures.LEFT_TIMER: self.on_left_timer,
+            departures.FAILURE_RETRY_TIMER: self.on_failed_timer,
+            departures.DEPARTURE_RETRY_TIMER: self.on_left_timer,
             departures.SHUTDOWN_TIMER: lambda _: self.departures.on_shutdown_timer(),
             # These may arrive after stepping down. On the writer, `WriterTerm.handlers` overrides.
             events.NoncesWritten: lambda e: self.env.emit(effects.DropNonces(e.op)),
@@ -436,10 +438,10 @@ class Node:
         if msg.term < self.stable_state.term:
             return False
         if of_writer and sender != self.me:
-            self._hear_writer(sender)
+            self._on_writer_message(sender)
         return True
 
-    def _hear_writer(self, sender: Incarnation) -> None:
+    def _on_writer_message(self, sender: Incarnation) -> None:
         if self.election.is_writer:
             raise AssertionError(
                 f"two writers in term {self.stable_state.term}: {sender} and this node"
@@ -449,8 +451,8 @@ class Node:
         self.election.follow_writer(sender.node)
         self.env.set_timer_in(("silence",), self.env.timing.suspect_ms + 1)
         if new:
-            self.io_lease.new_writer()
-            self.proposer.new_writer()
+            self.io_lease.on_new_writer()
+            self.proposer.on_new_writer()
 
     def _hears_writer(self) -> bool:
         """Return whether this node is a ready writer, or has heard one within `suspect_ms`."""
@@ -478,29 +480,33 @@ class Node:
         self.read_leases.on_dry_run_reply(msg)
         self.proposer.on_dry_run_reply(msg)
 
-    def on_query(self, sender: Incarnation, msg: messages.ReportRequest) -> None:
-        self._query_from = (sender.node, msg.term)
+    def on_report_request(self, sender: Incarnation, msg: messages.ReportRequest) -> None:
+        self._report_requested_by = (sender.node, msg.term)
 
     def _try_report(self) -> None:
         """Send the requested `NodeReport` once no write-gated I/O or range suspension is running.
 
         A restarted daemon must also have caught up on the arrays that it inherited.
         """
-        if self._query_from is None or self.gated_in_flight or self.suspensions.moving:
+        if (
+            self._report_requested_by is None
+            or self.gated_in_flight
+            or self.suspensions.is_moving_range
+        ):
             return
         if self.replica.catching_up:
             return
-        (writer, term), self._query_from = self._query_from, None
+        (writer, term), self._report_requested_by = self._report_requested_by, None
         running = tuple(self.replica.running)
         applied = tuple(sorted(self.replica.applied.items()))
-        holds = self.suspensions.reports()
+        ranges = self.suspensions.reports()
         self.env.send(
             writer,
             messages.NodeReport(
                 term,
                 applied,
                 running,
-                holds,
+                ranges,
                 self.config.serial_suspend,
                 uses_reservations=self.config.uses_reservations,
             ),
@@ -539,7 +545,7 @@ class Node:
             self._apply_wait_ms.pop(ev.key, None)
         writer = self.known_writer()
         if writer is not None:
-            self.replica.answer(writer, ev.key, self.stable_state.term, ev.problem)
+            self.replica.send_apply_ack(writer, ev.key, self.stable_state.term, ev.problem)
 
     def _on_applied_here(self, entry: Entry) -> None:
         if entry.key == CLUSTER_KEY:
@@ -558,11 +564,11 @@ class Node:
         if self.election.is_voter:
             self.departures.on_vote_restored()
 
-    def _forget_released(self, gone: tuple[Tombstone, ...]) -> None:
-        for array in self.replica.note_tombstones(gone):
+    def _forget_released(self, tombstones: tuple[Tombstone, ...]) -> None:
+        for array in self.replica.note_tombstones(tombstones):
             if self.replica.is_released(array):
                 self.departures.forget(array)
-                self.writer_memory.unowned.forget(array)
+                self.writer_memory.unowned_syncs.forget(array)
                 if self.term:
                     self.term.forget(array)
                 self.suspensions.on_array_stopped(array)
@@ -575,7 +581,7 @@ class Node:
             self.term.syncs.failure_proposed(ev.array)
 
     def on_bad_sectors(self, ev: events.BadSectors) -> None:
-        found = coarsened(ev.ranges, SUSPECT_MAX)
+        found = merged_to_count(ev.ranges, SUSPECT_RANGES_MAX)
         if ev.device is not None:
             self.departures.bad_sectors[ev.array, ev.device] = found
             return
@@ -656,7 +662,9 @@ class Node:
         """Pass on an administrator's word that a node is dead, for its known incarnations only."""
         writer, stored = self.known_writer(), self.stable_state
         known = stored.running_incarnations.union(
-            stored.unfenced, stored.cluster.writers, self.connections.incarnations.values()
+            stored.with_deferred_fence,
+            stored.cluster.writers,
+            self.connections.incarnations.values(),
         )
         for incarnation in sorted(x for x in known if x.node == ev.node):
             if self.term:

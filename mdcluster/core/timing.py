@@ -21,13 +21,13 @@ PPM = 1_000_000
 CLOCK_TICK_MS = 1
 """Clocks are read in whole milliseconds, so a span may seem this much longer than it was."""
 
-SPREAD_MIN_MS = 100
+ELECTION_SPREAD_MIN_MS = 100
 """The smallest range of election timeouts. It is enough for an election on a LAN, with fsync."""
 
 WATCHDOG_PERIODS = 3
 """Up to this many watchdog timeouts pass between a node's last permitted feed and its reset."""
 
-FEED_MAX_MS = 500
+FEED_INTERVAL_MAX_MS = 500
 """Feeding at least this often leaves a paused daemon nearly the whole watchdog timeout."""
 
 WATCHDOG_STEP_MS = 1000
@@ -104,7 +104,7 @@ class Timing:
     def withhold_ms(self) -> int:
         """How long a starting or newly admitted voter withholds its vote, on its own clock.
 
-        Use `withhold_after` if the timings may have changed since the node last ran.
+        Use `vote_delay_ms` if the timings may have changed since the node last ran.
         """
         return self.lengthen_for_drift(self.lease_ms)
 
@@ -137,7 +137,7 @@ class Timing:
 
     @property
     def watchdog_feed_ms(self) -> int:
-        return min(self.watchdog_ms // 4, FEED_MAX_MS)
+        return min(self.watchdog_ms // 4, FEED_INTERVAL_MAX_MS)
 
     @property
     def write_settle_ms(self) -> int:
@@ -191,7 +191,7 @@ def limits(field: str) -> tuple[int, int]:
 class TimingRule:
     """One inequality, `left_ms` <= `right_ms`, that safe timings must satisfy.
 
-    Raising a field in `raises`, or lowering a field in `lowers`, fixes a violation. The inequality
+    Raising a field in `fields_to_raise`, or lowering a field in `fields_to_lower`, fixes a violation. The inequality
     is monotonic in each of these fields, so a binary search finds the nearest good value.
     """
 
@@ -201,8 +201,8 @@ class TimingRule:
     right_text: str
     right_ms: Callable[[Timing], int]
     why: str
-    raises: tuple[str, ...] = ()
-    lowers: tuple[str, ...] = ()
+    fields_to_raise: tuple[str, ...] = ()
+    fields_to_lower: tuple[str, ...] = ()
     needs_watchdog: bool = False
 
     def is_satisfied(self, timing: Timing) -> bool:
@@ -217,7 +217,7 @@ class TimingRule:
         )
 
 
-def _round_deadline(field: str, what: str) -> TimingRule:
+def _round_deadline_rule(field: str, what: str) -> TimingRule:
     """Return the rule that the deadline in `field` must outlast the eviction of a silent node."""
     return TimingRule(
         f"{field.removesuffix('_ms')} outlasts eviction",
@@ -227,8 +227,8 @@ def _round_deadline(field: str, what: str) -> TimingRule:
         lambda t: int(getattr(t, field)),
         f"{what} waits for every node that runs the array. If it timed out before a silent node "
         "is evicted, every retry would time out too.",
-        raises=(field,),
-        lowers=("evict_ms",),
+        fields_to_raise=(field,),
+        fields_to_lower=("evict_ms",),
     )
 
 
@@ -242,7 +242,7 @@ RULES: tuple[TimingRule, ...] = (
         "The writer stops writing lease_usable_ms after it sent a heartbeat. Each voter that "
         "acknowledged the heartbeat votes for no other node for sticky_ms after receiving it. "
         "Both allow for drift, so the old writer stops before a new one can be elected.",
-        lowers=("drift_ppm",),
+        fields_to_lower=("drift_ppm",),
     ),
     TimingRule(
         "election after lease expiry",
@@ -252,8 +252,8 @@ RULES: tuple[TimingRule, ...] = (
         lambda t: t.election_min_ms,
         "A candidate votes for itself, so it must wait out sticky_ms too. By then, voters that "
         "received the same last heartbeat are free to vote.",
-        raises=("election_min_ms",),
-        lowers=("lease_ms", "drift_ppm"),
+        fields_to_raise=("election_min_ms",),
+        fields_to_lower=("lease_ms", "drift_ppm"),
     ),
     TimingRule(
         "vote after restart",
@@ -264,8 +264,8 @@ RULES: tuple[TimingRule, ...] = (
         "A restarted voter may have acknowledged a lease before it stopped, so it does not vote "
         "for withhold_ms. When all nodes start together, that wait is over before the first "
         "election.",
-        raises=("election_min_ms",),
-        lowers=("lease_ms", "drift_ppm"),
+        fields_to_raise=("election_min_ms",),
+        fields_to_lower=("lease_ms", "drift_ppm"),
     ),
     TimingRule(
         "lease survives two lost heartbeats",
@@ -274,19 +274,19 @@ RULES: tuple[TimingRule, ...] = (
         "lease_usable_ms",
         lambda t: t.lease_usable_ms,
         "Each heartbeat renews the writer's lease; losing two in a row must not end it.",
-        raises=("lease_ms",),
-        lowers=("heartbeat_ms",),
+        fields_to_raise=("lease_ms",),
+        fields_to_lower=("heartbeat_ms",),
     ),
     TimingRule(
         "split votes resolve",
-        f"the greater of {SPREAD_MIN_MS} and heartbeat_ms",
-        lambda t: max(SPREAD_MIN_MS, t.heartbeat_ms),
+        f"the greater of {ELECTION_SPREAD_MIN_MS} and heartbeat_ms",
+        lambda t: max(ELECTION_SPREAD_MIN_MS, t.heartbeat_ms),
         "election_max_ms - election_min_ms",
         lambda t: t.election_max_ms - t.election_min_ms,
         "Election timeouts are drawn from this range. The first candidate should finish before "
         "the second starts, and their timers can differ by one heartbeat.",
-        raises=("election_max_ms",),
-        lowers=("election_min_ms",),
+        fields_to_raise=("election_max_ms",),
+        fields_to_lower=("election_min_ms",),
     ),
     TimingRule(
         "suspicion tolerates a lost heartbeat",
@@ -296,8 +296,8 @@ RULES: tuple[TimingRule, ...] = (
         lambda t: t.suspect_ms,
         "Suspecting a node moves all reads to one member; a single lost heartbeat must not cause "
         "that.",
-        raises=("suspect_ms",),
-        lowers=("heartbeat_ms",),
+        fields_to_raise=("suspect_ms",),
+        fields_to_lower=("heartbeat_ms",),
     ),
     TimingRule(
         "suspicion before I/O lease expiry",
@@ -307,8 +307,8 @@ RULES: tuple[TimingRule, ...] = (
         lambda t: t.io_lease_usable_ms,
         "Reads move to one member before a silent node suspends its I/O, so they are consistent "
         "by the time any node waits for it.",
-        raises=("io_lease_ms",),
-        lowers=("suspect_ms",),
+        fields_to_raise=("io_lease_ms",),
+        fields_to_lower=("suspect_ms",),
     ),
     TimingRule(
         "I/O lease survives two lost heartbeats",
@@ -317,8 +317,8 @@ RULES: tuple[TimingRule, ...] = (
         "io_lease_usable_ms",
         lambda t: t.io_lease_usable_ms,
         "Heartbeats renew the I/O lease; losing two in a row must not block applications.",
-        raises=("io_lease_ms",),
-        lowers=("heartbeat_ms",),
+        fields_to_raise=("io_lease_ms",),
+        fields_to_lower=("heartbeat_ms",),
     ),
     TimingRule(
         "eviction after I/O lease expiry",
@@ -328,8 +328,8 @@ RULES: tuple[TimingRule, ...] = (
         lambda t: t.evict_ms,
         "A node that is cut off suspends its own I/O before the others evict it. Steps that need "
         "the node stopped still wait for fencing.",
-        raises=("evict_ms",),
-        lowers=("io_lease_ms",),
+        fields_to_raise=("evict_ms",),
+        fields_to_lower=("io_lease_ms",),
     ),
     TimingRule(
         "grace covers draining writes",
@@ -339,8 +339,8 @@ RULES: tuple[TimingRule, ...] = (
         lambda t: t.grace_ms,
         "A node drains its in-flight writes during grace_ms, which must allow as long as a "
         "resync window may delay a write.",
-        raises=("grace_ms",),
-        lowers=("hold_target_ms",),
+        fields_to_raise=("grace_ms",),
+        fields_to_lower=("hold_target_ms",),
     ),
     TimingRule(
         "watchdog outlasts an election",
@@ -352,8 +352,8 @@ RULES: tuple[TimingRule, ...] = (
         "lease; one failed election and a second good one must pass before the watchdog of a "
         "healthy node fires. A voter of lower priority stands "
         "one spread later than election_max_ms.",
-        raises=("watchdog_ms",),
-        lowers=("election_max_ms",),
+        fields_to_raise=("watchdog_ms",),
+        fields_to_lower=("election_max_ms",),
         needs_watchdog=True,
     ),
     TimingRule(
@@ -364,8 +364,8 @@ RULES: tuple[TimingRule, ...] = (
         lambda t: t.io_lease_ms,
         "The writer's lease is also its I/O lease. After a transfer, the new writer assumes "
         "io_lease_ms for the old one, as for any node.",
-        raises=("io_lease_ms",),
-        lowers=("lease_ms",),
+        fields_to_raise=("io_lease_ms",),
+        fields_to_lower=("lease_ms",),
         needs_watchdog=True,
     ),
     TimingRule(
@@ -375,14 +375,14 @@ RULES: tuple[TimingRule, ...] = (
         "0",
         lambda t: 0,
         "Linux sets watchdogs in whole seconds; a rounded value would break the fencing time.",
-        raises=("watchdog_ms",),
-        lowers=("watchdog_ms",),
+        fields_to_raise=("watchdog_ms",),
+        fields_to_lower=("watchdog_ms",),
         needs_watchdog=True,
     ),
-    _round_deadline("apply_deadline_ms", "Apply"),
-    _round_deadline("prepare_deadline_ms", "Prepare"),
-    _round_deadline("probe_deadline_ms", "A probe of a failed member"),
-    _round_deadline("hold_deadline_ms", "A request to suspend writes"),
+    _round_deadline_rule("apply_deadline_ms", "Apply"),
+    _round_deadline_rule("prepare_deadline_ms", "Prepare"),
+    _round_deadline_rule("probe_deadline_ms", "A probe of a failed member"),
+    _round_deadline_rule("hold_deadline_ms", "A request to suspend writes"),
     TimingRule(
         "probe within apply deadline",
         "probe_deadline_ms",
@@ -391,8 +391,8 @@ RULES: tuple[TimingRule, ...] = (
         lambda t: t.apply_deadline_ms,
         "Writes are blocked while a failed member is probed; probing must not take longer than "
         "applying the result.",
-        raises=("apply_deadline_ms",),
-        lowers=("probe_deadline_ms",),
+        fields_to_raise=("apply_deadline_ms",),
+        fields_to_lower=("probe_deadline_ms",),
     ),
     TimingRule(
         "write deadline before device timeout",
@@ -401,8 +401,8 @@ RULES: tuple[TimingRule, ...] = (
         "device_timeout_ms",
         lambda t: t.device_timeout_ms,
         "The cluster must fail a slow member before the kernel gives up on the write.",
-        raises=("device_timeout_ms",),
-        lowers=("write_deadline_ms",),
+        fields_to_raise=("device_timeout_ms",),
+        fields_to_lower=("write_deadline_ms",),
     ),
     TimingRule(
         "hold target below its deadline",
@@ -411,8 +411,8 @@ RULES: tuple[TimingRule, ...] = (
         "hold_deadline_ms",
         lambda t: t.hold_deadline_ms,
         "Resync windows are sized for the target; the deadline is for nodes that do not answer.",
-        raises=("hold_deadline_ms",),
-        lowers=("hold_target_ms",),
+        fields_to_raise=("hold_deadline_ms",),
+        fields_to_lower=("hold_target_ms",),
     ),
     TimingRule(
         "backoff grows",
@@ -421,8 +421,8 @@ RULES: tuple[TimingRule, ...] = (
         "retry_max_ms",
         lambda t: t.retry_max_ms,
         "Every retry delay lies between these two values.",
-        raises=("retry_max_ms",),
-        lowers=("retry_min_ms",),
+        fields_to_raise=("retry_max_ms",),
+        fields_to_lower=("retry_min_ms",),
     ),
 )
 
@@ -479,7 +479,7 @@ def digest(timing: Timing) -> str:
     return hashlib.sha256(f"mdcluster timing 1\n{text}".encode()).hexdigest()
 
 
-def withhold_after(timing: Timing, lease_before_ms: int) -> int:
+def vote_delay_ms(timing: Timing, lease_before_ms: int) -> int:
     """Return how long a starting voter withholds its vote, given the lease before its restart.
 
     The voter may have acknowledged a lease under the *old* timings. Suppose that `lease_ms` drops
@@ -491,17 +491,23 @@ def withhold_after(timing: Timing, lease_before_ms: int) -> int:
 
 def suggest_fixes(rule: TimingRule, timing: Timing) -> list[tuple[str, int]]:
     """Return (field, nearest value) pairs, each of which alone would fix the broken rule."""
-    changes = [(name, _nearest(rule, timing, name, limits(name)[1])) for name in rule.raises]
-    changes += [(name, _nearest(rule, timing, name, limits(name)[0])) for name in rule.lowers]
+    changes = [
+        (name, _nearest_valid_value(rule, timing, name, limits(name)[1]))
+        for name in rule.fields_to_raise
+    ]
+    changes += [
+        (name, _nearest_valid_value(rule, timing, name, limits(name)[0]))
+        for name in rule.fields_to_lower
+    ]
     return [(name, value) for name, value in changes if value is not None]
 
 
-def _nearest(rule: TimingRule, timing: Timing, name: str, far: int) -> int | None:
-    """Return the nearest value of field `name`, towards `far`, that satisfies the rule, or None."""
-    bad, good = int(getattr(timing, name)), far
+def _nearest_valid_value(rule: TimingRule, timing: Timing, name: str, limit: int) -> int | None:
+    """Return the nearest value of field `name`, towards `limit`, that satisfies the rule, or None."""
+    bad, good = int(getattr(timing, name)), limit
     if rule.name == "watchdog in whole seconds":
         step_ms = bad // WATCHDOG_STEP_MS * WATCHDOG_STEP_MS
-        return step_ms if far < bad else min(step_ms + WATCHDOG_STEP_MS, far)
+        return step_ms if limit < bad else min(step_ms + WATCHDOG_STEP_MS, limit)
     if not rule.is_satisfied(replace(timing, **{name: good})):
         return None
     while abs(good - bad) > 1:

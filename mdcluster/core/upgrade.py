@@ -15,7 +15,7 @@ from dataclasses import replace
 
 from mdcluster.core.env import Env
 from mdcluster.core.events import PeerUp, TimingChanged
-from mdcluster.core.joint_timing import effective_timing, values_of, with_values
+from mdcluster.core.joint_timing import committed_values, effective_timing, with_values
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.messages import NodeProfile
 from mdcluster.core.model.changes import Change, Reconfigure
@@ -57,9 +57,9 @@ class Upgrade:
         self._election = election
         self._connections = connections
         self._local_timing = env.timing  # these timings apply until the cluster commits its own
-        self.configured = values_of(env.config.configured_timing or env.timing)
+        self.configured_timing = committed_values(env.config.configured_timing or env.timing)
         self._version = env.config.version
-        self.resetting = env.config.reset_timing
+        self.resetting_timing = env.config.reset_timing
         self.levels: dict[NodeId, int] = {env.me.node: LEVEL}
         self.profiles: dict[NodeId, NodeProfile] = {env.me.node: self._profile()}
         self._adopt_timing()
@@ -73,13 +73,13 @@ class Upgrade:
         self.profiles[sender.node] = msg
 
     def on_timing_changed(self, ev: TimingChanged) -> None:
-        if not self.resetting:
-            self.configured = values_of(ev.timing)
+        if not self.resetting_timing:
+            self.configured_timing = committed_values(ev.timing)
             self.profiles[self._env.me.node] = self._profile()
             self.announce()
 
     def _profile(self) -> NodeProfile:
-        return NodeProfile(0, self._version, self.configured)
+        return NodeProfile(0, self._version, self.configured_timing)
 
     def announce(self) -> None:
         for peer in sorted(self._connections.up):
@@ -88,7 +88,7 @@ class Upgrade:
 
     def _announce_again(self) -> None:
         """Schedule resending this node's configured timings, unless they are already in force."""
-        if self._stable_state.cluster.timing not in ((), self.configured):
+        if self._stable_state.cluster.timing not in ((), self.configured_timing):
             self._env.set_timer_in((TIMER,), self._env.timing.retry_max_ms)
 
     def on_cluster(self) -> None:
@@ -102,9 +102,9 @@ class Upgrade:
 
     def _adopt_timing(self) -> None:
         cluster = self._stable_state.cluster
-        if cluster.timing in ((), self.configured) and not cluster.next_timing:
-            self.resetting = False
-        if not self.resetting:
+        if cluster.timing in ((), self.configured_timing) and not cluster.next_timing:
+            self.resetting_timing = False
+        if not self.resetting_timing:
             self._env.timing = self.committed_timing
         self._announce_again()
 
@@ -116,7 +116,7 @@ class Upgrade:
     def base_timing(self) -> Timing:
         """The committed timings, ignoring any change in progress. A new peer must match them."""
         return with_values(
-            self._local_timing, () if self.resetting else self._stable_state.cluster.timing
+            self._local_timing, () if self.resetting_timing else self._stable_state.cluster.timing
         )
 
     def participants(self) -> dict[NodeId, str]:
@@ -142,9 +142,11 @@ class Upgrade:
     def refusal(self, changes: tuple[Change, ...], cluster: ClusterState) -> str:
         return level_refusal(changes, cluster, self.nodes_below_level)
 
-    def disagreeing(self) -> list[str]:
+    def nodes_with_other_timing(self) -> list[str]:
         """Return the names of the nodes that are not known to have this node's timing settings."""
-        agree = {n for n, profile in self.profiles.items() if profile.timing == self.configured}
+        agree = {
+            n for n, profile in self.profiles.items() if profile.timing == self.configured_timing
+        }
         agree &= {*self._connections.up, self._env.me.node}
         return sorted(name for n, name in self.participants().items() if n not in agree)
 
@@ -155,8 +157,8 @@ class Upgrade:
             names = sorted(name for n, name in self.participants().items() if n not in present)
             text = "the cluster is changing its timings"
             ends = "every voter has stored them and the old leases have expired"
-        elif cluster.timing not in ((), self.configured):
-            names = self.disagreeing()
+        elif cluster.timing not in ((), self.configured_timing):
+            names = self.nodes_with_other_timing()
             text = f"the [timing] settings of {self._env.name} are not in force yet"
             ends = "every voter is running and has loaded the same values (mdcadm --reload)"
         else:
@@ -169,5 +171,5 @@ class Upgrade:
         level = min(self.levels.values())
         if level == FIRST_LEVEL or not isinstance(entry.state, ClusterState):
             return entry
-        state = replace(entry.state, level=level, timing=values_of(self._local_timing))
+        state = replace(entry.state, level=level, timing=committed_values(self._local_timing))
         return replace(entry, state=state)

@@ -63,7 +63,7 @@ def waits(node: Parts) -> list[Wait]:
     out.extend(_without_vote(node))
     out.extend(_clusterips_differs(node))
     out.extend(_too_many_voters(node))
-    out.extend(_suspended(node, by))
+    out.extend(_stuck_windows(node, by))
     out.extend(_blocked_writes(node, by))
     out.extend(node.upgrade.waiting())
     out.extend(node.read_leases.waiting())
@@ -76,7 +76,7 @@ def waits(node: Parts) -> list[Wait]:
         text = "writes are suspended while the restarted daemon catches up"
         ends = "this node has applied the latest commit"
         out.append(Wait(array, WaitCause.CATCHING_UP, text, by, ends))
-    for array in node.replica.unknown:
+    for array in node.replica.unknown_arrays:
         text = "runs on this host but is unknown to the daemon; its writes are suspended"
         ends = "the writer sends the array's state, or you stop it with mdadm --stop"
         out.append(Wait(array, WaitCause.UNKNOWN, text, me, ends))
@@ -173,7 +173,7 @@ def _not_running_here(node: Parts, writer: str) -> Iterator[Wait]:
             yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (node.env.name,), ends)
 
 
-def _suspended(node: Parts, writer: tuple[str, ...]) -> Iterator[Wait]:
+def _stuck_windows(node: Parts, writer: tuple[str, ...]) -> Iterator[Wait]:
     """Yield a wait for each stuck resync window. A moving window delays writes only briefly."""
     for array, lo, hi, age_ms in node.suspensions.suspended():
         state = node.stable_state.array(array)

@@ -30,20 +30,20 @@ from mdcluster.config.flat_settings import secret_options, without_secrets
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.fence.agent_metadata import (
-    READ_DEADLINE_S,
+    METADATA_TIMEOUT_S,
     AgentMetadata,
     read_metadata,
     seconds_as_ms,
 )
 from mdcluster.fence.monitor import STATUS_OFF, STATUS_ON, AgentMonitor
 from mdcluster.fence.program import RunResult, run_bounded
-from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, reason_to_spare
+from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, reason_to_postpone
 from mdcluster.write_gate import boottime_ms
 
-PAUSE_MIN_MS = 2_000
-PAUSE_MAX_MS = 60_000
+BACKOFF_MIN_MS = 2_000
+BACKOFF_MAX_MS = 60_000
 INCARNATIONS_MAX = 256
-RUN_DEADLINES_MAX = 3
+TIMEOUTS_PER_ATTEMPT = 3
 """A fence attempt can last this many agent time limits: to power off, to poll, for a last poll."""
 KILL_TIMEOUT_S = 5.0
 """The extra time that a fence attempt gets for killing a hung agent and its child processes."""
@@ -55,13 +55,13 @@ SETTLE_AFTER_ANSWER_MS = 2_000
 class _FailedAttempt:
     why: str
     retry_at_ms: int
-    pause_ms: int
+    backoff_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class _PowerOff:
     at_ms: int
-    heard_ms: int  # `Fence.last_request_ms` of the request that caused the power-off
+    last_request_ms: int  # `Fence.last_request_ms` of the request that caused the power-off
 
 
 class AgentFence:
@@ -90,13 +90,13 @@ class AgentFence:
         self._monitor: AgentMonitor | None = None
         self._delay_ends_ms: dict[tuple[Incarnation, int], int] = {}
         self._power_offs: dict[Incarnation, _PowerOff] = {}
-        self._failed: dict[Incarnation, _FailedAttempt] = {}
+        self._failed_attempts: dict[Incarnation, _FailedAttempt] = {}
         self._powering_on: dict[str, asyncio.Task[RunResult]] = {}
 
     @property
     def deadline_s(self) -> float:
         run_s = max(map(self._run_deadline_s, self._agent.nodes), default=0)
-        return max(RUN_DEADLINES_MAX * run_s, READ_DEADLINE_S) + KILL_TIMEOUT_S
+        return max(TIMEOUTS_PER_ATTEMPT * run_s, METADATA_TIMEOUT_S) + KILL_TIMEOUT_S
 
     def _run_deadline_s(self, name: str) -> float:
         return (self._metadata or AgentMetadata()).deadline_ms(self._agent, name) / 1000
@@ -141,26 +141,26 @@ class AgentFence:
             del self._power_offs[ask.incarnation]
         if ask.incarnation in self._power_offs:
             return self._confirm_when_settled(ask)
-        if confirmed := self._reason_to_wait(ask) or await self._check_agent_trusted(ask):
-            return confirmed
+        if wait := self._reason_to_wait(ask) or await self._check_agent_trusted(ask):
+            return wait
         self._observer.action_started(ask, f"{self._agent.command.name} is switching it off")
         if why := await self._switch_off(ask.name):
             return self._note_failure(ask, why)
-        self._failed.pop(ask.incarnation, None)
+        self._failed_attempts.pop(ask.incarnation, None)
         _evict_oldest(self._power_offs)
         self._power_offs[ask.incarnation] = _PowerOff(self._clock_ms(), ask.last_request_ms)
         if self._agent.action == "reboot":  # The fence is valid even if the power-on fails.
             self._powering_on[ask.name] = asyncio.create_task(self._run_logged(ask.name, "on"))
         return self._confirm_when_settled(ask)
 
-    def _heard_since_power_off(self, ask: Fence) -> bool:
+    def _heard_since_power_off(self, request: Fence) -> bool:
         """Return whether the fenced incarnation may have sent a message after its power-off.
 
         After a restart or a daemon's exit, the sender may be the next incarnation, so return False.
         """
-        off = self._power_offs.get(ask.incarnation)
-        heard = off is not None and ask.last_request_ms > off.at_ms
-        return heard and ask.successor_seen_ms == NEVER and not ask.daemon_exited
+        off = self._power_offs.get(request.incarnation)
+        heard = off is not None and request.last_request_ms > off.at_ms
+        return heard and request.successor_seen_ms == NEVER and not request.daemon_exited
 
     def _reason_to_wait(self, ask: Fence) -> NotConfirmed | None:
         if ask.name not in self._agent.nodes:
@@ -172,8 +172,8 @@ class AgentFence:
                 f"{twins[0]} has the same plug; correct the settings, and reload them"
             )
         now_ms = self._clock_ms()
-        if confirmed := reason_to_spare(ask, now_ms):
-            return confirmed
+        if wait := reason_to_postpone(ask, now_ms):
+            return wait
         _evict_oldest(self._delay_ends_ms)
         delay_ms = seconds_as_ms(self._agent.options_of(ask.name), "delay")
         request = (ask.incarnation, ask.last_request_ms)
@@ -182,12 +182,12 @@ class AgentFence:
             return NotConfirmed(
                 f"{ask.name} has {left_ms} ms left to answer (option delay)", left_ms
             )
-        failed = self._failed.get(ask.incarnation)
+        failed = self._failed_attempts.get(ask.incarnation)
         if failed is not None and (left_ms := failed.retry_at_ms - now_ms) > 0:
             return NotConfirmed(f"{failed.why}; retrying in {-(-left_ms // 1000)} s", left_ms)
         return None
 
-    async def _check_agent_trusted(self, ask: Fence) -> NotConfirmed | None:
+    async def _check_agent_trusted(self, request: Fence) -> NotConfirmed | None:
         """Return `NotConfirmed` unless the agent can be trusted to fence this node right now.
 
         If this check had to run the agent, it returns `NotConfirmed` even on success, since the
@@ -196,38 +196,42 @@ class AgentFence:
         command = self._agent.command
         if self._metadata is None:
             if await self.metadata() is None:
-                return self._note_failure(ask, f"{command} cannot be run, or hangs on metadata")
+                return self._note_failure(request, f"{command} cannot be run, or hangs on metadata")
             return NotConfirmed(f"{command.name} is about to run", 1)
         if refusal := self._metadata.why_unusable(self._agent):
             return NotConfirmed(refusal)
-        if self._monitor is None or not self._monitor.distrusts(ask):
+        if self._monitor is None or not self._monitor.distrusts(request):
             return None
-        if (await self._run_logged(ask.name, "status")).code == STATUS_ON:
-            self._monitor.forget(ask.name)
+        if (await self._run_logged(request.name, "status")).code == STATUS_ON:
+            self._monitor.forget(request.name)
             return NotConfirmed(f"{command.name} is about to run", 1)
-        why = f"{command.name} is not trusted: it reported {ask.name} as off while it was running"
-        return self._note_failure(ask, why)
+        why = (
+            f"{command.name} is not trusted: it reported {request.name} as off while it was running"
+        )
+        return self._note_failure(request, why)
 
-    def _confirm_when_settled(self, ask: Fence) -> Confirmed | NotConfirmed:
-        off = self._power_offs[ask.incarnation]
-        answered = off.heard_ms < ask.last_request_ms <= off.at_ms
+    def _confirm_when_settled(self, request: Fence) -> Confirmed | NotConfirmed:
+        off = self._power_offs[request.incarnation]
+        answered = off.last_request_ms < request.last_request_ms <= off.at_ms
         left_ms = (
             off.at_ms + max(self._settle_ms(), SETTLE_AFTER_ANSWER_MS * answered) - self._clock_ms()
         )
         if left_ms > 0:
             return NotConfirmed(
-                f"{ask.name} is off; {left_ms} ms more for its writes in flight "
+                f"{request.name} is off; {left_ms} ms more for its writes in flight "
                 "(fence.agent.settle_ms)",
                 left_ms,
                 stopped=not answered,
             )
-        return Confirmed(f"{self._agent.command.name} has switched {ask.name} off")
+        return Confirmed(f"{self._agent.command.name} has switched {request.name} off")
 
-    def _note_failure(self, ask: Fence, why: str) -> NotConfirmed:
-        before = self._failed.get(ask.incarnation)
-        pause_ms = min(2 * before.pause_ms, PAUSE_MAX_MS) if before else PAUSE_MIN_MS
-        _evict_oldest(self._failed)
-        self._failed[ask.incarnation] = _FailedAttempt(why, self._clock_ms() + pause_ms, pause_ms)
+    def _note_failure(self, request: Fence, why: str) -> NotConfirmed:
+        before = self._failed_attempts.get(request.incarnation)
+        backoff_ms = min(2 * before.backoff_ms, BACKOFF_MAX_MS) if before else BACKOFF_MIN_MS
+        _evict_oldest(self._failed_attempts)
+        self._failed_attempts[request.incarnation] = _FailedAttempt(
+            why, self._clock_ms() + backoff_ms, backoff_ms
+        )
         return NotConfirmed(why)
 
     async def _switch_off(self, name: str) -> str:
@@ -242,13 +246,13 @@ class AgentFence:
         return f"{command.name} does not report {name} as off: status: {status.summary}"
 
     async def _poll_until_off(self, name: str) -> RunResult:
-        asking = AsyncRetrying(
+        retrying = AsyncRetrying(
             retry=retry_if_result(lambda status: status.code != STATUS_OFF),
             wait=wait_exponential(multiplier=0.1, max=2),
             stop=stop_after_delay(self._run_deadline_s(name)),
             retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
         )
-        result: RunResult = await asking(self._run_logged, name, "status")
+        result: RunResult = await retrying(self._run_logged, name, "status")
         return result
 
     async def _run_logged(self, name: str, action: str) -> RunResult:

@@ -9,10 +9,10 @@ from xml.etree import ElementTree
 from mdcluster.config.fencing import AgentSettings
 from mdcluster.fence.program import run_bounded
 
-READ_DEADLINE_S = 20.0
-TIMEOUTS_S = {"login_timeout": 5, "shell_timeout": 3, "power_wait": 0, "power_timeout": 20}
+METADATA_TIMEOUT_S = 20.0
+DEFAULT_TIMEOUTS_S = {"login_timeout": 5, "shell_timeout": 3, "power_wait": 0, "power_timeout": 20}
 """The default timeouts of ClusterLabs' fencing library, used if an agent publishes none."""
-MARGIN_MS = 10_000
+DEADLINE_MARGIN_MS = 10_000
 _FALSE_WORDS = ("0", "no", "off", "false")
 
 
@@ -58,11 +58,11 @@ class AgentMetadata:
 
     def deadline_ms(self, agent: AgentSettings, node: str) -> int:
         """Return the time limit for one run of the agent, by default above its own timeouts."""
-        return agent.deadline_ms or self.timeouts_ms(agent, node) + MARGIN_MS
+        return agent.deadline_ms or self.total_timeout_ms(agent, node) + DEADLINE_MARGIN_MS
 
-    def timeouts_ms(self, agent: AgentSettings, node: str) -> int:
+    def total_timeout_ms(self, agent: AgentSettings, node: str) -> int:
         options = {**self.defaults, **agent.options_of(node)}
-        return sum(seconds_as_ms(options, name, s) for name, s in TIMEOUTS_S.items())
+        return sum(seconds_as_ms(options, name, s) for name, s in DEFAULT_TIMEOUTS_S.items())
 
 
 def seconds_as_ms(options: Mapping[str, str], name: str, default_s: int = 0) -> int:
@@ -73,7 +73,7 @@ def seconds_as_ms(options: Mapping[str, str], name: str, default_s: int = 0) -> 
 async def read_metadata(command: Path) -> AgentMetadata | None:
     """Run `action=metadata`. Return None if that did not finish, and defaults if it gave no XML."""
     try:
-        result = await run_bounded(command, b"action=metadata\n", READ_DEADLINE_S)
+        result = await run_bounded(command, b"action=metadata\n", METADATA_TIMEOUT_S)
     except OSError:
         return None
     if result.code is None:

@@ -23,7 +23,7 @@ def build_providers(
     makers: dict[str, Callable[[], FenceProvider | None]] = {
         "reservation": lambda: reservation,
         "reboot": lambda: RebootFence(settings.timing),
-        "agent": lambda: _agent(settings, observer),
+        "agent": lambda: _build_agent_fence(settings, observer),
         "watchdog": lambda: WatchdogFence(settings.timing),
         "process": lambda: ProcessFence(settings.paths.lock_dir),
     }
@@ -31,7 +31,7 @@ def build_providers(
     return [provider for provider in made if provider is not None]
 
 
-def _agent(settings: Settings, observer: FenceObserver | None) -> AgentFence:
+def _build_agent_fence(settings: Settings, observer: FenceObserver | None) -> AgentFence:
     assert settings.fence.agent is not None, "the settings were checked"
     settle = partial(settle_ms, settings)
     return AgentFence(settings.fence.agent, settle, observer=observer, read_agent_metadata=True)
@@ -85,12 +85,14 @@ def _systemd_watchdog_warnings() -> Iterator[str]:
 
 def systemd_property(name: str, *unit: str) -> str:
     """Return a property of a unit or of systemd itself, or '' if systemd is not available."""
-    ask = ["systemctl", "show", "--value", f"--property={name}", *unit]
+    command = ["systemctl", "show", "--value", f"--property={name}", *unit]
     try:
-        told = subprocess.run(ask, capture_output=True, text=True, timeout=5, check=True).stdout
+        output = subprocess.run(
+            command, capture_output=True, text=True, timeout=5, check=True
+        ).stdout
     except (OSError, subprocess.SubprocessError):
         return ""
-    return told.strip()
+    return output.strip()
 
 
 def describe_fencing(settings: Settings) -> Iterator[str]:

@@ -25,37 +25,39 @@ class FenceChain:
         self._providers = tuple(providers)
         self._watchdogs = tuple(p for p in providers if isinstance(p, WatchdogFence))
 
-    async def fence(self, ask: Fence) -> Fenced | FencePending:
+    async def fence(self, request: Fence) -> Fenced | FencePending:
         """Try each fencing method in order. Poll `WatchdogFence` meanwhile, as others can hang."""
-        in_order = asyncio.create_task(_try_providers(self._providers, ask))
+        in_order = asyncio.create_task(_try_providers(self._providers, request))
         try:
             while not (await asyncio.wait([in_order], timeout=POLL_S))[0]:
-                if isinstance(said := await _try_providers(self._watchdogs, ask), Fenced):
-                    return said
+                if isinstance(result := await _try_providers(self._watchdogs, request), Fenced):
+                    return result
             return in_order.result()
         finally:
             if in_order.cancel():
                 await asyncio.wait([in_order])
 
 
-async def _try_providers(providers: Sequence[FenceProvider], ask: Fence) -> Fenced | FencePending:
+async def _try_providers(
+    providers: Sequence[FenceProvider], request: Fence
+) -> Fenced | FencePending:
     waits, answers = [], []
     for provider in providers:
         try:
             async with asyncio.timeout(provider.deadline_s):
-                said = await provider.fence(ask)
+                result = await provider.fence(request)
         except TimeoutError:
             waits.append(f"{provider.name}: no answer within {provider.deadline_s:g} s")
             continue
-        if isinstance(said, Confirmed):
-            evidence = f"{provider.name}: {said.evidence}"
-            return Fenced(ask.incarnation, evidence, ask.last_request_ms, ask.deferred)
-        waits.append(f"{provider.name}: {said.why}")
-        answers.append(said)
+        if isinstance(result, Confirmed):
+            evidence = f"{provider.name}: {result.evidence}"
+            return Fenced(request.incarnation, evidence, request.last_request_ms, request.deferred)
+        waits.append(f"{provider.name}: {result.why}")
+        answers.append(result)
     return FencePending(
-        ask.incarnation,
+        request.incarnation,
         "; ".join([*waits, MANUAL_FENCE_HINT]),
-        ask.last_request_ms,
+        request.last_request_ms,
         min((said.retry_ms for said in answers if said.retry_ms), default=0),
         any(said.stopped for said in answers),
         tuple(device for said in answers for device in said.unreachable),

@@ -35,7 +35,7 @@ def agent_warnings(
             f"[fence.agent] {agent.command.name} has no status action, so no fence can be "
             "confirmed: use another agent, or set verify = false"
         )
-    own_ms = max((metadata.timeouts_ms(agent, node) for node in agent.nodes), default=0)
+    own_ms = max((metadata.total_timeout_ms(agent, node) for node in agent.nodes), default=0)
     if "power_timeout" in metadata.defaults and 0 < agent.deadline_ms <= own_ms:
         yield (
             f"[fence.agent] deadline_ms = {agent.deadline_ms} kills {agent.command.name} before "

@@ -13,7 +13,7 @@ TOKEN_COEFFICIENT_MS = 650
 """corosync adds this time to its token timeout for each node beyond two (corosync.conf(5))."""
 CONSENSUS_PER_TOKEN = 1.2
 _TIE_BREAKER = re.compile(r"^\s*(?:(?:two_node|auto_tie_breaker)\s*:\s*1\b|device\s*\{)", re.M)
-_DLM_UNFENCED = re.compile(r"(?:enable_fencing[= ]\s*|(?<![\w-])-f\s*)0\b")
+_DLM_FENCING_OFF = re.compile(r"(?:enable_fencing[= ]\s*|(?<![\w-])-f\s*)0\b")
 
 
 def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[str]:
@@ -26,17 +26,17 @@ def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[s
             f"corosync has {nodes} nodes and clusterips has {voters} voters, so they can keep "
             "different sides of a split network; list the same hosts in both"
         )
-    coefficient_ms = _number(conf, "token_coefficient", TOKEN_COEFFICIENT_MS)
-    token_ms = _number(conf, "token", TOKEN_MS) + (nodes - 2) * coefficient_ms
+    coefficient_ms = _config_number(conf, "token_coefficient", TOKEN_COEFFICIENT_MS)
+    token_ms = _config_number(conf, "token", TOKEN_MS) + (nodes - 2) * coefficient_ms
     if token_ms <= settings.timing.suspect_ms:
         yield (
             f"corosync's token of {token_ms} ms can start the recovery of a dead node before "
             f"reads are pinned; raise it above timing.suspect_ms = {settings.timing.suspect_ms}"
         )
     if nodes % 2 == 0 and _TIE_BREAKER.search(conf):
-        consensus_ms = _number(conf, "consensus", round(token_ms * CONSENSUS_PER_TOKEN))
+        consensus_ms = _config_number(conf, "consensus", round(token_ms * CONSENSUS_PER_TOKEN))
         yield from _tie_warnings(token_ms + consensus_ms, power_off_ms(settings))
-    if _DLM_UNFENCED.search(
+    if _DLM_FENCING_OFF.search(
         _read(root, "etc/dlm/dlm.conf", "etc/default/dlm", "etc/sysconfig/dlm")
     ):
         yield (
@@ -67,6 +67,6 @@ def _read(root: Path, *files: str) -> str:
     return re.sub("#.*", "", text)
 
 
-def _number(conf: str, key: str, default: int) -> int:
+def _config_number(conf: str, key: str, default: int) -> int:
     found = re.findall(rf"^\s*{key}\s*:\s*([0-9]{{1,9}})\b", conf, re.M)
     return int(found[-1]) if found else default

@@ -17,9 +17,9 @@ log = logging.getLogger(__name__)
 STATUS_ON = 0
 STATUS_OFF = 2
 POLL_S = 1.0
-RECHECK_MS = 30_000
+RECHECK_OFF_MS = 30_000
 """The wait before rechecking an "off" status. By then, a host that is off has disconnected."""
-RETRY_MS = 600_000
+RETRY_FAILED_MS = 600_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +61,8 @@ class AgentMonitor:
     def _is_due(self, last: _StatusResult) -> bool:
         age_ms = self._clock_ms() - last.at_ms
         if last.code == STATUS_OFF and not last.proven_wrong:
-            return age_ms >= RECHECK_MS or last.term != self._term()
-        return last.code != STATUS_ON and age_ms >= RETRY_MS
+            return age_ms >= RECHECK_OFF_MS or last.term != self._term()
+        return last.code != STATUS_ON and age_ms >= RETRY_FAILED_MS
 
     async def _check(self, name: str, last: _StatusResult | None) -> None:
         status = await self._status(name)
@@ -76,15 +76,15 @@ class AgentMonitor:
             )
         if status.code != STATUS_ON and last is not None:
             twice = last.code == status.code == STATUS_OFF
-            wrong = last.proven_wrong or (twice and now_ms - last.at_ms >= RECHECK_MS)
+            wrong = last.proven_wrong or (twice and now_ms - last.at_ms >= RECHECK_OFF_MS)
         self._results[name] = _StatusResult(status.code, now_ms, self._term(), wrong)
 
-    def distrusts(self, ask: Fence) -> bool:
-        last = self._results.get(ask.name)
+    def distrusts(self, request: Fence) -> bool:
+        last = self._results.get(request.name)
         if last is None:
             return False
         # In a later term, `last_request_ms` may be the time of the election, not of a message.
-        heard_since = last.term == self._term() and ask.last_request_ms > last.at_ms
+        heard_since = last.term == self._term() and request.last_request_ms > last.at_ms
         return last.proven_wrong or (last.code == STATUS_OFF and heard_since)
 
     def inherit(self, old: "AgentMonitor", names: Collection[str]) -> None:

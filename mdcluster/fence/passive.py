@@ -45,18 +45,18 @@ class RebootFence(_PassiveFence):
         return confirm_by_reboot(self._timing, ask, self._clock_ms())
 
 
-def confirm_by_watchdog(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | NotConfirmed:
+def confirm_by_watchdog(timing: Timing, request: Fence, now_ms: int) -> Confirmed | NotConfirmed:
     fence_ms = timing.watchdog_fence_ms
     if fence_ms is None:
         return NotConfirmed("watchdog_ms is 0: there are no watchdogs")
-    silent_ms, reset_ms = now_ms - ask.last_request_ms, timing.watchdog_reset_ms
-    if ask.restart_ms > timing.watchdog_ms:
-        more_ms = timing.on_any_clock(WATCHDOG_PERIODS * (ask.restart_ms - timing.watchdog_ms))
+    silent_ms, reset_ms = now_ms - request.last_request_ms, timing.watchdog_reset_ms
+    if request.restart_ms > timing.watchdog_ms:
+        more_ms = timing.on_any_clock(WATCHDOG_PERIODS * (request.restart_ms - timing.watchdog_ms))
         fence_ms, reset_ms = fence_ms + more_ms, reset_ms + more_ms
     if silent_ms < fence_ms:
         stopped = silent_ms >= reset_ms
         return NotConfirmed(
-            f"{fence_ms - silent_ms} ms more, until the watchdog of {ask.name} has reset it and "
+            f"{fence_ms - silent_ms} ms more, until the watchdog of {request.name} has reset it and "
             f"its last writes have landed ({fence_ms} ms without an I/O lease)",
             (fence_ms if stopped else reset_ms) - silent_ms,
             stopped,
@@ -64,13 +64,13 @@ def confirm_by_watchdog(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | 
     return Confirmed(f"its watchdog has reset it: no lease renewal for {silent_ms} ms")
 
 
-def confirm_by_reboot(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | NotConfirmed:
-    if ask.successor_seen_ms == NEVER:
-        return NotConfirmed(f"no reboot of {ask.name} was seen")
-    since_ms = now_ms - ask.successor_seen_ms
+def confirm_by_reboot(timing: Timing, request: Fence, now_ms: int) -> Confirmed | NotConfirmed:
+    if request.successor_seen_ms == NEVER:
+        return NotConfirmed(f"no reboot of {request.name} was seen")
+    since_ms = now_ms - request.successor_seen_ms
     if since_ms < timing.write_settle_ms:
         return NotConfirmed(
-            f"{ask.name} has rebooted; waiting {timing.write_settle_ms - since_ms} ms more for "
+            f"{request.name} has rebooted; waiting {timing.write_settle_ms - since_ms} ms more for "
             "writes of its previous boot (device_timeout_ms)",
             timing.write_settle_ms - since_ms,
             stopped=True,

@@ -42,9 +42,9 @@ ONE_KEY_ARGUMENT = struct.Struct("=QII")
 TWO_KEY_ARGUMENT = struct.Struct("=QQII")
 CONFLICT_STATUSES = (0x18, 0x83)
 """SCSI's and NVMe's status for a reservation conflict. NVMe's 0x83 appears before Linux 6.2."""
-_RELOAD_S = 30
+_MAP_RELOAD_TIMEOUT_S = 30
 LIO_VENDOR = "LIO-ORG"
-UNSUPPORTED = "it does not support persistent reservations"
+UNSUPPORTED_TEXT = "it does not support persistent reservations"
 
 
 class ReservationError(MdclusterError):
@@ -63,10 +63,12 @@ def _is_multipath(device: Path) -> bool:
     return blockdev.attribute(device, "dm/uuid").startswith("mpath-")
 
 
-def _disks_with_hidden_cache(device: Path) -> list[str]:
+def _unflushed_cache_disks(device: Path) -> list[str]:
     """Return the write-back disks below `device` if `device` itself claims to be write-through."""
-    disks = blockdev.disks_below(device) if blockdev.write_cache(device) == "write through" else ()
-    return [disk.name for disk in disks if blockdev.write_cache(disk) == "write back"]
+    disks = (
+        blockdev.disks_below(device) if blockdev.write_cache_mode(device) == "write through" else ()
+    )
+    return [disk.name for disk in disks if blockdev.write_cache_mode(disk) == "write back"]
 
 
 class Lun:
@@ -188,14 +190,16 @@ class Lun:
     def update_map_cache_mode(self) -> None:
         """Reload a multipath map that is write-through although its paths are now write-back."""
         device = blockdev.sysfs_dir(self.path)
-        if device is None or not _disks_with_hidden_cache(device):
+        if device is None or not _unflushed_cache_disks(device):
             return
         if _is_multipath(device):
             program = shutil.which("multipathd") or "/sbin/multipathd"
             command = [program, "reload", "map", blockdev.attribute(device, "dm/name")]
             with suppress(OSError, subprocess.SubprocessError):
-                subprocess.run(command, capture_output=True, timeout=_RELOAD_S, check=False)
-        if disks := _disks_with_hidden_cache(device):
+                subprocess.run(
+                    command, capture_output=True, timeout=_MAP_RELOAD_TIMEOUT_S, check=False
+                )
+        if disks := _unflushed_cache_disks(device):
             raise ReservationError(
                 f"{self.path} would not flush the write cache of {', '.join(disks)}; reload its "
                 "table (multipath -r), or set every path to write through (WRITE-CACHES.md)"
@@ -207,7 +211,9 @@ class Lun:
                 status: int = fcntl.ioctl(fd, request, bytearray(argument))
                 if status == 0 or status & 0xFF in CONFLICT_STATUSES:
                     return status == 0
-        raise ReservationError(f"{self.path}: status {status:#x}: unreachable, or {UNSUPPORTED}")
+        raise ReservationError(
+            f"{self.path}: status {status:#x}: unreachable, or {UNSUPPORTED_TEXT}"
+        )
 
     @contextmanager
     def _open(self, flags: int = 0) -> Iterator[int]:
@@ -216,5 +222,5 @@ class Lun:
                 yield fd
         except OSError as error:
             unsupported = error.errno in (errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
-            why = UNSUPPORTED if unsupported else error.strerror
+            why = UNSUPPORTED_TEXT if unsupported else error.strerror
             raise ReservationError(f"{self.path}: {why}") from None

@@ -10,11 +10,15 @@ import fcntl
 import struct
 from typing import NamedTuple
 
-DATA_BYTES = 32 * 1024
+RESPONSE_BYTES = 32 * 1024
 SG_IO = 0x2285
 SG_HEADER = struct.Struct("@iiBBHIPPPIIiPBBBBHHiII0P")
 SG_FROM_DEVICE = -3
-SG_STATUSES = (13, 17, 18)  # the positions in `SG_HEADER` of the target, host and driver statuses
+SG_STATUS_INDEXES = (
+    13,
+    17,
+    18,
+)  # the positions in `SG_HEADER` of the target, host and driver statuses
 READ_KEYS, READ_RESERVATION = 0, 1
 _REPORT_CAPABILITIES = 2
 SCSI_ALL_REGISTRANTS = 8  # the reservation type Exclusive Access, All Registrants
@@ -69,14 +73,14 @@ def _reserve_in(fd: int, action: int) -> bytes:
 
 
 def _reserve_in_with_header(fd: int, action: int) -> bytes:
-    command = ctypes.create_string_buffer(struct.pack(">BB5xHx", 0x5E, action, DATA_BYTES), 10)
-    data = ctypes.create_string_buffer(DATA_BYTES)
+    command = ctypes.create_string_buffer(struct.pack(">BB5xHx", 0x5E, action, RESPONSE_BYTES), 10)
+    data = ctypes.create_string_buffer(RESPONSE_BYTES)
     where = ctypes.addressof(data), ctypes.addressof(command)
-    fields = (ord("S"), SG_FROM_DEVICE, len(command), 0, 0, DATA_BYTES, *where, *[0] * 14)
+    fields = (ord("S"), SG_FROM_DEVICE, len(command), 0, 0, RESPONSE_BYTES, *where, *[0] * 14)
     for _ in range(ATTEMPTS):
         header = bytearray(SG_HEADER.pack(*fields))
         fcntl.ioctl(fd, SG_IO, header)
-        if not any(SG_HEADER.unpack(header)[index] for index in SG_STATUSES):
+        if not any(SG_HEADER.unpack(header)[index] for index in SG_STATUS_INDEXES):
             return data.raw
     raise OSError(errno.EIO, "PERSISTENT RESERVE IN has failed")
 
@@ -84,13 +88,13 @@ def _reserve_in_with_header(fd: int, action: int) -> bytes:
 def nvme_status(fd: int) -> ReservationStatus:
     """Send Reservation Report in its extended form (needed by NVMe-oF), then in its short form."""
     namespace = fcntl.ioctl(fd, NVME_IOCTL_ID)
-    data = ctypes.create_string_buffer(DATA_BYTES)
+    data = ctypes.create_string_buffer(RESPONSE_BYTES)
     for extended, size, key_at in ((1, 64, 8), (0, 24, 16)):
-        head = NVME_REPORT, 0, 0, namespace, 0, 0, 0, ctypes.addressof(data), 0, DATA_BYTES
-        command = NVME_COMMAND.pack(*head, DATA_BYTES // 4 - 1, extended, *[0] * 6)
+        head = NVME_REPORT, 0, 0, namespace, 0, 0, 0, ctypes.addressof(data), 0, RESPONSE_BYTES
+        command = NVME_COMMAND.pack(*head, RESPONSE_BYTES // 4 - 1, extended, *[0] * 6)
         if fcntl.ioctl(fd, NVME_IOCTL_IO_CMD, bytearray(command)) == 0:
             kind, count = struct.unpack_from("<BH", data.raw, 4)
-            starts = range(size, DATA_BYTES - size + 1, size)[:count]
+            starts = range(size, RESPONSE_BYTES - size + 1, size)[:count]
             keys = (struct.unpack_from("<Q", data.raw, start + key_at)[0] for start in starts)
             return ReservationStatus(frozenset(keys), kind != 0, kind == NVME_ALL_REGISTRANTS)
     raise OSError(errno.EIO, "the reservation report has failed")

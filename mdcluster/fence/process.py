@@ -28,8 +28,8 @@ from mdcluster.fence.provider import Confirmed, NotConfirmed
 DEADLINE_S = 2.0
 INCARNATIONS_MAX = 32
 _FILE_MAX_BYTES = 16 * 1024
-_LINE = re.compile(rb"mdcluster-life 1 ([0-9a-f-]{36}) ([!-~]{1,64})\n")
-_NODE = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_INCARNATION_LINE = re.compile(rb"mdcluster-life 1 ([0-9a-f-]{36}) ([!-~]{1,64})\n")
+_NODE_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 class LockError(MdclusterError):
@@ -119,13 +119,13 @@ def confirm_by_lock(lock_dir: Path, incarnation: Incarnation) -> Confirmed | Not
 def is_only_daemon(lock_dir: Path, me: NodeId) -> bool:
     """Return whether no other node's daemon runs on this machine. Test clusters share one."""
     for path in lock_dir.glob("*.lock"):
-        if path.stem != me and _NODE.fullmatch(path.stem):
+        if path.stem != me and _NODE_UUID.fullmatch(path.stem):
             try:
                 fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
             except OSError:
                 continue
             try:
-                if not _try_shared(fd):
+                if not _try_shared_lock(fd):
                     return False
             finally:
                 os.close(fd)
@@ -136,7 +136,7 @@ def _evaluate_lock_file(fd: int, path: Path, incarnation: Incarnation) -> Confir
     if not stat.S_ISREG(os.fstat(fd).st_mode):
         return NotConfirmed(f"{path} is not a regular file")
     # Try the lock before reading: while this process holds it, no daemon can append to the file.
-    free = _try_shared(fd)
+    free = _try_shared_lock(fd)
     incarnations = [Incarnation(NodeId(node), boot_id) for node, boot_id in _incarnations(fd)]
     if incarnation not in incarnations:
         return NotConfirmed(f"{path} does not name that incarnation of the node")
@@ -148,7 +148,7 @@ def _evaluate_lock_file(fd: int, path: Path, incarnation: Incarnation) -> Confir
 
 
 def _incarnations(fd: int) -> list[tuple[str, str]]:
-    found = _LINE.findall(os.pread(fd, _FILE_MAX_BYTES, 0))
+    found = _INCARNATION_LINE.findall(os.pread(fd, _FILE_MAX_BYTES, 0))
     return [(node.decode(), boot_id.decode()) for node, boot_id in found]
 
 
@@ -166,7 +166,7 @@ def _append_incarnation(fd: int, incarnation: Incarnation) -> None:
     os.pwrite(fd, kept + line, 0)
 
 
-def _try_shared(fd: int) -> bool:
+def _try_shared_lock(fd: int) -> bool:
     try:
         fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except OSError as error:
@@ -190,6 +190,6 @@ def _lock_with_retries(fd: int) -> None:
 
 def _lock_path(lock_dir: Path, incarnation: Incarnation) -> Path:
     """Return the lock file's path. The node UUID comes from the network, so validate it first."""
-    if not _NODE.fullmatch(incarnation.node):
+    if not _NODE_UUID.fullmatch(incarnation.node):
         raise LockError(f"{incarnation.node[:60]!r} is not a node UUID")
     return lock_dir / f"{incarnation.node}.lock"

@@ -85,11 +85,11 @@ def _at_normal_priority(command: Path) -> list[str | Path]:
     return [command]
 
 
-def _filled_pipe(given: bytes) -> int:
-    if len(given) > INPUT_MAX:
-        raise ValueError(f"{len(given)} bytes of options, more than {INPUT_MAX}")
+def _filled_pipe(data: bytes) -> int:
+    if len(data) > INPUT_MAX:
+        raise ValueError(f"{len(data)} bytes of options, more than {INPUT_MAX}")
     source, sink = os.pipe()
-    os.write(sink, given)
+    os.write(sink, data)
     os.close(sink)
     return source
 

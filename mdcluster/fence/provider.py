@@ -61,20 +61,23 @@ class FenceObserver:
         """Report the result of one fencing command against node `name`."""
 
 
-def reason_to_spare(ask: Fence, now_ms: int) -> NotConfirmed | None:
+def reason_to_postpone(request: Fence, now_ms: int) -> NotConfirmed | None:
     """Return why the node must not be powered off or preempted yet, or None if it may be."""
-    if ask.successor_seen_ms != NEVER:
-        return NotConfirmed(f"{ask.name} has restarted since, and is left alone")
-    if ask.restart_ms and (left_ms := ask.last_request_ms + ask.restart_ms - now_ms) > 0:
+    if request.successor_seen_ms != NEVER:
+        return NotConfirmed(f"{request.name} has restarted since, and is left alone")
+    if (
+        request.restart_ms
+        and (left_ms := request.last_request_ms + request.restart_ms - now_ms) > 0
+    ):
         return NotConfirmed(
-            f"the daemon of {ask.name} is restarting, and has {left_ms} ms left", left_ms
+            f"the daemon of {request.name} is restarting, and has {left_ms} ms left", left_ms
         )
-    left_ms = ask.last_request_ms + RESTART_GRACE_MS - now_ms
-    if ask.daemon_exited and left_ms > 0:
+    left_ms = request.last_request_ms + RESTART_GRACE_MS - now_ms
+    if request.daemon_exited and left_ms > 0:
         return NotConfirmed(
-            f"only the daemon of {ask.name} has exited: it may start for {left_ms} ms", left_ms
+            f"only the daemon of {request.name} has exited: it may start for {left_ms} ms", left_ms
         )
-    if ask.delay_ms:
-        text = f"{ask.name} has {ask.delay_ms} ms left to answer (timing.fence_delay_ms)"
-        return NotConfirmed(text, ask.delay_ms)
+    if request.delay_ms:
+        text = f"{request.name} has {request.delay_ms} ms left to answer (timing.fence_delay_ms)"
+        return NotConfirmed(text, request.delay_ms)
     return None

@@ -29,7 +29,7 @@ from mdcluster.write_gate import boottime_ms
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
-LOCKOUT_CHECK_S = 1.0
+PREEMPT_CHECK_TIMEOUT_S = 1.0
 """How long `preempted_member` waits. A member that takes longer has a different problem."""
 
 
@@ -52,32 +52,34 @@ class Registrations:
         timing: Timing,
         marker_dir: Path | None,
         *,
-        in_use: Callable[[], Collection[str]],
+        members_in_use: Callable[[], Collection[str]],
         knows_writer: Callable[[], bool],
-        lun: Callable[[str], Lun] = Lun,
+        make_lun: Callable[[str], Lun] = Lun,
     ) -> None:
         self._me = me
         self._key = key_of(me.node)
         self.patterns = patterns
         self._timing = timing
         self._marker_dir = marker_dir
-        self._in_use = in_use
+        self._members_in_use = members_in_use
         self._knows_writer = knows_writer
-        self._lun = lun
+        self._make_lun = make_lun
         self._workers = Workers()
-        self._listed: dict[str, str] = {}
+        self._listed_devices: dict[str, str] = {}
         self._listed_patterns: tuple[str, ...] = ()
-        self._registered: dict[str, set[str]] = {}  # device -> `instance_id` of registered paths
+        self._registered_paths: dict[
+            str, set[str]
+        ] = {}  # device -> `instance_id` of registered paths
         self.reserved_since_ms: dict[str, int] = {}
         """For each device path, the time since which its reservation is known to exist."""
 
     def is_listed(self, path: str) -> bool:
         """Return whether `[fence] reservations` lists the device. The costly globbing is cached."""
         device, patterns = os.path.realpath(path), tuple(self.patterns)
-        name = self._listed.get(device) if patterns == self._listed_patterns else None
+        name = self._listed_devices.get(device) if patterns == self._listed_patterns else None
         if name is None or os.path.realpath(name) != device:
-            self._listed, self._listed_patterns = listed_devices(patterns), patterns
-        return device in self._listed
+            self._listed_devices, self._listed_patterns = listed_devices(patterns), patterns
+        return device in self._listed_devices
 
     async def is_locked_out(self, path: str) -> bool:
         try:
@@ -112,8 +114,10 @@ class Registrations:
 
     async def preempted_member(self) -> str:
         """Return the path of a member in use from which this host has been preempted, or ""."""
-        checks = {asyncio.create_task(self._is_preempted(one)): one for one in self._in_use()}
-        done = (await asyncio.wait(checks, timeout=LOCKOUT_CHECK_S))[0] if checks else set()
+        checks = {
+            asyncio.create_task(self._is_preempted(one)): one for one in self._members_in_use()
+        }
+        done = (await asyncio.wait(checks, timeout=PREEMPT_CHECK_TIMEOUT_S))[0] if checks else set()
         return min((checks[check] for check in done if check.result()), default="")
 
     async def register(self, path: str, *, verify: bool = False) -> None:
@@ -123,13 +127,13 @@ class Registrations:
         """
         if not self.is_listed(path):
             raise ReservationError(f"{path} is not listed in [fence] reservations")
-        mark = self._marker_path(path)
-        if mark is not None and mark.exists() and not verify:
+        marker = self._marker_path(path)
+        if marker is not None and marker.exists() and not verify:
             return
         locked = await self.is_locked_out(path)
         if locked and not self._knows_writer():
             raise ReservationError(f"{path} is reserved, and this node has no writer to admit it")
-        in_use = os.path.realpath(path) in map(os.path.realpath, self._in_use())
+        in_use = os.path.realpath(path) in map(os.path.realpath, self._members_in_use())
         unlock = locked and not in_use and not await self.preempted_member()
         # Until the writer knows of this boot, it may preempt this host's key to fence the previous
         # boot. Such an early registration is not recorded as done, so that it can be repeated.
@@ -141,7 +145,10 @@ class Registrations:
 
         def refresh(lun: Lun) -> None:
             paths = {one.instance_id for one in lun.paths()}
-            if not paths <= self._registered.get(path, set()) or self._key not in _status(lun).keys:
+            if (
+                not paths <= self._registered_paths.get(path, set())
+                or self._key not in _status(lun).keys
+            ):
                 self._register(lun, unlock=False, write_marker=True)
 
         await self._run(path, refresh)
@@ -167,20 +174,22 @@ class Registrations:
                 raise ReservationError(fenced)
             if key not in before.keys:
                 self.reserved_since_ms.pop(lun.path, None)
-        self._registered[lun.path] = {one.instance_id for one, _ in known}
+        self._registered_paths[lun.path] = {one.instance_id for one, _ in known}
         return [one for one, _ in known]
 
     def _register(self, lun: Lun, *, unlock: bool, write_marker: bool) -> None:
-        mark = self._marker_path(lun.path)
-        paths = self._register_paths(lun, unlock=unlock and not (mark and mark.exists()))
+        marker = self._marker_path(lun.path)
+        paths = self._register_paths(lun, unlock=unlock and not (marker and marker.exists()))
         for path in paths:
             # Rescan each I/O path only once: a rescan while its controller is down zeroes its size.
-            rescanned = mark and mark.with_name(f"{self._me.boot_id}-{path.instance_id}.rescanned")
+            rescanned = marker and marker.with_name(
+                f"{self._me.boot_id}-{path.instance_id}.rescanned"
+            )
             if not (rescanned and rescanned.exists()):
                 path.reread_cache_mode()
                 _touch(rescanned)
         lun.update_map_cache_mode()
-        _touch(mark if write_marker else None)
+        _touch(marker if write_marker else None)
 
     async def reserve(self, path: str) -> None:
         await self.register(path)
@@ -214,7 +223,7 @@ class Registrations:
         await self.reserve(path)
 
     def can_abort(self, path: str) -> bool:
-        return self._lun(path).can_abort
+        return self._make_lun(path).can_abort
 
     async def preempt(
         self,
@@ -250,27 +259,27 @@ class Registrations:
 
     def forget(self, path: str) -> None:
         self.reserved_since_ms.pop(path, None)
-        if mark := self._marker_path(path):
-            mark.unlink(missing_ok=True)
+        if marker := self._marker_path(path):
+            marker.unlink(missing_ok=True)
 
     def _marker_path(self, path: str) -> Path | None:
         return (
             self._marker_dir
-            and self._marker_dir / f"{self._me.boot_id}-{self._lun(path).instance_id}"
+            and self._marker_dir / f"{self._me.boot_id}-{self._make_lun(path).instance_id}"
         )
 
     async def _run(self, path: str, call: Callable[[Lun], T]) -> T:
         deadline_ms = self._timing.probe_deadline_ms
-        return await self._workers.run(path, deadline_ms, partial(call, self._lun(path)))
+        return await self._workers.run(path, deadline_ms, partial(call, self._make_lun(path)))
 
 
-def _touch(mark: Path | None) -> None:
+def _touch(marker: Path | None) -> None:
     try:
-        if mark is not None:
-            mark.parent.mkdir(parents=True, exist_ok=True)
-            mark.touch()
+        if marker is not None:
+            marker.parent.mkdir(parents=True, exist_ok=True)
+            marker.touch()
     except OSError as error:
-        raise ReservationError(f"cannot create {mark}: {error.strerror}") from None
+        raise ReservationError(f"cannot create {marker}: {error.strerror}") from None
 
 
 def _on_each_path(lun: Lun, call: Callable[[Lun], T]) -> list[tuple[Lun, T]]:

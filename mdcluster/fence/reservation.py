@@ -17,11 +17,11 @@ from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.pr_commands import ReservationError
-from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, reason_to_spare
+from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, reason_to_postpone
 from mdcluster.fence.registrations import Registrations
 from mdcluster.write_gate import boottime_ms
 
-COMMANDS_MAX = 16
+COMMANDS_PER_ATTEMPT = 16
 """A fence attempt may last as long as this many device commands of `probe_deadline_ms` each."""
 
 
@@ -32,7 +32,7 @@ class Preemption:
     locked_out: bool
     problem: str = ""
     unreachable: bool = False
-    left_ms: int = 0
+    settle_left_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,17 +81,17 @@ class ReservationFence:
         self._observer = observer
         self._clock_ms = clock_ms
         self._lockouts: dict[tuple[Incarnation, DeviceId], _Lockout] = {}
-        self._background: set[asyncio.Task[Preemption]] = set()
+        self._optional_preemptions: set[asyncio.Task[Preemption]] = set()
 
     @property
     def deadline_s(self) -> float:
-        return COMMANDS_MAX * self._timing.probe_deadline_ms / 1000
+        return COMMANDS_PER_ATTEMPT * self._timing.probe_deadline_ms / 1000
 
     async def fence(self, ask: Fence) -> Confirmed | NotConfirmed:
-        if ask.successor_seen_ms != NEVER and (said := self._after_reboot(ask)):
-            return said
-        if confirmed := reason_to_spare(ask, self._clock_ms()):
-            return confirmed
+        if ask.successor_seen_ms != NEVER and (result := self._confirm_after_reboot(ask)):
+            return result
+        if wait := reason_to_postpone(ask, self._clock_ms()):
+            return wait
         targets = self._targets(ask.incarnation)
         if targets.obstacle:
             return NotConfirmed(targets.obstacle)
@@ -108,14 +108,14 @@ class ReservationFence:
             return NotConfirmed(obstacle)
         for device in () if results else targets.optional:
             task = asyncio.create_task(self._preempt(ask, device))
-            self._background.add(task)
-            task.add_done_callback(self._background.discard)
+            self._optional_preemptions.add(task)
+            task.add_done_callback(self._optional_preemptions.discard)
         results |= await self._lock_out(ask, targets.without(results))
         if problems := [one.problem for one in results.values() if one.problem]:
             unreachable = tuple(device for device, one in results.items() if one.unreachable)
             return NotConfirmed(
                 f"{ask.name} is not fenced: {'; '.join(problems[:4])}",
-                max((one.left_ms for one in results.values()), default=0),
+                max((one.settle_left_ms for one in results.values()), default=0),
                 unreachable=unreachable,
                 locked_out=tuple(device for device, one in results.items() if one.locked_out),
                 host_up=bool(unreachable) and not ask.deferred and await self._host_up(ask.name),
@@ -126,16 +126,21 @@ class ReservationFence:
             return NotConfirmed("a member was added meanwhile", 1)
         return Confirmed(f"{ask.name} is locked out of {len(targets.required)} members")
 
-    def _after_reboot(self, ask: Fence) -> Confirmed | NotConfirmed | None:
+    def _confirm_after_reboot(self, request: Fence) -> Confirmed | NotConfirmed | None:
         """Judge a rebooted host by earlier preemptions only, as its new boot uses the same key."""
-        targets = self._targets(ask.incarnation)
-        devices = targets.deferred if ask.deferred else targets.required
-        if not self._is_locked_out(ask.incarnation, devices):
+        targets = self._targets(request.incarnation)
+        devices = targets.deferred if request.deferred else targets.required
+        if not self._is_locked_out(request.incarnation, devices):
             return None
-        last = max((self._result(ask.incarnation, d) for d in devices), key=lambda one: one.left_ms)
+        last = max(
+            (self._lockout_state(request.incarnation, d) for d in devices),
+            key=lambda one: one.settle_left_ms,
+        )
         if last.problem:
-            return NotConfirmed(last.problem, last.left_ms, locked_out=devices)
-        return Confirmed(f"{ask.name} was locked out of {len(devices)} members before its reboot")
+            return NotConfirmed(last.problem, last.settle_left_ms, locked_out=devices)
+        return Confirmed(
+            f"{request.name} was locked out of {len(devices)} members before its reboot"
+        )
 
     def _is_locked_out(self, incarnation: Incarnation, devices: tuple[DeviceId, ...]) -> bool:
         lockouts = [self._lockouts.get((incarnation, device)) for device in devices]
@@ -157,21 +162,23 @@ class ReservationFence:
             return Preemption(locked_out=False, problem=str(error), unreachable=unreachable)
         return Preemption(locked_out=False)
 
-    async def _lock_out(self, ask: Fence, targets: PreemptionTargets) -> dict[DeviceId, Preemption]:
+    async def _lock_out(
+        self, request: Fence, targets: PreemptionTargets
+    ) -> dict[DeviceId, Preemption]:
         """Preempt the node's key on each group in `targets.stages`, until a group has a failure."""
         results: dict[DeviceId, Preemption] = {}
         for stage in targets.stages:
             if all(result.locked_out for result in results.values()):
-                done = await asyncio.gather(*(self._preempt(ask, device) for device in stage))
+                done = await asyncio.gather(*(self._preempt(request, device) for device in stage))
                 results |= zip(stage, done, strict=True)
         return results
 
-    async def _preempt(self, ask: Fence, device: DeviceId) -> Preemption:
+    async def _preempt(self, request: Fence, device: DeviceId) -> Preemption:
         try:
             path = await self._find_path(device)
             abort = self._registrations.can_abort(path) if self.abort is None else self.abort
             preempt = partial(
-                self._registrations.preempt, path, ask.incarnation, rebooted=self._rebooted
+                self._registrations.preempt, path, request.incarnation, rebooted=self._rebooted
             )
             try:
                 removed = await preempt(abort=abort)
@@ -184,21 +191,21 @@ class ReservationFence:
             return Preemption(locked_out=False, problem=str(error))
         if removed:
             self._observer.command_finished(
-                ask.name, self.name, "preempt", f"removed its key from {path}"
+                request.name, self.name, "preempt", f"removed its key from {path}"
             )
-        if removed or not self._is_locked_out(ask.incarnation, (device,)):
+        if removed or not self._is_locked_out(request.incarnation, (device,)):
             # If the key was already gone, its commands may not have been aborted, so wait for them.
             wait_ms = 0 if removed and abort else self._timing.write_settle_ms
             reserved_ms = self._registrations.reserved_since_ms.get(path)
-            self._lockouts[ask.incarnation, device] = _Lockout(
+            self._lockouts[request.incarnation, device] = _Lockout(
                 path, reserved_ms, self._clock_ms() + wait_ms
             )
-        return self._result(ask.incarnation, device)
+        return self._lockout_state(request.incarnation, device)
 
-    def _result(self, incarnation: Incarnation, device: DeviceId) -> Preemption:
+    def _lockout_state(self, incarnation: Incarnation, device: DeviceId) -> Preemption:
         lockout = self._lockouts[incarnation, device]
         left_ms = lockout.settled_at_ms - self._clock_ms()
         if left_ms <= 0:
             return Preemption(locked_out=True)
         problem = f"it is locked out of {lockout.path}; {left_ms} ms more for writes in flight"
-        return Preemption(locked_out=True, problem=problem, left_ms=left_ms)
+        return Preemption(locked_out=True, problem=problem, settle_left_ms=left_ms)

@@ -11,7 +11,7 @@ from mdcluster.fence.agent_metadata import AgentMetadata, seconds_as_ms
 from mdcluster.fence.build import settle_ms
 from mdcluster.fence.provider import RESTART_GRACE_MS
 
-TAKEOVER_MS = 2_000
+RESUME_AFTER_FENCE_MS = 2_000
 """The assumed time from a dead writer's fence until writes to its suspended range resume."""
 POWER_OFF_MS = 5_000
 """The assumed time for a fence agent to log in and cut the power."""
@@ -20,7 +20,7 @@ O2CB_THRESHOLD = 31
 """The default O2CB_HEARTBEAT_THRESHOLD. OCFS2 resets a host (threshold - 1) intervals after its
 last disk heartbeat, so it tolerates a stall one interval shorter (fs/ocfs2/cluster/heartbeat.h)."""
 SANLOCK_IO_TIMEOUT_S = 10
-SANLOCK_STALL_MS = 6_000
+SANLOCK_STALL_MS_PER_S = 6_000
 """Tolerated stall per second of sanlock's `io_timeout`: leases last 8 timeouts, renewed every 2."""
 
 
@@ -46,7 +46,9 @@ def stall_ms_by_provider(settings: Settings, metadata: AgentMetadata) -> dict[st
         )
     if timing.watchdog_fence_ms is not None:
         found["watchdog"] = timing.watchdog_fence_ms
-    return {name: _elections_ms(timing) + ms + TAKEOVER_MS for name, ms in found.items()}
+    return {
+        name: _two_elections_ms(timing) + ms + RESUME_AFTER_FENCE_MS for name, ms in found.items()
+    }
 
 
 def power_off_ms(settings: Settings) -> int | None:
@@ -55,7 +57,7 @@ def power_off_ms(settings: Settings) -> int | None:
     found = [timing.watchdog_reset_ms] if timing.watchdog_ms else []
     if agent is not None and agent.nodes:
         delay_ms = max(seconds_as_ms(agent.options_of(node), "delay") for node in agent.nodes)
-        found.append(_elections_ms(timing) + _fence_start_ms(timing) + delay_ms + POWER_OFF_MS)
+        found.append(_two_elections_ms(timing) + _fence_start_ms(timing) + delay_ms + POWER_OFF_MS)
     return min(found, default=None)
 
 
@@ -63,7 +65,7 @@ def _fence_start_ms(timing: Timing) -> int:
     return max(RESTART_GRACE_MS, timing.fence_delay_ms, timing.evict_ms)
 
 
-def _elections_ms(timing: Timing) -> int:
+def _two_elections_ms(timing: Timing) -> int:
     return 2 * (2 * timing.election_max_ms - timing.election_min_ms)
 
 
@@ -119,29 +121,29 @@ def stall_warnings(
                 f"{stall}, longer than [fence] stall_limit_ms = {limit_ms}: lower "
                 "timing.watchdog_ms or fence.agent.deadline_ms, or use [fence] reservations"
             )
-    elif io_timeout_s and stall_ms > io_timeout_s * SANLOCK_STALL_MS:
+    elif io_timeout_s and stall_ms > io_timeout_s * SANLOCK_STALL_MS_PER_S:
         yield (
             f"{stall}, and sanlock gives up its leases after "
-            f"{io_timeout_s * SANLOCK_STALL_MS // 1000} s: set its io_timeout to "
-            f"{-(-stall_ms // SANLOCK_STALL_MS)} or more{otherwise}"
+            f"{io_timeout_s * SANLOCK_STALL_MS_PER_S // 1000} s: set its io_timeout to "
+            f"{-(-stall_ms // SANLOCK_STALL_MS_PER_S)} or more{otherwise}"
         )
 
 
 def _o2cb_threshold(root: Path) -> int | None:
-    running = _number(root, "sys/kernel/config/cluster/*/heartbeat/dead_threshold", "")
+    running = _config_number(root, "sys/kernel/config/cluster/*/heartbeat/dead_threshold", "")
     if running or not any(root.glob("etc/ocfs2/cluster.conf")):
         return running
     files = ("etc/default/o2cb", "etc/sysconfig/o2cb")
-    values = (_number(root, file, "O2CB_HEARTBEAT_THRESHOLD=") for file in files)
+    values = (_config_number(root, file, "O2CB_HEARTBEAT_THRESHOLD=") for file in files)
     return next(filter(None, values), O2CB_THRESHOLD)
 
 
 def _sanlock_io_timeout_s(root: Path) -> int | None:
-    configured = _number(root, "etc/sanlock/sanlock.conf", r"io_timeout\s*=\s*")
+    configured = _config_number(root, "etc/sanlock/sanlock.conf", r"io_timeout\s*=\s*")
     return configured or (SANLOCK_IO_TIMEOUT_S if any(root.glob("run/sanlock")) else None)
 
 
-def _number(root: Path, files: str, key: str) -> int | None:
+def _config_number(root: Path, files: str, key: str) -> int | None:
     with suppress(OSError):
         for path in root.glob(files):
             text = path.read_text(errors="replace")

@@ -33,8 +33,8 @@ from mdcluster.write_gate import boottime_ms
 
 log = logging.getLogger(__name__)
 
-INFO = struct.Struct("=II32s")
-TIMEOUT = struct.Struct("=i")
+WATCHDOG_INFO = struct.Struct("=II32s")
+TIMEOUT_ARGUMENT = struct.Struct("=i")
 
 WDIOC_GETSUPPORT = 0x80285700  # _IOR('W', 0, struct watchdog_info)
 WDIOC_KEEPALIVE = 0x80045705  # _IOR('W', 5, int)
@@ -88,15 +88,17 @@ class WatchdogDevice:
     def set_up(self) -> None:
         timeout_s = self._timeout_s
         try:
-            told = self._ioctl(self._fd, WDIOC_GETSUPPORT, bytes(INFO.size))
-            options, _, name = INFO.unpack(told)
+            reply = self._ioctl(self._fd, WDIOC_GETSUPPORT, bytes(WATCHDOG_INFO.size))
+            options, _, name = WATCHDOG_INFO.unpack(reply)
             identity = name.split(b"\0")[0].decode("ascii", "replace")
             if identity == "IPMI":
                 options |= _ipmi_options()
             self._check_capabilities(options, identity)
             if options & WDIOF_SETTIMEOUT:
-                self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT.pack(timeout_s))
-            (got_s,) = TIMEOUT.unpack(self._ioctl(self._fd, WDIOC_GETTIMEOUT, bytes(TIMEOUT.size)))
+                self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT_ARGUMENT.pack(timeout_s))
+            (got_s,) = TIMEOUT_ARGUMENT.unpack(
+                self._ioctl(self._fd, WDIOC_GETTIMEOUT, bytes(TIMEOUT_ARGUMENT.size))
+            )
         except OSError as error:
             raise WatchdogError(
                 f"watchdog {self._path}: {error.strerror}; it is not a watchdog, or does not "
@@ -123,14 +125,16 @@ class WatchdogDevice:
             )
 
     def feed(self) -> None:
-        self._ioctl(self._fd, WDIOC_KEEPALIVE, bytes(TIMEOUT.size))
+        self._ioctl(self._fd, WDIOC_KEEPALIVE, bytes(TIMEOUT_ARGUMENT.size))
 
     def extend(self, timeout_s: int) -> None:
         if timeout_s <= self._timeout_s:
             return
-        told = self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT.pack(timeout_s))
-        if TIMEOUT.unpack(told)[0] > timeout_s:  # The watchdog's driver has rounded it up.
-            self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT.pack(self._timeout_s))
+        reply = self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT_ARGUMENT.pack(timeout_s))
+        if (
+            TIMEOUT_ARGUMENT.unpack(reply)[0] > timeout_s
+        ):  # The watchdog's driver has rounded it up.
+            self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT_ARGUMENT.pack(self._timeout_s))
             raise OSError(errno.ERANGE, os.strerror(errno.ERANGE))
 
     def close(self, *, stop: bool) -> None:
@@ -173,32 +177,32 @@ class Watchdog:
         clock_ms: Callable[[], int] = boottime_ms,
     ) -> None:
         self._open_device = open_device
-        self._feed_s = feed_ms / 1000
+        self._feed_interval_s = feed_ms / 1000
         self._clock_ms = clock_ms
         self._device: WatchdogPort | None = None
-        self._until_ms = 0
-        self._starved = False
+        self._feed_until_ms = 0
+        self._feeding_stopped = False
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def may_disarm(self) -> bool:
         """Whether the watchdog may be stopped, because the core says that no disk I/O can occur."""
-        return self._until_ms == ALWAYS
+        return self._feed_until_ms == ALWAYS
 
     def allow(self, until_ms: int) -> None:
         """Allow feeding the watchdog until `until_ms` (CLOCK_BOOTTIME).
 
         The first call with a future time opens the device, or raises `WatchdogError`.
         """
-        self._until_ms = until_ms
+        self._feed_until_ms = until_ms
         if self._device is None and self._clock_ms() < until_ms:
             self._start()
-        elif self._starved:
+        elif self._feeding_stopped:
             self._feed()
 
     def extend(self, timeout_ms: int) -> None:
         """Lengthen the watchdog's timeout. That also feeds it, so do nothing past the deadline."""
-        if self._device is not None and self._clock_ms() < self._until_ms:
+        if self._device is not None and self._clock_ms() < self._feed_until_ms:
             try:
                 self._device.extend(timeout_ms // 1000)
             except OSError as error:
@@ -219,14 +223,14 @@ class Watchdog:
         self._tick()
 
     def _tick(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(self._feed_s, self._tick)
+        self._timer = asyncio.get_running_loop().call_later(self._feed_interval_s, self._tick)
         self._feed()
 
     def _feed(self) -> None:
         if self._device is None:
             return
         try:
-            if self._clock_ms() < self._until_ms:
+            if self._clock_ms() < self._feed_until_ms:
                 self._device.feed()
                 self._log_feeding_change(starved=False)
                 return
@@ -236,8 +240,8 @@ class Watchdog:
         self._log_feeding_change(starved=True)
 
     def _log_feeding_change(self, *, starved: bool) -> None:
-        if starved != self._starved:
-            self._starved = starved
+        if starved != self._feeding_stopped:
+            self._feeding_stopped = starved
             if starved:
                 log.critical(
                     "stopped feeding the watchdog: the I/O lease has expired; this host will be "

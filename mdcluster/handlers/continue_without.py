@@ -40,7 +40,7 @@ class ContinueWithoutRequest:
         self._in_sync = {member.device: s.name for s in arrays for member in s.in_sync}
 
     async def plan(self) -> DryRunData:
-        await self._check(await self._find())
+        await self._refuse_if_outdated(await self._find_members())
         steps = ("marks the members", f"becomes the writer and declares {self._name} fenced")
         risk = f"data may be corrupted if {self._name} can still write"
         nodes = (NodePlan(self._view.name, steps),)
@@ -48,17 +48,19 @@ class ContinueWithoutRequest:
         return DryRunData(self._view.name, (change,))
 
     async def waive_peer(self) -> PeerWaived:
-        view, paths = self._view, await self._find()
-        await self._check(paths)
+        view, paths = self._view, await self._find_members()
+        await self._refuse_if_outdated(paths)
         cluster = self._entries[CLUSTER_KEY]
         for path, device in paths.items():
             if device in self._in_sync:
                 write = partial(write_survivor_mark, path, cluster, view.me.node, view.term + 1)
-                await self._run(device, path, write)
-        await self._check(paths)  # Check again, in case the peer is running the same command.
+                await self._run_on_member(device, path, write)
+        await self._refuse_if_outdated(
+            paths
+        )  # Check again, in case the peer is running the same command.
         return PeerWaived(self.peer, view.term)
 
-    async def _find(self) -> dict[str, DeviceId]:
+    async def _find_members(self) -> dict[str, DeviceId]:
         """Return this cluster's visible members by path, including members of unknown arrays."""
         scans = await self._registry.scan()
         for seen in scans:
@@ -76,14 +78,16 @@ class ContinueWithoutRequest:
             self._refuse_unverified(device, f"member {device} was not found")
         return paths
 
-    async def _check(self, paths: dict[str, DeviceId]) -> None:
+    async def _refuse_if_outdated(self, paths: dict[str, DeviceId]) -> None:
         for path, device in paths.items():
             read = partial(has_newer_commit, path, self._entries, self._view.me.node)
-            if await self._run(device, path, read):
+            if await self._run_on_member(device, path, read):
                 cause = f"this node is out of date: {path} shows that {self._name} went on alone"
                 raise RequestError(Reason(Code.CONFLICT, cause, f"start {self._name}"))
 
-    async def _run(self, device: DeviceId, path: str, call: Callable[[], bool | None]) -> bool:
+    async def _run_on_member(
+        self, device: DeviceId, path: str, call: Callable[[], bool | None]
+    ) -> bool:
         try:
             return bool(await self._workers.run(path, DEADLINE_MS, call))
         except MdclusterError as error:

@@ -25,7 +25,7 @@ from mdcluster.runtime import attribution, observe
 from mdcluster.status import dry_run
 
 
-class Row(NamedTuple):
+class VerbHandlers(NamedTuple):
     """The handlers of one kind of request. `dry_run` returns None if it has sent a refusal."""
 
     answer: Callable[[Any, ReplySink], Awaitable[None]]
@@ -65,41 +65,43 @@ class Dispatcher:
         self._node, self._proposals, self._node_verbs = node, proposals, node_verbs
         self._history, self._reloader, self._shutdown = history, reloader, shutdown
         self.rows = {
-            Verb.STATUS: Row(queries.status),
-            Verb.ARRAYS: Row(queries.arrays),
-            Verb.DETAIL: Row(queries.detail),
-            Verb.MDSTAT: Row(queries.mdstat),
-            Verb.WAIT: Row(queries.wait),
-            Verb.WHY: Row(monitor.why),
-            Verb.EVENTS: Row(self._refuse_events),
-            Verb.HISTORY: Row(self._send_history),
-            Verb.MEMBER_IO: Row(node_verbs.answer),
-            Verb.CHECKUP: Row(node_verbs.answer),
-            Verb.DIAGNOSTICS: Row(node_verbs.answer),
-            Verb.FENCE_DRILL: Row(node_verbs.answer, self._plan_node_verb),
-            Verb.SYNC_SPEED: Row(node_verbs.answer, self._plan_node_verb),
-            Verb.FENCE_ACK: Row(self._fence_ack, self._plan_fence_ack),
-            Verb.CONTINUE_WITHOUT: Row(self._continue_without, self._plan_continue_without),
-            Verb.RELOAD: Row(self._reload, self._plan_reload),
-            Verb.SHUTDOWN: Row(self._shut_down, lambda _args, _sink: shutdown.plan()),
+            Verb.STATUS: VerbHandlers(queries.status),
+            Verb.ARRAYS: VerbHandlers(queries.arrays),
+            Verb.DETAIL: VerbHandlers(queries.detail),
+            Verb.MDSTAT: VerbHandlers(queries.mdstat),
+            Verb.WAIT: VerbHandlers(queries.wait),
+            Verb.WHY: VerbHandlers(monitor.why),
+            Verb.EVENTS: VerbHandlers(self._refuse_events),
+            Verb.HISTORY: VerbHandlers(self._send_history),
+            Verb.MEMBER_IO: VerbHandlers(node_verbs.answer),
+            Verb.CHECKUP: VerbHandlers(node_verbs.answer),
+            Verb.DIAGNOSTICS: VerbHandlers(node_verbs.answer),
+            Verb.FENCE_DRILL: VerbHandlers(node_verbs.answer, self._plan_node_verb),
+            Verb.SYNC_SPEED: VerbHandlers(node_verbs.answer, self._plan_node_verb),
+            Verb.FENCE_ACK: VerbHandlers(self._fence_ack, self._plan_fence_ack),
+            Verb.CONTINUE_WITHOUT: VerbHandlers(
+                self._continue_without, self._plan_continue_without
+            ),
+            Verb.RELOAD: VerbHandlers(self._reload, self._plan_reload),
+            Verb.SHUTDOWN: VerbHandlers(self._shut_down, lambda _args, _sink: shutdown.plan()),
         }
         for verb in BUILDERS:  # These requests become proposals to the writer.
             propose, plan = partial(proposals.propose, verb), partial(proposals.dry_run, verb)
-            self.rows[verb] = Row(propose, plan)
+            self.rows[verb] = VerbHandlers(propose, plan)
 
     async def handle(self, request: Request, sink: ReplySink) -> None:
         """Answer the request through `sink`. Raise MdclusterError to refuse it."""
         verb, args = Verb(request.verb), verbs.parse_args(request)
-        row = self.rows[verb]
+        handlers = self.rows[verb]
         if request.dry_run:
-            if row.dry_run is None:
+            if handlers.dry_run is None:
                 raise RequestError(f"{verb} changes nothing, so it has no dry run")
-            if plan := await row.dry_run(args, sink):
+            if plan := await handlers.dry_run(args, sink):
                 sink.done("nothing was changed", plan)
         elif isinstance(args, verbs.ChangeArgs):
             await self._change(verb, args, sink)
         else:
-            await row.answer(args, sink)
+            await handlers.answer(args, sink)
 
     async def _change(self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink) -> None:
         """Execute a change request, and emit events that name its user and any refusal."""

@@ -14,8 +14,8 @@ from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_nodes
 from mdcluster.status import views
 
-DEADLINE_S = 20.0
-REPEAT_S = 0.1
+CONFIRM_TIMEOUT_S = 20.0
+RESEND_INTERVAL_S = 0.1
 
 
 async def confirm_fencing(
@@ -24,7 +24,7 @@ async def confirm_fencing(
     """Send `FenceAcked` repeatedly: the writer ignores it until it wants the node fenced."""
     view = get_view()
     nodes, name = nodes_to_confirm(node_name, view)
-    known, end_s = _listed_incarnations(view, nodes), time.monotonic() + DEADLINE_S
+    known, end_s = _listed_incarnations(view, nodes), time.monotonic() + CONFIRM_TIMEOUT_S
     awaited = known & view.silent or known  # Do not wait for an incarnation that is answering.
     listed = known
     while True:
@@ -33,7 +33,7 @@ async def confirm_fencing(
             feed(FenceAcked(node))
         if not awaited:
             return f"{name} runs no array, so it needs no fencing"
-        await asyncio.sleep(REPEAT_S)
+        await asyncio.sleep(RESEND_INTERVAL_S)
         if not awaited & (listed := _listed_incarnations(get_view(), nodes)):
             return f"{name} is declared fenced"
         if time.monotonic() > end_s:
@@ -52,11 +52,11 @@ def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]
     awaited = any(w.cause is WaitCause.FENCING and name in w.blocked_by for w in view.waiting)
     answers = any(node in view.up and node not in view.suspects for node in nodes)
     # A follower can also tell that the node is alive: `suspects` has each node awaiting fencing.
-    if (view.role == views.WRITER or view.writer is not None) and answers and not awaited:
+    if (view.role == views.WRITER_ROLE or view.writer is not None) and answers and not awaited:
         drill = mdcadm("--fence-drill", name, risky=True)
         hint = Hint("stop it first; to have the cluster fence it as a test, run ", drill)
         raise RequestError(Reason(Code.CONFLICT, f"{name} is alive and responding", hint))
-    if view.writer is None and view.role != views.WRITER:
+    if view.writer is None and view.role != views.WRITER_ROLE:
         cause = "there is no writer to accept --fence-ack; see --why"
         raise RequestError(Reason(Code.NO_WRITER, cause))
     return nodes, name
@@ -64,4 +64,4 @@ def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]
 
 def _listed_incarnations(view: NodeView, nodes: list[NodeId]) -> set[Incarnation]:
     """Return the incarnations of these nodes that may still write to a member."""
-    return {x for x in views.listed_incarnations(view) if x.node in nodes}
+    return {x for x in views.writing_incarnations(view) if x.node in nodes}

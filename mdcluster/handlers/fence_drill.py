@@ -46,20 +46,28 @@ class FenceDrill:
         view = self._view()
         if view.cluster.voter(caller) is None:
             raise MdclusterError("only a voter may start a drill")
-        if view.role == views.WRITER:  # With a witness, a silent writer would fence the others.
+        if (
+            view.role == views.WRITER_ROLE
+        ):  # With a witness, a silent writer would fence the others.
             raise MdclusterError(Hint("it is the writer; ", run_first("--transfer", NODE)))
         observe.notify("drill_started", {"by": views.names_of(view)[caller]})
         self._fall_silent(min(int(seconds), SILENCE_MAX_S))
 
     def plan(self, node: NodeId) -> DryRunData:
-        name, limit_s = views.names_of(view := self._view())[node], self._check(view, node)
+        name, limit_s = (
+            views.names_of(view := self._view())[node],
+            self._checked_limit_s(view, node),
+        )
         steps = (NodePlan(name, ("stops answering, and its I/O waits",)),)
         end = f"{name} is fenced, and may lose its power; if not, it resumes after {limit_s} s"
         change = ChangePlan("FenceDrill", steps, afterwards=(end,))
         return DryRunData(view.name, (change,), risks=(end,))
 
     async def run(self, node: NodeId, progress: Callable[[str], None]) -> str:
-        name, limit_s = views.names_of(view := self._view())[node], self._check(view, node)
+        name, limit_s = (
+            views.names_of(view := self._view())[node],
+            self._checked_limit_s(view, node),
+        )
         incarnations, began_s, reason = _incarnations(view, node), time.monotonic(), ""
         try:
             await self._remote.call(node, "fall_silent", str(limit_s), CALL_TIMEOUT_S)
@@ -75,7 +83,7 @@ class FenceDrill:
             await asyncio.sleep(POLL_S)
         return f"{name} was fenced after {time.monotonic() - began_s:.0f} s"
 
-    def _check(self, view: NodeView, node: NodeId) -> int:
+    def _checked_limit_s(self, view: NodeView, node: NodeId) -> int:
         """Return the drill's time limit in seconds. Raise RequestError if the drill cannot run."""
         name, quorum, limit_ms = views.names_of(view)[node], views.quorum_of(view), self._limit_ms()
         voters = {voter.node for voter in view.cluster.voters}

@@ -11,7 +11,7 @@ from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.forks import is_forked
 from mdcluster.errors import MdclusterError
-from mdcluster.members.forks import ForkDetector, ForkedMember, fork_reason, how_to_resolve
+from mdcluster.members.forks import ForkDetector, ForkedMember, fork_reason, resolve_fork_hint
 
 log = logging.getLogger(__name__)
 
@@ -24,7 +24,7 @@ class ForkMonitor:
 
     def __init__(self, detector: ForkDetector) -> None:
         self._detector = detector
-        self._found: tuple[ForkedMember, ...] = ()
+        self._forked: tuple[ForkedMember, ...] = ()
 
     async def run(self) -> None:
         """Scan for diverged members at start-up, then with backoff while an array lacks one."""
@@ -32,7 +32,7 @@ class ForkMonitor:
         while True:
             await asyncio.sleep(TICK_S)
             watched, left_s = self._members_to_check(), left_s - TICK_S
-            if watched != before or (left_s <= 0 and (watched or self._found)):
+            if watched != before or (left_s <= 0 and (watched or self._forked)):
                 pause_s = TICK_S if watched != before else min(2 * pause_s, RESCAN_MAX_S)
                 before, left_s = watched, pause_s
                 await self.refresh()
@@ -55,7 +55,7 @@ class ForkMonitor:
     async def refresh(self) -> None:
         """Scan for diverged members. A device that cannot be read keeps its previous result."""
         states = self._states()
-        known, found = {one.scan.path: one for one in self._found}, []
+        known, found = {one.scan.path: one for one in self._forked}, []
         for seen in await self._detector.scan(states) if states else ():
             last = known.get(seen.path)
             try:
@@ -65,12 +65,12 @@ class ForkMonitor:
             if one is not None and last is None:
                 log.error("%s", fork_reason(seen.path, one.commit.state.name))
             found += [one] if one is not None else []
-        self._found = tuple(found)
+        self._forked = tuple(found)
 
     def _forked_by_array(self) -> dict[str, list[ForkedMember]]:
         """Return the diverged members by array UUID, except any resolved since the last scan."""
         entries, halves = self._detector.entries(), dict[str, list[ForkedMember]]()
-        for one in self._found:
+        for one in self._forked:
             if (current := entries.get(one.commit.key)) and is_forked(one.commit, current):
                 halves.setdefault(current.key, []).append(one)
         return halves
@@ -81,7 +81,7 @@ class ForkMonitor:
             paths = ", ".join(sorted(one.scan.path for one in members))
             text = f"is forked: the other half, on {paths}, may hold writes that the array lacks"
             by = tuple(sorted(one.device for one in members))
-            ends = Hint("you ", how_to_resolve(name))
+            ends = Hint("you ", resolve_fork_hint(name))
             yield WaitInfo(name, text, 0, WaitCause.FORK.value, by, ends)
 
     def with_forks(self, detail: ArrayDetail) -> ArrayDetail:

@@ -13,12 +13,12 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.view import NodeView
 from mdcluster.handlers.error_gate_waits import error_gate_waits
 from mdcluster.handlers.fork_monitor import ForkMonitor
-from mdcluster.handlers.health_samples import HealthSampler
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.md.error_gate_driver import ErrorGateDriver
 from mdcluster.mesh.roster import LinkState, LinkStatus
 from mdcluster.requests.names import with_paths
 from mdcluster.runtime import observe
+from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.runtime.wait_exchange import PEER_WAITS_EXPIRY_S, merge_waits
 from mdcluster.status import health, views
 from mdcluster.status.measurements import merge_measured_waits
@@ -86,7 +86,7 @@ class HealthMonitor:
         if self._forks:
             await self._forks.refresh()
         view = self._node.brief_view()
-        answers = await self._node.runtime.wait_exchange.ask(view.up - view.suspects)
+        answers = await self._node.runtime.wait_exchange.query_waits(view.up - view.suspects)
         names = views.names_of(view)
         own = self._local_why(view := self._node.view())
         found = merge_waits(own, {names[node]: waits for node, waits in answers.items()})
@@ -100,7 +100,9 @@ class HealthMonitor:
     def _local_why(self, view: NodeView) -> WhyData:
         driver, registry = self._node.driver, self._node.registry
         problem = self._node.runtime.persist_problem
-        found = views.why(view, problem, registry.owned, driver.strangers, self._refused_links())
+        found = views.why(
+            view, problem, registry.cluster_members, driver.strangers, self._refused_links()
+        )
         states = views.states_of(view)
         if isinstance(driver, ErrorGateDriver):
             gates = error_gate_waits(driver, states, view.name)

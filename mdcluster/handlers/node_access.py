@@ -21,7 +21,7 @@ from mdcluster.runtime.loop import Runtime
 from mdcluster.status import views
 from mdcluster.status.differences import DisplayNames
 
-PROGRESS_S: Final = 0.25
+PROGRESS_INTERVAL_S: Final = 0.25
 """The longest interval at which a waiting command rechecks the state and reports progress."""
 
 
@@ -48,10 +48,10 @@ class NodeAccess:
             self._changed.set()
 
     async def next_event(self) -> None:
-        """Wait for the next event on this node, or at most `PROGRESS_S`."""
+        """Wait for the next event on this node, or at most `PROGRESS_INTERVAL_S`."""
         self._changed.clear()
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._changed.wait(), PROGRESS_S)
+            await asyncio.wait_for(self._changed.wait(), PROGRESS_INTERVAL_S)
 
     def states(self) -> tuple[ArrayState, ...]:
         return views.states_of(self.brief_view())
@@ -73,7 +73,7 @@ class NodeAccess:
     def names(self) -> DisplayNames:
         view = self.brief_view()
         nodes = views.names_of(view)
-        writer = self.runtime.me.node if view.role == views.WRITER else view.writer
+        writer = self.runtime.me.node if view.role == views.WRITER_ROLE else view.writer
         return DisplayNames(
             writer=nodes.get(writer, "the writer") if writer is not None else "the writer",
             nodes=nodes,

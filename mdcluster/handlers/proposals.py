@@ -37,7 +37,7 @@ from mdcluster.status import dry_run, views
 
 CACHED_REQUESTS_MAX: Final = 256
 """The number of recent requests whose changes are cached for retries."""
-FOLLOW_UP_S = 20.0
+FOLLOW_UP_TIMEOUT_S = 20.0
 """How long a command waits for a second commit that completes it, such as this node's join."""
 
 
@@ -141,10 +141,10 @@ class Proposals:
         return has_size and is_everywhere
 
     async def _wait_for_state(self, array: ArrayId, reached: Callable[[ArrayState], bool]) -> bool:
-        """Return whether the locally applied state satisfies `reached` within `FOLLOW_UP_S`."""
+        """Return whether the locally applied state satisfies `reached` within `FOLLOW_UP_TIMEOUT_S`."""
         view = self._node.brief_view
         with suppress(TimeoutError):
-            async with asyncio.timeout(FOLLOW_UP_S):
+            async with asyncio.timeout(FOLLOW_UP_TIMEOUT_S):
                 while not any(s.uuid == array and reached(s) for s in view().states):
                     await self._node.next_event()
                 return True

@@ -32,7 +32,7 @@ from mdcluster.runtime.wait_exchange import trim_to_fit_reply
 from mdcluster.status import health, views
 from mdcluster.status.mdstat_rows import MdstatRows
 from mdcluster.status.speed import SyncSpeeds
-from mdcluster.status.write_caches import with_caches
+from mdcluster.status.write_caches import with_write_caches
 from mdcluster.version import VERSION
 from mdcluster.write_gate import boottime_ms
 
@@ -40,7 +40,7 @@ REFRESH_CPU_SHARE: Final = 0.02
 """The largest share of the event loop's time that status refreshes after events may take."""
 REFRESH_DELAY_S: Final = 0.1
 """The minimum delay between an event and the status refresh that it triggers."""
-STATUSES_AT_ONCE: Final = 32
+STATUS_BATCH_SIZE: Final = 32
 """How many arrays' sysfs status is read without yielding. Hundreds would delay heartbeats."""
 
 
@@ -67,7 +67,7 @@ class Queries:
         self._snapshots, self._forks, self._version = snapshots, forks, version
         self._speeds = SyncSpeeds()
         self._row_cache = MdstatRows(self._speeds)
-        self._left_idle: set[NodeId] = set()
+        self._left_without_arrays: set[NodeId] = set()
         self._connected_since_s: dict[NodeId, int] = {}
         self._versions: dict[str, CommitVersion] = {}
         self._updated_s: dict[str, int] = {}
@@ -94,8 +94,8 @@ class Queries:
 
     async def mdstat(self, _args: NoArgs, sink: ReplySink) -> None:
         arrays, statuses = self._node.driver.arrays(), dict[ArrayId, ArrayStatus]()
-        for at in range(0, len(arrays), STATUSES_AT_ONCE):
-            statuses |= self._node.statuses(arrays[at : at + STATUSES_AT_ONCE])
+        for at in range(0, len(arrays), STATUS_BATCH_SIZE):
+            statuses |= self._node.statuses(arrays[at : at + STATUS_BATCH_SIZE])
             await asyncio.sleep(0)
         view, state = self._node.brief_view(), replace(self._local_state(()), statuses=statuses)
         views.record_progress(view, self._speeds, state.now_ms)
@@ -130,7 +130,7 @@ class Queries:
         state = self._node.array(args.array)
         if args.newest:
             view = self._node.brief_view()
-            await self._node.runtime.wait_exchange.ask(view.up - view.suspects)
+            await self._node.runtime.wait_exchange.query_waits(view.up - view.suspects)
             state = await self._state_from_writer(state.uuid, sink)
         view, local_state = self._node.view(), self._local_state((state.uuid,))
         views.record_progress(view, self._speeds, local_state.now_ms)
@@ -143,7 +143,7 @@ class Queries:
         detail = detail._replace(stopped_here=self._node.stopped_here(state))
         if self._forks:
             detail = self._forks.with_forks(detail)
-        sink.done("", await with_caches(detail._replace(waiting=waiting)))
+        sink.done("", await with_write_caches(detail._replace(waiting=waiting)))
 
     async def wait(self, args: ArrayArgs, sink: ReplySink) -> None:
         """Wait until no sync of the array is running or pending."""
@@ -196,8 +196,10 @@ class Queries:
             return
         if kind == "node_down":
             node = NodeId(str(facts["node"]))
-            listed = any(x.node == node for x in views.listed_incarnations(self._node.brief_view()))
-            (self._left_idle.discard if listed else self._left_idle.add)(node)
+            listed = any(
+                x.node == node for x in views.writing_incarnations(self._node.brief_view())
+            )
+            (self._left_without_arrays.discard if listed else self._left_without_arrays.add)(node)
         if not self._refresh_scheduled:
             self._refresh_scheduled = True
             asyncio.get_running_loop().call_later(self._refresh_delay_s, self._refresh_status)
@@ -206,7 +208,7 @@ class Queries:
         """Update health, timestamps and sync speeds, once per burst of events to save CPU time."""
         self._refresh_scheduled = False
         if self._snapshots:
-            self._snapshots.stop_ended()
+            self._snapshots.stop_ended_snapshots()
         began_s = time.thread_time()
         self._health.refresh()
         view = self._node.brief_view()
@@ -226,7 +228,7 @@ class Queries:
             statuses=self._node.statuses(arrays),
             links=self._links(),
             spectators=self._mesh.spectators(),
-            left_idle=frozenset(self._left_idle),
+            idle_at_disconnect=frozenset(self._left_without_arrays),
             connected_since_s=self._connection_times(self._node.brief_view()),
             updated_s=self._commit_times(self._node.brief_view()),
         )

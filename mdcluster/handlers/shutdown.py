@@ -34,11 +34,11 @@ class Shutdown:
         if not any(voter.node == sender for voter in self._view().cluster.voters):
             return (WaitInfo(self._view().name, "only a voter may shut it down"),)
         if not request.confirmed:
-            return await self._obstacles()
+            return await self._arrays_in_use()
         self.stop_here()
         return ()
 
-    async def _obstacles(self) -> tuple[WaitInfo, ...]:
+    async def _arrays_in_use(self) -> tuple[WaitInfo, ...]:
         view, found = self._view(), []
         names = {state.uuid: state.name for state in views.states_of(view)}
         for array in self._driver.arrays():
@@ -52,7 +52,7 @@ class Shutdown:
         if view.cluster.level < ShutdownRequest.SINCE:
             cause = f"--shutdown needs feature level {ShutdownRequest.SINCE}"
             raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, "stop each daemon by itself"))
-        found = [*await self._obstacles(), *await self._ask_peers(confirmed=False)]
+        found = [*await self._arrays_in_use(), *await self._ask_peers(confirmed=False)]
         if found:
             cause = "; ".join(f"{wait.subject}: {wait.reason}" for wait in found[:8])
             raise RequestError(Reason(Code.PREPARE_FAILED, f"cannot shut down: {cause}"))
@@ -73,7 +73,7 @@ class Shutdown:
     async def _ask_peers(self, *, confirmed: bool) -> list[WaitInfo]:
         view = self._view()
         names, deadline_s = views.names_of(view), DEADLINE_S / (10 if confirmed else 1)
-        answers = await self._exchange.ask_shutdown(view.up, confirmed, deadline_s)
+        answers = await self._exchange.request_shutdown(view.up, confirmed, deadline_s)
         silent = {node: [WaitInfo(names[node], "it does not answer")] for node in view.up}
         return [wait for waits in (silent | answers).values() for wait in waits]
 

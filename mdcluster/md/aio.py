@@ -30,7 +30,7 @@ _syscall.argtypes = [_Long] * 6
 
 class Transfer(NamedTuple):
     fd: int
-    writes: bool
+    is_write: bool
     offset_bytes: int
     buffer: memoryview
 

@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Final
 
 POOLED_MAX_BYTES: Final = 4 << 20
 _FREE_MAX_BYTES: Final = 32 << 20  # the most unused memory that the pool keeps per buffer size
-_FREE_MAX: Final = 128
+_FREE_BUFFERS_MAX: Final = 128
 _free_lists: list[list[mmap.mmap]] = []
 
 
@@ -28,9 +28,9 @@ def pooled_buffer(length_bytes: int) -> memoryview:
         memory = kind.free.pop()
     except IndexError:
         memory = mmap.mmap(-1, ctypes.sizeof(kind))
-    loan = kind.from_buffer(memory)
-    loan.memory, loan.length_bytes = memory, length_bytes
-    return memoryview(loan).cast("B")[:length_bytes]
+    pooled = kind.from_buffer(memory)
+    pooled.memory, pooled.length_bytes = memory, length_bytes
+    return memoryview(pooled).cast("B")[:length_bytes]
 
 
 def release_free_buffers() -> None:
@@ -70,7 +70,7 @@ class _PooledBuffer:
 @cache
 def _pooled_buffer_type(size_log2: int) -> Any:
     """Mix `_PooledBuffer` into a ctypes array, as memoryview rejects plain classes before 3.12."""
-    free: list[mmap.mmap] = []
-    _free_lists.append(free)
-    fields = {"free": free, "free_max": min(_FREE_MAX, _FREE_MAX_BYTES >> size_log2)}
+    free_list: list[mmap.mmap] = []
+    _free_lists.append(free_list)
+    fields = {"free": free_list, "free_max": min(_FREE_BUFFERS_MAX, _FREE_MAX_BYTES >> size_log2)}
     return type("Loan", (ctypes.c_ubyte * (1 << size_log2), _PooledBuffer), fields)

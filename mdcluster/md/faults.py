@@ -42,17 +42,17 @@ Action = Callable[[Access], None]
 
 @dataclass(eq=False, slots=True)
 class Rule:
-    """A fault to inject into matching I/O. It fires `times` more times, or always for None."""
+    """A fault to inject into matching I/O. It fires `times_left` more times, or always for None."""
 
     path: str
     direction: Direction | None
     purpose: Purpose | None
-    times: int | None
+    times_left: int | None
     action: Action
     hits: int = field(default=0)
 
     def matches(self, access: Access) -> bool:
-        if access.path != self.path or self.times == 0:
+        if access.path != self.path or self.times_left == 0:
             return False
         return self.direction in (None, access.direction) and self.purpose in (None, access.purpose)
 
@@ -69,7 +69,7 @@ class FaultInjector:
             due = [rule for rule in self._rules if rule.matches(access)]
             for rule in due:
                 rule.hits += 1
-                rule.times = None if rule.times is None else rule.times - 1
+                rule.times_left = None if rule.times_left is None else rule.times_left - 1
         for rule in due:
             rule.action(access)
 
@@ -102,7 +102,7 @@ class FaultInjector:
 
         return self.add_hook(path, refuse, direction=direction, purpose=purpose, times=times)
 
-    def disappear(self, path: str) -> Rule:
+    def simulate_removal(self, path: str) -> Rule:
         """Add a rule that fails all I/O to `path` with ENXIO, as for a removed device."""
         return self.fail(path, error=errno.ENXIO)
 

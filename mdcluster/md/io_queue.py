@@ -17,7 +17,7 @@ from mdcluster.md import aio, io_threads
 from mdcluster.md.io_counters import IoCounters
 
 THREADS_MAX: Final = 4
-_RETRY_S: Final = 0.05
+_SPAWN_RETRY_S: Final = 0.05
 _contexts = aio.ContextPool()
 
 
@@ -105,13 +105,15 @@ class IoQueue:
         self._loop = asyncio.get_running_loop()
         self._completions = io_threads.completions_of(self._loop)
         self._timer: asyncio.TimerHandle | None = None
-        self._progress: asyncio.Event | None = None
+        self._request_done: asyncio.Event | None = None
         self._last_progress_s = 0.0
         self._is_shut_down = False
         self._lock = threading.Lock()  # serialises starting threads and taking waiting requests
         self._waiting: deque[IoRequest] = deque()
-        self._threads = 0
-        self._waking = False  # True while an I/O thread starts; it will start another if needed
+        self._thread_count = 0
+        self._thread_starting = (
+            False  # True while an I/O thread starts; it will start another if needed
+        )
 
     def submit(self, request: IoRequest) -> IoRequest:
         """Queue the request and return it. Its future never resolves before this call returns."""
@@ -124,8 +126,8 @@ class IoQueue:
         if self._timer is None:
             self._arm_timer(request.started_s)
         self._waiting.append(request)
-        if not self._waking:
-            self._wake()
+        if not self._thread_starting:
+            self._start_thread()
         return request
 
     def shut_down(self) -> None:
@@ -138,8 +140,8 @@ class IoQueue:
 
     async def wait_for_requests(self, matches: Callable[[IoRequest], bool]) -> None:
         while any(map(matches, self.outstanding)):
-            self._progress = self._progress or asyncio.Event()
-            await self._progress.wait()
+            self._request_done = self._request_done or asyncio.Event()
+            await self._request_done.wait()
 
     def _refuse(self, requests: list[IoRequest]) -> None:
         for request in requests:
@@ -149,27 +151,29 @@ class IoQueue:
     def _shut_down_error(self) -> OSError:
         return OSError(errno.ENODEV, "the member is no longer in use", self._path)
 
-    def _wake(self) -> None:
+    def _start_thread(self) -> None:
         with self._lock:
-            if self._waking or self._threads >= THREADS_MAX or not self._waiting:
+            if self._thread_starting or self._thread_count >= THREADS_MAX or not self._waiting:
                 return
-            self._waking = True
-            self._threads += 1
+            self._thread_starting = True
+            self._thread_count += 1
         try:
-            io_threads.spawn(self._work)
+            io_threads.spawn(self._serve_requests)
         except RuntimeError:  # The host is out of threads. Retry rather than fail the member.
             with self._lock:
-                self._waking = False
-                self._threads -= 1
-            self._completions.post(lambda wake: self._loop.call_later(_RETRY_S, wake), self._wake)
+                self._thread_starting = False
+                self._thread_count -= 1
+            self._completions.post(
+                lambda wake: self._loop.call_later(_SPAWN_RETRY_S, wake), self._start_thread
+            )
 
-    def _work(self) -> None:
-        self._waking = False
+    def _serve_requests(self) -> None:
+        self._thread_starting = False
         while True:
             context = _contexts.acquire() if len(self._waiting) > 1 else None
-            batch = self._take(aio.BATCH_MAX if context else 1)
-            if self._waiting and self._threads < THREADS_MAX:
-                self._wake()
+            batch = self._take_batch(aio.BATCH_MAX if context else 1)
+            if self._waiting and self._thread_count < THREADS_MAX:
+                self._start_thread()
             if context is not None and len(batch) > 1:
                 self._run_batch(context, batch)
                 continue
@@ -180,11 +184,11 @@ class IoQueue:
             batch[0].run()
             self._post_completion(batch)
 
-    def _take(self, limit: int) -> list[IoRequest]:
+    def _take_batch(self, limit: int) -> list[IoRequest]:
         with self._lock:
             waiting = self._waiting
             if not waiting:
-                self._threads -= 1
+                self._thread_count -= 1
                 return []
             batch = [waiting.popleft()]
             while len(batch) < limit and batch[0].transfer and waiting and waiting[0].transfer:
@@ -243,9 +247,9 @@ class IoQueue:
                     isinstance(request.error, OSError) and not request.late_result
                 )
             request.resolve(request.error)
-        if self._progress is not None:
-            self._progress.set()
-            self._progress = None
+        if self._request_done is not None:
+            self._request_done.set()
+            self._request_done = None
         if not self.outstanding:
             self._on_idle()
 

@@ -18,13 +18,15 @@ from mdcluster.md.buffers import release_free_buffers
 
 IDLE_S: Final = 2.0
 _Inbox = SimpleQueue[Callable[[], None]]
-_idle: list[_Inbox] = []  # idle threads, reused newest first, so that surplus threads time out
+_idle_threads: list[
+    _Inbox
+] = []  # idle threads, reused newest first, so that surplus threads time out
 
 
 def spawn(work: Callable[[], None]) -> None:
     """Run `work` in an idle or a new thread. Raise RuntimeError if no thread can be started."""
     try:
-        inbox = _idle.pop()
+        inbox = _idle_threads.pop()
     except IndexError:
         inbox = SimpleQueue()
         threading.Thread(target=_serve, args=(inbox,), name="md-io", daemon=True).start()
@@ -37,13 +39,13 @@ def _serve(inbox: _Inbox) -> None:
             work = inbox.get(timeout=IDLE_S)
         except Empty:
             with suppress(ValueError):  # `spawn` has just picked this thread, so it must not exit.
-                _idle.remove(inbox)
+                _idle_threads.remove(inbox)
                 break
             continue
         work()
         del work
-        _idle.append(inbox)
-    if not _idle:
+        _idle_threads.append(inbox)
+    if not _idle_threads:
         release_free_buffers()
 
 

@@ -67,7 +67,7 @@ class IoSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class _Opened:
+class _OpenedDevice:
     fd: int
     size_bytes: int
     align_bytes: int
@@ -78,7 +78,7 @@ class _Opened:
 class MemberIo:
     """An open member. Offsets are sectors from its start, and failed I/O raises OSError."""
 
-    def __init__(self, path: str, opened: _Opened, settings: IoSettings) -> None:
+    def __init__(self, path: str, opened: _OpenedDevice, settings: IoSettings) -> None:
         self.path = path
         self.size_bytes = opened.size_bytes
         self.align_bytes = opened.align_bytes
@@ -101,8 +101,8 @@ class MemberIo:
     @property
     def is_gone(self) -> bool:
         """Whether the device was removed from this host. If it returns, it must be reopened."""
-        folder, number = self.identity
-        if folder:
+        file_system, number = self.identity
+        if file_system:
             return not os.fstat(self._fd).st_nlink
         return not os.path.exists(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}")
 
@@ -168,7 +168,7 @@ class MemberIo:
 
     def _before_batch(self, writes: bool) -> None:
         if writes:
-            self._check_owner()
+            self._check_ownership()
         if self.identity[0]:  # The member is an image file, not a block device.
             _check_image_file(self._fd, self.size_bytes, self.path)
 
@@ -215,7 +215,7 @@ class MemberIo:
         durable: bool,
         check: Callable[[], None] | None,
     ) -> None:
-        self._check_owner()
+        self._check_ownership()
         if check is not None:
             check()
         self._before_access(Direction.WRITE, purpose, offset_sectors, len(data))
@@ -228,7 +228,7 @@ class MemberIo:
         return self._queue.submit(request)
 
     def _punch(self, offset_sectors: int, length_bytes: int) -> None:
-        self._check_owner()
+        self._check_ownership()
         self._before_access(Direction.WRITE, Purpose.DATA, offset_sectors, length_bytes)
         offset_bytes = offset_sectors * SECTOR
         error = _punch_hole(self._fd, offset_bytes, length_bytes)
@@ -267,8 +267,8 @@ class MemberIo:
         """Refuse new accesses, and close the device once the outstanding accesses have returned."""
         self.shut_down()
         self._closing = True
-        claim_fd, self._lock_fd = self._lock_fd, -1
-        closes = [_close(claim_fd)] if claim_fd >= 0 else []
+        lock_fd, self._lock_fd = self._lock_fd, -1
+        closes = [_close(lock_fd)] if lock_fd >= 0 else []
         self._close_if_idle()
         closes += [self._closed] if self._closed is not None else []
         if closes:
@@ -289,7 +289,7 @@ class MemberIo:
         if self.identity[0]:  # The member is an image file, not a block device.
             _check_image_file(self._fd, self.size_bytes, self.path)
 
-    def _check_owner(self) -> None:
+    def _check_ownership(self) -> None:
         if self._settings.before_write is not None:
             self._settings.before_write(self.path, self.identity)
 
@@ -299,7 +299,7 @@ class MemberIo:
             self._closed = _close(fd)
 
 
-def _close_after_timeout(future: "asyncio.Future[_Opened]") -> None:
+def _close_after_timeout(future: "asyncio.Future[_OpenedDevice]") -> None:
     if not future.cancelled() and future.exception() is None:
         opened = future.result()
         _close(opened.fd)
@@ -321,7 +321,7 @@ def _close(fd: int) -> "asyncio.Future[None]":
     return IoQueue(f"descriptor {fd}", int(CLOSE_TIMEOUT_S * 1000)).submit(IoRequest(close)).future
 
 
-def _open(path: str, read_only: bool, settings: IoSettings) -> _Opened:
+def _open(path: str, read_only: bool, settings: IoSettings) -> _OpenedDevice:
     if settings.faults is not None:
         settings.faults.run_rules(Access(path, Direction.READ, Purpose.DATA))
     opened = _open_unlocked(path, read_only)
@@ -332,7 +332,7 @@ def _open(path: str, read_only: bool, settings: IoSettings) -> _Opened:
         raise
 
 
-def _lock_exclusive(path: str, alone: Callable[[], bool]) -> int:
+def _lock_exclusive(path: str, is_only_daemon: Callable[[], bool]) -> int:
     """Return an O_EXCL descriptor, or -1 for a file or a disk that another mdclusterd may hold."""
     if not stat.S_ISBLK(os.stat(path).st_mode):
         return -1
@@ -341,13 +341,13 @@ def _lock_exclusive(path: str, alone: Callable[[], bool]) -> int:
     except OSError as error:
         if error.errno != errno.EBUSY:
             raise
-        if not alone():
+        if not is_only_daemon():
             return -1
         text = f"{error.strerror} (mounted, or in use by an array)"
         raise OSError(errno.EBUSY, text, path) from None
 
 
-def _open_unlocked(path: str, read_only: bool) -> _Opened:
+def _open_unlocked(path: str, read_only: bool) -> _OpenedDevice:
     flags = (os.O_RDONLY if read_only else os.O_RDWR) | os.O_CLOEXEC
     for direct in (os.O_DIRECT, 0):
         try:
@@ -366,7 +366,7 @@ def _open_unlocked(path: str, read_only: bool) -> _Opened:
             os.close(fd)
             raise
         if align_bytes:
-            return _Opened(fd, size_bytes, align_bytes, identity)
+            return _OpenedDevice(fd, size_bytes, align_bytes, identity)
         os.close(fd)
     raise OSError(errno.EINVAL, "cannot be read with or without O_DIRECT", path)
 

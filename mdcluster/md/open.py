@@ -73,7 +73,7 @@ def _open_kernel(settings: Settings, gate_check: GateCheck) -> OpenedDriver:
         gate_check,
         write_deadline_ms=settings.timing.write_deadline_ms,
         suspend_deadline_ms=settings.timing.hold_deadline_ms,
-        notes_dir=settings.paths.run_dir,
+        takeover_dir=settings.paths.run_dir,
         gates=ErrorGates(policy, enabled=gated),
     )
     return OpenedDriver(driver, kernel_boot_id(), gated)

@@ -158,8 +158,8 @@ def plan(
         steps = (SetBitmapStep(state.uuid, slot, state.bitmap_chunk_sectors), *steps)
     if spectator or status.read_only == state.readonly:
         return steps
-    shut = SetReadOnlyStep(state.uuid, state.readonly)
-    return (shut, *steps) if shut.on else (*steps, shut)
+    read_only_step = SetReadOnlyStep(state.uuid, state.readonly)
+    return (read_only_step, *steps) if read_only_step.on else (*steps, read_only_step)
 
 
 def expected_status(state: ArrayState, me: Incarnation) -> ArrayStatus | None:
@@ -183,7 +183,7 @@ def expected_status(state: ArrayState, me: Incarnation) -> ArrayStatus | None:
         openers=0,
         raid_disks=state.raid_disks,
         size_sectors=state.used_sectors,
-        visible_sectors=state.exposed_sectors,
+        visible_sectors=state.block_device_sectors,
         read_only=state.readonly,
         has_bitmap=state.writes_bitmap,
         unreadable=state.unreadable,
@@ -251,7 +251,7 @@ def _reshape_steps(status: ArrayStatus, state: ArrayState) -> list[Step]:
         steps += [Remove(state.uuid, m.device) for m in status.members if m.faulty and m.role >= 0]
     if status.raid_disks != state.raid_disks or _compacts_roles(status, state):
         steps.append(SetRaidDisksStep(state.uuid, state.raid_disks))
-    sizes = (state.used_sectors, state.exposed_sectors)
+    sizes = (state.used_sectors, state.block_device_sectors)
     if (status.size_sectors, status.visible_sectors) != sizes:
         steps.append(ResizeStep(state.uuid, *sizes))
     return steps

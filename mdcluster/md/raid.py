@@ -88,7 +88,7 @@ class Geometry:
         while lo_sectors < hi_sectors:
             end = min(hi_sectors, (lo_sectors // self.chunk_sectors + 1) * self.chunk_sectors)
             piece = Piece(lo_sectors, end, self._copies_of(lo_sectors))
-            if grown is not None and _follows(grown, piece):
+            if grown is not None and _is_contiguous(grown, piece):
                 grown = Piece(grown.lo_sectors, end, grown.copies)
             else:
                 if grown is not None:
@@ -100,17 +100,17 @@ class Geometry:
 
     def _copies_of(self, sector: int) -> tuple[Copy, ...]:
         chunk, within = divmod(sector, self.chunk_sectors)
-        places = (
+        positions = (
             divmod(self.copies * chunk + copy, self.raid_disks) for copy in range(self.copies)
         )
-        return tuple(Copy(role, row * self.chunk_sectors + within) for row, role in places)
+        return tuple(Copy(role, row * self.chunk_sectors + within) for row, role in positions)
 
     def range_to_suspend(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
         """Return the array sectors that cover the per-device sectors [lo, hi), rounded outward."""
         if self.level == 1 or lo_sectors >= hi_sectors:
             return self._clip(lo_sectors, hi_sectors) if self.level == 1 else (0, 0)
         first = lo_sectors // self.chunk_sectors * self.raid_disks // self.copies
-        return self._clip(first * self.chunk_sectors, self._end_of(hi_sectors))
+        return self._clip(first * self.chunk_sectors, self._array_end_sectors(hi_sectors))
 
     def range_to_copy(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
         """Return the array sectors whose first copy lies in the per-device sectors [lo, hi).
@@ -120,9 +120,9 @@ class Geometry:
         if self.level == 1 or lo_sectors >= hi_sectors:
             return self._clip(lo_sectors, hi_sectors) if self.level == 1 else (0, 0)
         first = -(-(lo_sectors // self.chunk_sectors) * self.raid_disks // self.copies)
-        return self._clip(first * self.chunk_sectors, self._end_of(hi_sectors))
+        return self._clip(first * self.chunk_sectors, self._array_end_sectors(hi_sectors))
 
-    def _end_of(self, hi_sectors: int) -> int:
+    def _array_end_sectors(self, hi_sectors: int) -> int:
         rows = -(-hi_sectors // self.chunk_sectors)
         return -(-rows * self.raid_disks // self.copies) * self.chunk_sectors
 
@@ -140,7 +140,7 @@ class Geometry:
         return row * self.chunk_sectors
 
 
-def _follows(piece: Piece, after: Piece) -> bool:
+def _is_contiguous(piece: Piece, after: Piece) -> bool:
     return all(
         one.role == two.role and one.offset_sectors + piece.length_sectors == two.offset_sectors
         for one, two in zip(piece.copies, after.copies, strict=True)

@@ -18,24 +18,24 @@ from mdcluster.metadata.superblock import SECTOR
 PAGE_SECTORS: Final = 8
 MEDIUM_ERRORS: Final = (errno.EIO, errno.ENODATA, errno.EILSEQ)
 """The errors that a read of a bad sector returns while the rest of the disk still works."""
-_ALL: Final = ((0, 1 << 64),)
+_ALL_SECTORS: Final = ((0, 1 << 64),)
 
 
 class PartialRead(bytes):
-    """The data read from one copy, with poison in the array sectors that `failed` lists."""
+    """The data read from one copy, with poison in the array sectors that `failed_ranges` lists."""
 
-    failed: Ranges = ()
+    failed_ranges: Ranges = ()
 
     @classmethod
-    def of(cls, lo_sectors: int, hi_sectors: int) -> "PartialRead":
+    def all_poison(cls, lo_sectors: int, hi_sectors: int) -> "PartialRead":
         self = cls(poison(lo_sectors, hi_sectors))
-        self.failed = ((lo_sectors, hi_sectors),)
+        self.failed_ranges = ((lo_sectors, hi_sectors),)
         return self
 
     @classmethod
     def joined(cls, parts: Sequence[bytes]) -> "PartialRead":
         self = cls(b"".join(parts))
-        self.failed = ranges.union(*map(_failed, parts))
+        self.failed_ranges = ranges.union(*map(_failed_ranges, parts))
         return self
 
 
@@ -54,8 +54,10 @@ def poison(lo_sectors: int, hi_sectors: int) -> bytes:
     return b"".join(line.ljust(SECTOR, b"\xde") for line in lines)
 
 
-def has_poison(lo_sectors: int, data: bytes | memoryview, unreadable: Ranges = _ALL) -> bool:
-    numbered = enumerate(_sectors(data), lo_sectors)
+def has_poison(
+    lo_sectors: int, data: bytes | memoryview, unreadable: Ranges = _ALL_SECTORS
+) -> bool:
+    numbered = enumerate(_split_sectors(data), lo_sectors)
     return any(
         one == poison(n, n + 1) and ranges.overlaps(unreadable, n, n + 1) for n, one in numbered
     )
@@ -66,18 +68,18 @@ def salvage(
     copies: Sequence[bytes],
     kind: SyncKind,
     unit_sectors: int,
-    unreadable: Ranges = _ALL,
+    unreadable: Ranges = _ALL_SECTORS,
 ) -> SalvageResult:
     """Merge the copies, taking each sector from the first copy that could be read there.
 
     `unit_sectors` is the smallest possible write. `unreadable` is where members may hold poison.
     """
-    doubtful = [ranges.union(unreadable, _failed(copy)) for copy in copies]
+    doubtful = [ranges.union(unreadable, _failed_ranges(copy)) for copy in copies]
     chosen: list[bytes] = []
     lost: list[tuple[int, int]] = []
     writes: list[list[tuple[int, int]]] = [[] for _ in copies]
     mismatched = 0
-    for n, versions in enumerate(zip(*map(_sectors, copies), strict=True), lo_sectors):
+    for n, versions in enumerate(zip(*map(_split_sectors, copies), strict=True), lo_sectors):
         missing = poison(n, n + 1)
         found = [
             None if one == missing and ranges.overlaps(where, n, n + 1) else one
@@ -107,16 +109,16 @@ def ranges_for_recovering_member(
     whole = ((lo_sectors, lo_sectors + len(found.data) // SECTOR),)
     if kind not in SCRUB_KINDS:
         return whole
-    return ranges.difference(whole, _whole_units(found.unreadable, lo_sectors, unit_sectors))
+    return ranges.difference(whole, _round_out_to_units(found.unreadable, lo_sectors, unit_sectors))
 
 
-def _whole_units(spans: Ranges, origin: int, unit: int) -> Iterable[tuple[int, int]]:
+def _round_out_to_units(spans: Ranges, origin: int, unit: int) -> Iterable[tuple[int, int]]:
     return ((lo - (lo - origin) % unit, hi + (origin - hi) % unit) for lo, hi in spans)
 
 
-def _failed(copy: bytes) -> Ranges:
-    return copy.failed if isinstance(copy, PartialRead) else ()
+def _failed_ranges(copy: bytes) -> Ranges:
+    return copy.failed_ranges if isinstance(copy, PartialRead) else ()
 
 
-def _sectors(data: bytes | memoryview) -> list[bytes]:
+def _split_sectors(data: bytes | memoryview) -> list[bytes]:
     return [bytes(data[at : at + SECTOR]) for at in range(0, len(data), SECTOR)]

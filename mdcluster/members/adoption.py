@@ -16,7 +16,7 @@ from mdcluster.core.model.changes import AdoptArray
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.adoption import IMPORTED_SLOT
+from mdcluster.core.rules.adoption import MD_CLUSTER_BITS_SLOT
 from mdcluster.core.rules.geometry import array_size_sectors, copies_of, mirror_sets
 from mdcluster.core.rules.statecheck import level_problem, name_problem
 from mdcluster.members.discovery.device_scan import DeviceScan, identity_of, lock_exclusive
@@ -26,7 +26,7 @@ from mdcluster.metadata import bitmap
 from mdcluster.metadata.cluster_area import AreaHeader
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DeviceLocation
-from mdcluster.metadata.layout import AREA_PROFILES, AreaLayout, plan_area
+from mdcluster.metadata.layout import RING_AND_SLOT_COUNTS, AreaLayout, plan_adoption_area
 from mdcluster.metadata.md_cluster_bitmaps import dirty_extents, is_clustered
 from mdcluster.metadata.plain_md import (
     BitmapAndBadBlocks,
@@ -49,7 +49,7 @@ from mdcluster.metadata.superblock import (
 _SECONDS_MASK = (1 << 40) - 1
 """The bits of ctime and utime that hold seconds. The higher bits hold microseconds."""
 
-_SHARED_FIELDS = (
+_ARRAY_WIDE_FIELDS = (
     "set_uuid",
     "ctime",
     "level",
@@ -128,20 +128,20 @@ def plan_adoption(plains: Sequence[PlainMember], name: str | None) -> AdoptArray
         *_layout_problems(members, newest.superblock),
     ):
         raise MembersError(problem)
-    state = _state(members, newest.superblock, name)
+    state = _adopted_state(members, newest.superblock, name)
     if problem := name_problem(state.name):
         raise MembersError(f"{problem}; give --name")
     paths, clustered = tuple(one.path for one in members), is_clustered(newest.superblock)
     return AdoptArray(state.uuid, state, paths, newest.superblock.events, clustered=clustered)
 
 
-def check_for_newer_member(change: AdoptArray, looks: Iterable[DeviceScan]) -> str:
+def check_for_newer_member(change: AdoptArray, scans: Iterable[DeviceScan]) -> str:
     """Return an error if a disk that the user did not name has newer data of the array, or ''.
 
     Only `--adopt --force` of another cluster's array needs this, as it may leave out members.
     """
     named = {member.device for member in change.state.members}
-    for seen in looks:
+    for seen in scans:
         sb = seen.superblock
         if sb is None or not sb.has_guard_bit or seen.array != change.array or seen.device in named:
             continue
@@ -157,32 +157,34 @@ def check_for_newer_member(change: AdoptArray, looks: Iterable[DeviceScan]) -> s
 def _member_problems(members: Sequence[PlainMember], newest: PlainMember) -> Iterator[str]:
     known: dict[DiskIdentity | UUID, str] = {}
     numbers: dict[int, str] = {}
-    of = newest.superblock
+    newest_sb = newest.superblock
     for one in members:
         sb, path = one.superblock, one.path
         for key in (one.identity, sb.device_uuid):
             if key in known:
                 yield f"{path} is the same device as {known[key]}, or a clone of it"
             known[key] = path
-        differs = next((f for f in _SHARED_FIELDS if getattr(sb, f) != getattr(of, f)), None)
+        differs = next(
+            (f for f in _ARRAY_WIDE_FIELDS if getattr(sb, f) != getattr(newest_sb, f)), None
+        )
         if differs is not None:
             yield f"{path} and {newest.path} belong to different arrays ({differs} differs)"
         if sb.dev_number in numbers:
             yield f"{path} and {numbers[sb.dev_number]} both have device number {sb.dev_number}"
         numbers[sb.dev_number] = path
-        if marks_as_failed(of, sb) and marks_as_failed(sb, of):
+        if marks_as_failed(newest_sb, sb) and marks_as_failed(sb, newest_sb):
             yield (
                 f"{path} and {newest.path} mark each other as failed, and each may hold writes "
                 "that the other lacks; leave one out, and copy what you need from it before you "
                 "add it"
             )
-        if sb.events + EVENT_MARGIN < of.events:
+        if sb.events + EVENT_MARGIN < newest_sb.events:
             yield (
-                f"{path} is out of date (events {sb.events}, {newest.path} has {of.events}): "
+                f"{path} is out of date (events {sb.events}, {newest.path} has {newest_sb.events}): "
                 "leave it out, and --add it afterwards"
             )
-        role = _role(sb, of)
-        if role == ROLE_FAULTY or marks_as_failed(of, sb):
+        role = _role(sb, newest_sb)
+        if role == ROLE_FAULTY or marks_as_failed(newest_sb, sb):
             yield f"{path} has failed in this array: leave it out, and --add it afterwards"
         elif role <= ROLE_MAX < sb.role:
             # The newest superblock gives this disk a role, but its own still says that it is spare.
@@ -222,7 +224,7 @@ def _layout_problems(members: Sequence[PlainMember], newest: Superblock) -> Iter
     if newest.level not in (1, 10):
         yield f"{members[0].path}: level {newest.level} is not supported: raid1 and raid10 only"
         return
-    if shape := level_problem(*_shape(newest), newest.raid_disks):
+    if shape := level_problem(*_level_layout_chunk(newest), newest.raid_disks):
         yield f"{members[0].path}: {shape}"
     here: dict[int, str] = {}
     for one in members:
@@ -245,13 +247,15 @@ def _layout_problems(members: Sequence[PlainMember], newest: Superblock) -> Iter
             yield f"no member for the data of roles {sorted(wanted)}: the array is failed"
 
 
-def _shape(sb: Superblock) -> tuple[int, int, int]:
+def _level_layout_chunk(sb: Superblock) -> tuple[int, int, int]:
     """Return (level, layout, chunk size). For raid1, which uses neither, the last two are 0."""
     return (sb.level, sb.layout, sb.chunksize_sectors) if sb.level == 10 else (sb.level, 0, 0)
 
 
-def _state(members: Sequence[PlainMember], newest: Superblock, name: str | None) -> ArrayState:
-    level, layout, chunk = _shape(newest)
+def _adopted_state(
+    members: Sequence[PlainMember], newest: Superblock, name: str | None
+) -> ArrayState:
+    level, layout, chunk = _level_layout_chunk(newest)
     own = newest.set_name.rpartition(":")[2]
     state = ArrayState(
         uuid=ArrayId(str(newest.set_uuid)),
@@ -262,7 +266,7 @@ def _state(members: Sequence[PlainMember], newest: Superblock, name: str | None)
         raid_disks=newest.raid_disks,
         size_sectors=newest.size_sectors,
         bitmap_chunk_sectors=bitmap.MIN_CHUNK_SECTORS,
-        members=tuple(_member(one.superblock, newest) for one in members),
+        members=tuple(_adopted_member(one.superblock, newest) for one in members),
         resync_sectors=None,
         sync=None,
         last_sync_serial=0,
@@ -274,14 +278,14 @@ def _state(members: Sequence[PlainMember], newest: Superblock, name: str | None)
         next_dev_number=1 + max(one.superblock.dev_number for one in members),
         set_name=newest.set_name if name is None and newest.set_name != own else "",
     )
-    area, bitmap_chunk = _area(members, array_size_sectors(state))
+    area, bitmap_chunk = _choose_area(members, array_size_sectors(state))
     resync = _resync_sectors(members, state)
     has_bits = any(
         one.has_md_cluster_bits and _role(one.superblock, newest) <= ROLE_MAX for one in members
     )
     return replace(
         state,
-        slots=(IMPORTED_SLOT,) if has_bits and resync is None else (),
+        slots=(MD_CLUSTER_BITS_SLOT,) if has_bits and resync is None else (),
         slot_count=area.slot_count,
         slot_pages=area.slot_bytes // BLOCK,
         bitmap_chunk_sectors=bitmap_chunk,
@@ -290,7 +294,7 @@ def _state(members: Sequence[PlainMember], newest: Superblock, name: str | None)
     )
 
 
-def _member(sb: Superblock, newest: Superblock) -> Member:
+def _adopted_member(sb: Superblock, newest: Superblock) -> Member:
     role = _role(sb, newest)
     spare = role > ROLE_MAX
     return Member(
@@ -303,19 +307,19 @@ def _member(sb: Superblock, newest: Superblock) -> Member:
     )
 
 
-def _area(members: Sequence[PlainMember], covered_sectors: int) -> tuple[AreaLayout, int]:
+def _choose_area(members: Sequence[PlainMember], covered_sectors: int) -> tuple[AreaLayout, int]:
     """Return a cluster area layout and bitmap chunk size that fit before every member's data.
 
     If an earlier cluster left a cluster area whose bitmap slots are large enough, it is kept.
     """
     least = min(members, key=lambda one: one.superblock.data_offset_sectors)
     left = least.header
-    if left is not None and left.area.slot_count in {slots for _, slots in AREA_PROFILES}:
+    if left is not None and left.area.slot_count in {slots for _, slots in RING_AND_SLOT_COUNTS}:
         needed_bytes = bitmap.slot_bytes(covered_sectors, left.bitmap_chunk_sectors)
         if needed_bytes <= left.area.slot_bytes:
             return left.area, left.bitmap_chunk_sectors
     start_bytes = least.superblock.data_offset_sectors * SECTOR
-    return plan_area(start_bytes, covered_sectors, DeviceLocation(least.path))
+    return plan_adoption_area(start_bytes, covered_sectors, DeviceLocation(least.path))
 
 
 def _resync_sectors(members: Sequence[PlainMember], state: ArrayState) -> int | None:
@@ -324,12 +328,12 @@ def _resync_sectors(members: Sequence[PlainMember], state: ArrayState) -> int | 
     This is mdadm's checkpoint, or 0 for a dirty bitmap or another cluster's unmerged bitmap slots.
     Spares are ignored, because mdadm fills their bitmaps with ones and md never clears them.
     """
-    held = [one for one, m in zip(members, state.members, strict=True) if m.role >= 0]
-    if any(one.extra_metadata.dirty or one.superblock.has_guard_bit for one in held):
+    active = [one for one, m in zip(members, state.members, strict=True) if m.role >= 0]
+    if any(one.extra_metadata.dirty or one.superblock.has_guard_bit for one in active):
         return 0
-    if clustered := sum(is_clustered(one.superblock) for one in held):
-        return None if clustered == len(held) else 0
-    position = min(one.superblock.resync_offset_sectors for one in held)
+    if clustered := sum(is_clustered(one.superblock) for one in active):
+        return None if clustered == len(active) else 0
+    position = min(one.superblock.resync_offset_sectors for one in active)
     if position == MAX_SECTOR:
         return None
     if state.level == 10:  # md counts a raid10's resync offset in array sectors.

@@ -27,7 +27,7 @@ from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.core.rules.old_copies import min_version
 from mdcluster.members.discovery.device_scan import ExclusiveLock, identity_of, lock_exclusive
 from mdcluster.members.errors import (
-    AdoptedError,
+    AdoptedByOtherClusterError,
     MembersError,
     NewerCommitError,
     OldCopyError,
@@ -38,9 +38,9 @@ from mdcluster.members.leave_records import RECORDS_OFFSET_BYTES
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.members.slots import area_layout, import_node_bits
-from mdcluster.members.superblocks import build_superblock, uuid_of
-from mdcluster.members.verification import MemberProof, refuse_newer_format, verify_member
-from mdcluster.members.wiping import wipe_behind_area, wiped_start
+from mdcluster.members.superblocks import build_superblock, require_uuid
+from mdcluster.members.verification import VerifiedMember, refuse_newer_format, verify_member
+from mdcluster.members.wiping import wipe_after_cluster_area, zeroed_start_with_superblock
 from mdcluster.metadata import cluster_area, layout, rings
 from mdcluster.metadata.cluster_area import AreaHeader, NodeEntry
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
@@ -49,14 +49,14 @@ from mdcluster.metadata.scan import read_member, read_ring
 from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES, Superblock, encode
 from mdcluster.write_gate import GateCheck
 
-_LANE: rings.Lane = "array"
+_ARRAY_LANE: rings.Lane = "array"
 
 
 @dataclass(frozen=True, slots=True)
 class CommitWrite:
     """A commit to write to the members, with the writing node and the Unix time.
 
-    `on_members` is the newest commit version known to be on every member with current data.
+    `version_on_members` is the newest commit version known to be on every member with current data.
     """
 
     entry: Entry
@@ -64,7 +64,7 @@ class CommitWrite:
     cluster: ClusterState
     me: NodeId
     now_s: int
-    on_members: CommitVersion = ZERO_VERSION
+    version_on_members: CommitVersion = ZERO_VERSION
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ class AreaCache:
     term: int
     identity: DiskIdentity
     header: AreaHeader
-    ring_next: int  # the index of the next record in this node's commit ring
+    next_ring_index: int  # the index of the next record in this node's commit ring
     has_nonce: bool = False  # whether the member still has a nonce to erase
     last_contents: tuple[object, ...] = ()  # the newest commit in the ring, without its version
     duplicate_index: int | None = None  # the ring's second newest record, if it equals the newest
@@ -82,11 +82,11 @@ class AreaCache:
 
 def check_commit_write(write: CommitWrite) -> None:
     """Raise MembersError if the commit cannot be written at all, so that no member is blamed."""
-    uuid_of(write.cluster.uuid, "cluster")
+    require_uuid(write.cluster.uuid, "cluster")
     if write.cluster.voter(write.me) is None:
         raise MembersError(f"node {write.me} is not a voter, so it has no commit ring")
     area_layout(write.state)
-    size = len(payload_of(write.entry))
+    size = len(encode_ring_payload(write.entry))
     if size > rings.PAYLOAD_BYTES_MAX:
         raise MembersError(
             f"array {write.state.name}: its state of {size} bytes is too large for a commit record"
@@ -115,30 +115,30 @@ def write_member(
     if cache and (cache.term, cache.identity) != (write.entry.version.term, identity):
         cache = None
     check()
-    kept, standing = ExclusiveLock(), None
+    lock, proof = ExclusiveLock(), None
     if cache is None:
-        standing = _verify(path, member, write)
-        if _is_plain(standing) and not locked:
-            kept = lock_exclusive(path)
+        proof = _verify(path, member, write)
+        if _is_plain(proof) and not locked:
+            lock = lock_exclusive(path)
     try:
-        return _write(path, member, write, cache or standing, identity, check)
+        return _write(path, member, write, cache or proof, identity, check)
     finally:
-        kept.release()
+        lock.release()
 
 
 def _write(
     path: str,
     member: Member,
     write: CommitWrite,
-    known: AreaCache | MemberProof | None,
+    known: AreaCache | VerifiedMember | None,
     identity: DiskIdentity,
     check: GateCheck,
 ) -> AreaCache:
-    if isinstance(known, MemberProof):
-        is_settled_member = known.guarded and not known.has_nonce
+    if isinstance(known, VerifiedMember):
+        is_settled_member = known.is_cluster_member and not known.has_nonce
     else:
         is_settled_member = known is not None and not known.has_nonce
-    with DeviceWriter(path, check, quiet=is_settled_member) as gated:
+    with DeviceWriter(path, check, bypass_udev=is_settled_member) as gated:
         wipe = False
         if isinstance(known, AreaCache):
             cache = replace(known, header=_update_header(known.header, write, gated))
@@ -146,11 +146,11 @@ def _write(
             assert known is not None
             cache = _prepare_area(path, member, write, identity, known, gated)
             if known.has_nonce and known.superblock is None:
-                wipe = wipe_behind_area(write.state, member, known, gated)
+                wipe = wipe_after_cluster_area(write.state, member, known, gated)
         cache = _write_ring(gated, cache, write)
         made = build_superblock(write.state, write.entry.version, member, write.now_s)
         if wipe:
-            gated.write(0, wiped_start(encode(made)))
+            gated.write(0, zeroed_start_with_superblock(encode(made)))
         else:
             gated.write(SUPER_OFFSET_BYTES, encode(made))
         if cache.has_nonce:
@@ -167,11 +167,11 @@ def release_member(path: str, member: Member, write: CommitWrite, check: GateChe
     the same exceptions as `write_member`.
     """
     state = write.state
-    array, device = uuid_of(state.uuid, "array"), uuid_of(member.device, "device")
+    array, device = require_uuid(state.uuid, "array"), require_uuid(member.device, "device")
     proof = verify_member(path, array, device)
     check()
     with DeviceWriter(path, check) as gated:
-        if proof.superblock is None or proof.guarded:
+        if proof.superblock is None or proof.is_cluster_member:
             refuse_fork(path, proof.superblock, write.entry)
             _refuse_newer_superblock(path, proof.superblock, write)
             plain = build_superblock(state, state.released_at, member, write.now_s, guarded=False)
@@ -187,16 +187,18 @@ def _prepare_area(
     member: Member,
     write: CommitWrite,
     identity: DiskIdentity,
-    proof: MemberProof,
+    proof: VerifiedMember,
     gated: DeviceWriter,
 ) -> AreaCache:
     """Once per term, create or update the cluster area and find the end of our commit ring."""
     state, term = write.state, write.entry.version.term
-    cluster = uuid_of(write.cluster.uuid, "cluster")
+    cluster = require_uuid(write.cluster.uuid, "cluster")
     header = proof.header
     if header is not None and header.cluster_uuid != cluster:
         if not proof.has_nonce:
-            raise AdoptedError(f"{path} belongs to another cluster ({header.cluster_uuid})")
+            raise AdoptedByOtherClusterError(
+                f"{path} belongs to another cluster ({header.cluster_uuid})"
+            )
         header = None
     if header is not None:
         refuse_fork(path, proof.superblock, write.entry)
@@ -219,27 +221,27 @@ def _prepare_area(
         header = _update_header(header, write, gated)
     if proof.superblock is not None:
         import_node_bits(path, state, member, proof.superblock, gated)
-    voter = _ring_of(header, uuid_of(write.me, "node"))
+    voter = _ring_of(header, require_uuid(write.me, "node"))
     assert voter is not None
     with DeviceReader(path) as reader:
         at = header.area.ring_offset_bytes(voter)
         raw = reader.read_stable(lambda: read_ring(reader, at, []))
     ring = rings.decode_ring(raw, voter, header, path)
     refuse_newer_format(ring.problems)
-    return AreaCache(term, identity, header, ring.next_index(_LANE), proof.has_nonce)
+    return AreaCache(term, identity, header, ring.next_index(_ARRAY_LANE), proof.has_nonce)
 
 
-def _verify(path: str, member: Member, write: CommitWrite) -> MemberProof:
+def _verify(path: str, member: Member, write: CommitWrite) -> VerifiedMember:
     """Verify the device. Raise WrongDeviceError for a plain md member that is not being adopted."""
-    array, device = uuid_of(write.state.uuid, "array"), uuid_of(member.device, "device")
+    array, device = require_uuid(write.state.uuid, "array"), require_uuid(member.device, "device")
     proof = verify_member(path, array, device)
     if proof.plain_md_problem:
         raise WrongDeviceError(f"{path}: {proof.plain_md_problem}")
     return proof
 
 
-def _is_plain(proof: MemberProof) -> bool:
-    return proof.superblock is not None and not proof.guarded
+def _is_plain(proof: VerifiedMember) -> bool:
+    return proof.superblock is not None and not proof.is_cluster_member
 
 
 def _refuse_newer_superblock(path: str, superblock: Superblock | None, write: CommitWrite) -> None:
@@ -255,7 +257,7 @@ def _refuse_old_copy(
     path: str, member: Member, superblock: Superblock | None, write: CommitWrite
 ) -> None:
     """Raise OldCopyError if the disk lacks a commit that is known to have been written to it."""
-    least = min_version(write.state, member, write.on_members)
+    least = min_version(write.state, member, write.version_on_members)
     newest = CommitVersion.of_events(superblock.events) if superblock is not None else ZERO_VERSION
     if newest < least:  # A deposed writer can revert the superblock, but not others' commit rings.
         newest = max(newest, CommitVersion(*read_member(path).newest_version))
@@ -269,10 +271,10 @@ def _refuse_old_copy(
 def _fresh_header(member: Member, write: CommitWrite) -> AreaHeader:
     state = write.state
     return AreaHeader(
-        uuid_of(write.cluster.uuid, "cluster"),
+        require_uuid(write.cluster.uuid, "cluster"),
         write.cluster.name,
-        uuid_of(state.uuid, "array"),
-        uuid_of(member.device, "device"),
+        require_uuid(state.uuid, "array"),
+        require_uuid(member.device, "device"),
         1,
         area_layout(state),
         state.bitmap_chunk_sectors,
@@ -285,7 +287,7 @@ def _update_header(header: AreaHeader, write: CommitWrite, gated: DeviceWriter) 
     current = replace(
         header,
         nodes=node_table(header.nodes, write),
-        covered_sectors=array_size_sectors(write.state),
+        bitmap_covered_sectors=array_size_sectors(write.state),
         bitmap_chunk_sectors=write.state.bitmap_chunk_sectors,
     )
     if current == header:
@@ -301,9 +303,9 @@ def _header_offset_bytes(header: AreaHeader) -> int:
 
 def node_table(before: tuple[NodeEntry, ...], write: CommitWrite) -> tuple[NodeEntry, ...]:
     """Build the cluster area's table of voters, with each one's commit ring and bitmap slot."""
-    nodes = {uuid_of(v.node, "node"): v for v in write.cluster.voters if v.node}
+    nodes = {require_uuid(v.node, "node"): v for v in write.cluster.voters if v.node}
     rings_of = _assign_rings(before, nodes, write)
-    slots = {uuid_of(s.incarnation.node, "node"): s for s in write.state.slots if not s.dirty}
+    slots = {require_uuid(s.incarnation.node, "node"): s for s in write.state.slots if not s.dirty}
     table = []
     for node, voter in nodes.items():
         slot = slots.get(node)
@@ -331,7 +333,7 @@ def _assign_rings(
     shared = {node: known[node] for node in nodes if node in known}
     free = (i for i in range(layout.MAX_NODES) if i not in set(shared.values()))
     shared |= {node: next(free) for node in nodes if node not in known}
-    me, last = uuid_of(write.me, "node"), area_layout(write.state).ring_count - 1
+    me, last = require_uuid(write.me, "node"), area_layout(write.state).ring_count - 1
     if (mine := shared[me]) > last:
         shared = {node: mine if ring == last else ring for node, ring in shared.items()}
         shared[me] = last
@@ -361,35 +363,37 @@ def _write_ring(gated: DeviceWriter, cache: AreaCache, write: CommitWrite) -> Ar
     instead. That keeps earlier changes in the ring, and never risks tearing the newest record.
     """
     header = cache.header
-    node = uuid_of(write.me, "node")
+    node = require_uuid(write.me, "node")
     voter = _ring_of(header, node)
     assert voter is not None
-    version, said = write.entry.version, (write.entry.state, write.entry.recent_proposals)
-    again, index = said == cache.last_contents, cache.ring_next
+    version, contents = write.entry.version, (write.entry.state, write.entry.recent_proposals)
+    again, index = contents == cache.last_contents, cache.next_ring_index
     if again and cache.duplicate_index is not None:
-        index = cache.duplicate_index + layout.LANE_RECORDS
+        index = cache.duplicate_index + layout.RECORDS_PER_LANE
     record = rings.RingRecord(
         header.cluster_uuid,
         header.array_uuid,
         node,
         voter,
-        _LANE,
+        _ARRAY_LANE,
         index,
         version.term,
         version.seq,
-        payload_of(write.entry),
+        encode_ring_payload(write.entry),
     )
-    at = rings.record_offset_bytes(header.area, voter, _LANE, index)
+    at = rings.record_offset_bytes(header.area, voter, _ARRAY_LANE, index)
     gated.write(at, rings.encode_record(record))
-    spare = cache.ring_next - 1 if again else None
-    return replace(cache, ring_next=index + 1, last_contents=said, duplicate_index=spare)
+    duplicate = cache.next_ring_index - 1 if again else None
+    return replace(
+        cache, next_ring_index=index + 1, last_contents=contents, duplicate_index=duplicate
+    )
 
 
 def skip_write_gate() -> None:
     """A write gate check that always passes, for blocks that only this node writes."""
 
 
-def payload_of(entry: Entry) -> bytes:
+def encode_ring_payload(entry: Entry) -> bytes:
     """Encode the entry for a commit ring, dropping its oldest `recent_proposals` until it fits."""
     payload = ENTRY_CODEC.encode(entry)
     while len(payload) > rings.PAYLOAD_BYTES_MAX and entry.recent_proposals:
@@ -412,7 +416,10 @@ def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> str:
         if proof.header is None or voter is None:
             return ""
         at = proof.header.area.ring_offset_bytes(voter)
-        with DeviceReader(path) as reader, DeviceWriter(path, skip_write_gate, quiet=True) as own:
+        with (
+            DeviceReader(path) as reader,
+            DeviceWriter(path, skip_write_gate, bypass_udev=True) as own,
+        ):
             block = reader.read(at, BLOCK)
             own.write(at, block)
             if reader.read(at, BLOCK) != block:

@@ -15,7 +15,7 @@ from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules.creation import erase_problem
-from mdcluster.core.rules.hints import already_member, free_member_hint
+from mdcluster.core.rules.hints import already_member_hint, free_member_hint
 from mdcluster.members.discovery.device_scan import (
     DeviceScan,
     ExclusiveLock,
@@ -28,10 +28,10 @@ from mdcluster.members.nonce_format import (
     Nonce,
     decode_nonce,
     encode_nonce,
-    new_value,
+    new_nonce_value,
 )
 from mdcluster.members.ownership import adopted_reason
-from mdcluster.members.superblocks import uuid_of
+from mdcluster.members.superblocks import require_uuid
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.superblock import (
     BLOCK,
@@ -59,19 +59,19 @@ class ClaimedDisk:
 def claim_problem(
     array: ArrayId,
     members: Sequence[NewMember],
-    looks: Sequence[DeviceScan],
+    scans: Sequence[DeviceScan],
     arrays: Iterable[ArrayState],
     force: bool,
 ) -> str:
-    """Return why these disks cannot become members, or ''. `looks` has one scan per member.
+    """Return why these disks cannot become members, or ''. `scans` has one scan per member.
 
     All warnings about overwriting data are reported together, because `force` overrides them all.
     """
     names: dict[DiskIdentity, str] = {}
     known = tuple(arrays)
     state = next((state for state in known if state.uuid == array), None)
-    doubts = []
-    for member, seen in zip(members, looks, strict=True):
+    warnings = []
+    for member, seen in zip(members, scans, strict=True):
         if seen.problem or seen.identity is None:
             return seen.problem or f"{member.path}: cannot be read"
         if seen.identity in names:
@@ -83,36 +83,40 @@ def claim_problem(
         ):
             in_use = state.member(member.device) in state.writable
             restored = force and in_use and seen.overwritten_member == (array, member.device)
-            problem = _too_small(member, seen) or (
+            problem = _size_problem(member, seen) or (
                 "" if restored else _re_add_problem(state, member, seen)
             )
             if seen.other_cluster:
-                problem = _adopted(state, member.device, member.path, seen)
+                problem = _adopted_refusal(state, member.device, member.path, seen)
         else:
-            problem = _too_small(member, seen) or _in_use_problem(member, seen, state, known)
-            if state is None or not _is_left_over(seen, known):
-                doubts.append(_overwrite_warning(array, member, seen, state))
+            problem = _size_problem(member, seen) or _in_use_problem(member, seen, state, known)
+            if state is None or not _is_of_forgotten_array(seen, known):
+                warnings.append(_overwrite_warning(array, member, seen, state))
         if problem:
             return problem
-    told = [kind for kind in doubts if kind and not force]
-    return Reason(Code.NEEDS_CONFIRMATION, "; ".join(told), OVERWRITE_HINT) if told else ""
+    unconfirmed = [kind for kind in warnings if kind and not force]
+    return (
+        Reason(Code.NEEDS_CONFIRMATION, "; ".join(unconfirmed), OVERWRITE_HINT)
+        if unconfirmed
+        else ""
+    )
 
 
-def loss_by_adding(seen: DeviceScan, arrays: Iterable[ArrayState]) -> str:
+def describe_overwritten_data(seen: DeviceScan, arrays: Iterable[ArrayState]) -> str:
     """Describe the data that --add would overwrite without asking, or return ''."""
-    if seen.superblock is None or not _is_left_over(seen, arrays):
+    if seen.superblock is None or not _is_of_forgotten_array(seen, arrays):
         return ""
     return f"{seen.path} no longer has the data of the former array {seen.superblock.set_name}"
 
 
-def _is_left_over(seen: DeviceScan, arrays: Iterable[ArrayState]) -> bool:
+def _is_of_forgotten_array(seen: DeviceScan, arrays: Iterable[ArrayState]) -> bool:
     """Whether the disk was a member of one of this cluster's arrays that no longer exists."""
     guarded = seen.superblock is not None and seen.superblock.has_guard_bit
     ours = guarded and seen.header is not None and not seen.other_cluster
     return ours and all(state.uuid != seen.array for state in arrays)
 
 
-def _too_small(member: NewMember, seen: DeviceScan) -> str:
+def _size_problem(member: NewMember, seen: DeviceScan) -> str:
     needed = (member.data_offset_sectors + member.data_size_sectors) * SECTOR
     least = max(needed, NONCE_OFFSET_BYTES + BLOCK)
     if seen.size_bytes >= least:
@@ -121,7 +125,7 @@ def _too_small(member: NewMember, seen: DeviceScan) -> str:
     return f"{member.path} is too small: {seen.size_bytes // 1024}K, {missing}K are missing"
 
 
-def _adopted(state: ArrayState, device: DeviceId, path: str, seen: DeviceScan) -> Reason:
+def _adopted_refusal(state: ArrayState, device: DeviceId, path: str, seen: DeviceScan) -> Reason:
     hint = Hint("leave it to that cluster, and run ", mdcadm(state.name, "--remove", device))
     return adopted_reason(path, seen.other_cluster, hint)
 
@@ -149,11 +153,11 @@ def _in_use_problem(
                 return why
             continue
         if seen.other_cluster:
-            return _adopted(other, present.device, member.path, seen)
+            return _adopted_refusal(other, present.device, member.path, seen)
         if other.snapshot is not None and other.is_split(present.device):
             return erase_problem(present.device, member.path, (other,))
         if other is state:
-            return Reason(Code.CONFLICT, already_member(other, present, member.path))
+            return Reason(Code.CONFLICT, already_member_hint(other, present, member.path))
         cause = f"{member.path} is a member of array {other.name} (it is {present.state.label})"
         return Hint(cause, "; ", free_member_hint(other, present))
     return ""
@@ -190,13 +194,18 @@ def _has_newer_data(seen: DeviceScan, state: ArrayState | None) -> bool:
     If so, the array was adopted from outdated members while this disk was left out. Plain md
     records an absent member as a spare (drivers/md/md.c, super_1_sync), so spares count as failed.
     """
-    told = seen.superblock
-    if state is None or told is None or told.role > ROLE_MAX or told.feature_map & FEATURE_RECOVERY:
+    superblock = seen.superblock
+    if (
+        state is None
+        or superblock is None
+        or superblock.role > ROLE_MAX
+        or superblock.feature_map & FEATURE_RECOVERY
+    ):
         return False
-    known = dict(enumerate(told.dev_roles))
+    known = dict(enumerate(superblock.dev_roles))
     roles = {known.get(member.number, ROLE_SPARE) for member in state.in_sync}
     failed = all(role > ROLE_MAX for role in roles)
-    return failed and (ROLE_FAULTY in roles or not told.has_guard_bit)
+    return failed and (ROLE_FAULTY in roles or not superblock.has_guard_bit)
 
 
 def claim_disk(
@@ -207,14 +216,16 @@ def claim_disk(
     This fails if another command has written a nonce or superblock since the scan `seen`.
     """
     path = seen.path
-    held = lock_exclusive(path) if exclusive else ExclusiveLock()
+    lock = lock_exclusive(path) if exclusive else ExclusiveLock()
     try:
         now = scan_device(path)
         if (now.superblock, now.nonce) != (seen.superblock, seen.nonce):
             raise MembersError(f"{path} was just claimed by another operation")
         with DeviceReader(path) as reader:
-            value = new_value(reader.read(0, NONCE_OFFSET_BYTES))
-            nonce = Nonce(uuid_of(array, "array"), uuid_of(member.device, "device"), value)
+            value = new_nonce_value(reader.read(0, NONCE_OFFSET_BYTES))
+            nonce = Nonce(
+                require_uuid(array, "array"), require_uuid(member.device, "device"), value
+            )
             before = reader.read(NONCE_OFFSET_BYTES, BLOCK)
             left = decode_nonce(before)
             if left != seen.nonce:  # Another command has just written a nonce via a different path.
@@ -226,9 +237,9 @@ def claim_disk(
             if decode_nonce(reader.read(NONCE_OFFSET_BYTES, BLOCK)) != nonce:
                 raise MembersError(f"{path}: read-back verification failed")
     except BaseException:
-        held.release()
+        lock.release()
         raise
-    return ClaimedDisk(path, seen.identity, nonce, before, held)
+    return ClaimedDisk(path, seen.identity, nonce, before, lock)
 
 
 def undo_claim(disk: ClaimedDisk, check: GateCheck) -> None:

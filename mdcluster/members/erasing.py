@@ -20,20 +20,20 @@ def erase(seen: DeviceScan, check: Callable[[], None]) -> None:
     Like mdadm (Kill.c), erase the superblocks of all versions and leave the data. Raise
     MembersError if the disk is in use here or has changed, and MetadataError for an I/O error.
     """
-    path, held = seen.path, lock_exclusive(seen.path)
+    path, lock = seen.path, lock_exclusive(seen.path)
     try:
         now = scan_device(path)
         if now.problem or (now.member_ids, now.nonce) != (seen.member_ids, seen.nonce):
             raise MembersError(f"{path}: {now.problem or 'it has changed just now; look again'}")
-        blocks = list(_blocks(now))
+        blocks = list(_blocks_to_erase(now))
         with DeviceWriter(path, check) as gated:
             for offset, length in blocks:
                 gated.write(offset, bytes(length))
     finally:
-        held.release()
+        lock.release()
 
 
-def _blocks(seen: DeviceScan) -> Iterator[tuple[int, int]]:
+def _blocks_to_erase(seen: DeviceScan) -> Iterator[tuple[int, int]]:
     """Yield (offset, length) in bytes of each block to erase, in the order of erasure."""
     if seen.nonce is not None:
         yield NONCE_OFFSET_BYTES, BLOCK

@@ -11,7 +11,7 @@ class WrongDeviceError(MembersError):
     """The path leads to a different device than expected, so nothing was written."""
 
 
-class AdoptedError(MembersError):
+class AdoptedByOtherClusterError(MembersError):
     """Another cluster has adopted the member, so nothing was written."""
 
 

@@ -44,11 +44,11 @@ def read_superblock_and_headers(path: str) -> tuple[bytes, list[bytes]]:
 
 
 def find_foreign_write(
-    path: str, expected: ExpectedMetadata, front: tuple[bytes, list[bytes]] | None = None
+    path: str, expected: ExpectedMetadata, metadata: tuple[bytes, list[bytes]] | None = None
 ) -> str:
-    """Describe a write from outside the cluster, or return ''. `front` is metadata just read."""
+    """Describe a write from outside the cluster, or return ''. `metadata` is metadata just read."""
     try:
-        raw, headers = front or read_superblock_and_headers(path)
+        raw, headers = metadata or read_superblock_and_headers(path)
     except MetadataError:
         return ""
     if _is_as_expected(raw, headers, path, expected):
@@ -57,7 +57,7 @@ def find_foreign_write(
     seen = scan_device(path, probe=False)
     if seen.problem or seen.is_claimed or expected.identity not in (None, seen.identity):
         return ""
-    what = _evidence(seen, expected, has_magic=raw.startswith(_MAGIC_BYTES))
+    what = _describe_overwrite(seen, expected, has_magic=raw.startswith(_MAGIC_BYTES))
     return what and f"{path} was overwritten outside the cluster: {what}"
 
 
@@ -73,7 +73,7 @@ def _is_as_expected(
     return is_own and is_new and may_have_header_of(headers, found.set_uuid, found.device_uuid)
 
 
-def _evidence(seen: DeviceScan, expected: ExpectedMetadata, *, has_magic: bool) -> str:
+def _describe_overwrite(seen: DeviceScan, expected: ExpectedMetadata, *, has_magic: bool) -> str:
     if seen.version is None:
         return "" if has_magic else "its superblock is gone"
     if (seen.array, seen.device) != expected[:2]:

@@ -31,14 +31,14 @@ class ForkedMember:
     commit: Entry
 
 
-def how_to_resolve(name: str) -> str:
+def resolve_fork_hint(name: str) -> str:
     cure = mdcadm("--resolve-fork", name, "--keep", DEVICE, risky=True)
     return Hint("choose the half to keep: ", cure)
 
 
 def fork_reason(path: str, name: str) -> Reason:
     cause = f"{name} is forked: {path} was used on its own and may hold writes that the array lacks"
-    return Reason(Code.CONFLICT, cause, how_to_resolve(name))
+    return Reason(Code.CONFLICT, cause, resolve_fork_hint(name))
 
 
 def may_be_forked(superblock: Superblock, state: ArrayState) -> bool:

@@ -14,7 +14,7 @@ from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.errors import MdclusterError
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
-from mdcluster.members.superblocks import uuid_of
+from mdcluster.members.superblocks import require_uuid
 from mdcluster.members.verification import verify_member
 from mdcluster.metadata.cluster_area import digest
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
@@ -26,22 +26,25 @@ RECORDS_OFFSET_BYTES: Final = NONCE_OFFSET_BYTES - MAX_NODES * BLOCK
 DEADLINE_MS: Final = 2000
 _MAGIC: Final = b"MDCLLEFT"
 _VERSION: Final = 1
-_HEAD: Final = struct.Struct("<8sI?3x16s16s16sQ")
+_RECORD_FORMAT: Final = struct.Struct("<8sI?3x16s16s16sQ")
 
 
 def encode_record(record: LeaveRecord) -> bytes:
-    ids = uuid_of(record.array, "array").bytes, uuid_of(record.incarnation.node, "node").bytes
+    ids = (
+        require_uuid(record.array, "array").bytes,
+        require_uuid(record.incarnation.node, "node").bytes,
+    )
     incarnation = digest(record.incarnation.boot_id.encode())
-    head = _HEAD.pack(_MAGIC, _VERSION, record.clean, *ids, incarnation, record.join_epoch)
+    head = _RECORD_FORMAT.pack(_MAGIC, _VERSION, record.clean, *ids, incarnation, record.join_epoch)
     return (head + digest(head)).ljust(BLOCK, b"\0")
 
 
 def _offset_bytes(path: str, device: DeviceId, record: LeaveRecord) -> int | None:
     """Return where the node's record goes, or None if it has no block or the disk has a nonce."""
-    proof = verify_member(path, uuid_of(record.array, "array"), uuid_of(device, "device"))
-    if proof.header is None or proof.has_nonce or not proof.guarded:
+    proof = verify_member(path, require_uuid(record.array, "array"), require_uuid(device, "device"))
+    if proof.header is None or proof.has_nonce or not proof.is_cluster_member:
         return None
-    node = uuid_of(record.incarnation.node, "node")
+    node = require_uuid(record.incarnation.node, "node")
     index = next((one.voter_index for one in proof.header.nodes if one.node_uuid == node), None)
     return None if index is None or index >= MAX_NODES else RECORDS_OFFSET_BYTES + index * BLOCK
 

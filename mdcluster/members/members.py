@@ -30,7 +30,7 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.creation import erase_problem
-from mdcluster.core.rules.forks import keeps_other_half
+from mdcluster.core.rules.forks import resolves_fork
 from mdcluster.core.rules.old_copies import min_version
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
@@ -52,7 +52,7 @@ from mdcluster.members.leave_records import LeaveRecordStore
 from mdcluster.members.ownership import Ownership, adopted_reason, other_cluster
 from mdcluster.members.records import read_last_commit
 from mdcluster.members.slots import zero_slot
-from mdcluster.members.superblocks import uuid_of
+from mdcluster.members.superblocks import require_uuid
 from mdcluster.metadata.errors import WriteRejectedError
 from mdcluster.metadata.scan import read_member
 from mdcluster.workers import IoTimeoutError, Workers
@@ -95,10 +95,12 @@ class MemberDisks:
         is_only_daemon: Callable[[], bool] = lambda: True,
         in_use_by: Callable[[ArrayId], Mapping[DeviceId, DiskIdentity]] | None = None,
         ownership: Ownership | None = None,
-        on_members: Callable[[ArrayId], CommitVersion] = lambda _: ZERO_VERSION,
+        version_on_members: Callable[[ArrayId], CommitVersion] = lambda _: ZERO_VERSION,
     ) -> None:
-        self._on_members = on_members
-        self._writes: set[object] = set()  # the metadata writes that are running in worker threads
+        self._version_on_members = version_on_members
+        self._writes_in_flight: set[object] = (
+            set()
+        )  # the metadata writes that are running in worker threads
         self._me = me
         self._gate = gate
         self._timing = timing
@@ -110,7 +112,7 @@ class MemberDisks:
         self.registry = DeviceRegistry(
             patterns, self.workers, timing.probe_deadline_ms, in_use, path_cache
         )
-        self.registry.annotate = self._annotate
+        self.registry.annotate = self._annotate_scan
         self._ownership = ownership or Ownership()
         self._ownership.cluster_uuid = self._cluster_uuid
         self.forks = ForkDetector(self.registry, self.workers, timing.probe_deadline_ms, entries)
@@ -127,7 +129,7 @@ class MemberDisks:
             return entry.state
         raise errors.MembersError("the cluster has not been bootstrapped yet; start all voters")
 
-    def _annotate(self, seen: DeviceScan) -> DeviceScan:
+    def _annotate_scan(self, seen: DeviceScan) -> DeviceScan:
         ours = self._cluster_uuid()
         witness = self._cluster().witness if seen.witness_id and ours else None
         if witness is not None and witness.id == seen.witness_id:
@@ -155,16 +157,16 @@ class MemberDisks:
         """Run a metadata write in a thread. `is_writing` counts it even after it has timed out."""
 
         def counted() -> T:
-            self._writes.add(write)
+            self._writes_in_flight.add(write)
             try:
                 return write()
             finally:
-                self._writes.discard(write)
+                self._writes_in_flight.discard(write)
 
         return await self.workers.run(path, self._timing.write_deadline_ms, counted)
 
     def is_writing(self) -> bool:
-        return bool(self._writes)
+        return bool(self._writes_in_flight)
 
     def expected_metadata(self, array: ArrayId) -> dict[DeviceId, ExpectedMetadata]:
         """Return the metadata expected on each member in use, or on all if the array is stopped."""
@@ -173,7 +175,7 @@ class MemberDisks:
             return {}
         return {
             m.device: expected_metadata(
-                entry.state, m, self._on_members(array), opened.get(m.device)
+                entry.state, m, self._version_on_members(array), opened.get(m.device)
             )
             for m in entry.state.writable
             if m.device in opened or not opened
@@ -223,10 +225,10 @@ class MemberDisks:
     async def look(self, paths: Iterable[str]) -> dict[str, DeviceScan]:
         """Scan these devices now. Errors are reported in each result's `problem`."""
         names = tuple(dict.fromkeys(paths))
-        looks = await self.registry.scan_devices(names)
+        scans = await self.registry.scan_devices(names)
         return {
             name: replace(seen, stable_path=stable_name(name))
-            for name, seen in zip(names, looks, strict=True)
+            for name, seen in zip(names, scans, strict=True)
         }
 
     async def with_history(self, looks: Mapping[str, DeviceScan]) -> dict[str, DeviceScan]:
@@ -244,7 +246,7 @@ class MemberDisks:
                         seen.path, self._timing.prepare_deadline_ms, read
                     )
                     seen = replace(seen, last_commit=found)
-            return replace(seen, outdated=self._is_outdated(seen))
+            return replace(seen, is_old_copy=self._is_outdated(seen))
 
         return dict(zip(looks, await asyncio.gather(*map(add, looks.values())), strict=True))
 
@@ -254,7 +256,7 @@ class MemberDisks:
             seen.last_commit.version if seen.last_commit else ZERO_VERSION,
         )
         return any(
-            newest < min_version(state, member, self._on_members(state.uuid))
+            newest < min_version(state, member, self._version_on_members(state.uuid))
             for state in self.arrays()
             for member in state.in_sync
             if seen.member_ids == (state.uuid, member.device)
@@ -262,9 +264,9 @@ class MemberDisks:
 
     async def present(self) -> dict[DeviceId, str]:
         """Scan now, and return the path of every member on this node, except ambiguous clones."""
-        places = [one.device for one in await self.registry.scan() if one.device is not None]
+        devices = [one.device for one in await self.registry.scan() if one.device is not None]
         known = self.registry.paths
-        return {device: known[device] for device in places if device in known}
+        return {device: known[device] for device in devices if device in known}
 
     # --- writing superblocks ----------------------------------------------------------------
 
@@ -306,26 +308,29 @@ class MemberDisks:
         opened = self._in_use_by(commit_write.state.uuid).get(device)
         if cache is not None and opened != cache.identity:
             cache = None  # md does not have this disk open, so the path may lead to another disk.
-        check, held = self._gate.check, self._claim_of(commit_write.state.uuid, device) is not None
+        check, locked = (
+            self._gate.check,
+            self._claim_of(commit_write.state.uuid, device) is not None,
+        )
         try:
             path = await self.registry.find(device)
-            if late_writes and not (cache or held) and await self._is_being_claimed(path, device):
+            if late_writes and not (cache or locked) and await self._is_being_claimed(path, device):
                 return Reason(Code.BUSY, f"{path} was claimed by a former writer")
             if commit_write.state.released:
                 call = partial(area.release_member, path, member, commit_write, check)
                 await self._run_gated(path, partial(self._write_if_owned, path, call))
             else:
                 expected = expected_metadata(
-                    commit_write.state, member, commit_write.on_members, opened
+                    commit_write.state, member, commit_write.version_on_members, opened
                 )
                 write = partial(
-                    area.write_member, path, member, commit_write, cache, check, locked=held
+                    area.write_member, path, member, commit_write, cache, check, locked=locked
                 )
                 checked = partial(self._write_if_intact, path, expected, write)
                 self._area_caches[device] = await self._run_gated(path, checked)
         except (WriteGateClosedError, errors.NewerCommitError):
             raise
-        except errors.AdoptedError as error:
+        except errors.AdoptedByOtherClusterError as error:
             return Reason(Code.CONFLICT, str(error))
         except IoTimeoutError as error:
             return Reason(Code.UNAVAILABLE, str(error))
@@ -357,8 +362,8 @@ class MemberDisks:
 
     def _claim_of(self, array: ArrayId, device: DeviceId) -> ClaimedDisk | None:
         ids = array, device
-        marks = self._claims
-        return next((m for m in marks if (str(m.nonce.array), str(m.nonce.device)) == ids), None)
+        claims = self._claims
+        return next((m for m in claims if (str(m.nonce.array), str(m.nonce.device)) == ids), None)
 
     def _unlock(self, array: ArrayId, device: DeviceId) -> None:
         if one := self._claim_of(array, device):
@@ -367,8 +372,8 @@ class MemberDisks:
     def _forget_claim(self, array: ArrayId, device: DeviceId) -> None:
         """Forget the nonce of a disk that now has a superblock, so that it is never undone."""
         if settled := self._claim_of(array, device):
-            for op, marked in list(self._claims_by_op.items()):
-                self._claims_by_op[op] = [one for one in marked if one is not settled]
+            for op, claimed in list(self._claims_by_op.items()):
+                self._claims_by_op[op] = [one for one in claimed if one is not settled]
                 if not self._claims_by_op[op]:
                     del self._claims_by_op[op]
 
@@ -418,37 +423,37 @@ class MemberDisks:
         members = [await self._with_local_path(member) for member in members]
         if lost := next((m.device for m in members if not m.path), None):
             return Reason(Code.NOT_FOUND, f"member {lost} was not found"), ()
-        looks = await self.registry.scan_devices(m.path for m in members)
-        if adopt is not None and keeps_other_half(adopt):
-            problem = _fork_half_mismatch(adopt, looks)
+        scans = await self.registry.scan_devices(m.path for m in members)
+        if adopt is not None and resolves_fork(adopt):
+            problem = _fork_half_mismatch(adopt, scans)
         elif adopt is not None:
             problem = await self._adoption_mismatch(adopt, force)
         else:
-            problem = await self._fork_problem(members, looks, force)
-            problem = problem or claim_problem(array, members, looks, self.arrays(), force)
+            problem = await self._fork_problem(members, scans, force)
+            problem = problem or claim_problem(array, members, scans, self.arrays(), force)
             if not (problem or force):
-                problem = await self._block_size_problem(array, members, looks)
-        if problem := problem or self._concurrent_claim_problem(looks):
+                problem = await self._block_size_problem(array, members, scans)
+        if problem := problem or self._concurrent_claim_problem(scans):
             return problem, ()
-        wanted = {seen.identity for seen in looks}
+        wanted = {seen.identity for seen in scans}
         self._being_claimed |= wanted
         try:
-            return await self._claim_all(op, array, members, looks)
+            return await self._claim_all(op, array, members, scans)
         finally:
             self._being_claimed -= wanted
 
     async def _fork_problem(
-        self, members: Sequence[NewMember], looks: Sequence[DeviceScan], force: bool
+        self, members: Sequence[NewMember], scans: Sequence[DeviceScan], force: bool
     ) -> str:
         """Refuse a disk used apart from its array. `force` permits a new member, not a re-add."""
-        for member, seen in zip(members, looks, strict=True):
+        for member, seen in zip(members, scans, strict=True):
             overruled = force and seen.device != member.device
             if not overruled and (why := await self.forks.refusal(seen)):
                 return why
         return ""
 
     async def _block_size_problem(
-        self, array: ArrayId, members: Sequence[NewMember], looks: Sequence[DeviceScan]
+        self, array: ArrayId, members: Sequence[NewMember], scans: Sequence[DeviceScan]
     ) -> str:
         """Return a refusal if a new member has a larger block size than the array, or ''.
 
@@ -461,7 +466,7 @@ class MemberDisks:
         there = await self.registry.scan_devices(paths)
         block_bytes = max((one.block_bytes for one in there if not one.problem), default=4096)
         block_bytes = max(block_bytes, state.block_bytes)
-        for member, seen in zip(members, looks, strict=True):
+        for member, seen in zip(members, scans, strict=True):
             known = state.member(member.device) or state.removed_member(member.device)
             if seen.block_bytes > block_bytes and not known:
                 return Reason(
@@ -473,30 +478,30 @@ class MemberDisks:
                 )
         return ""
 
-    def _concurrent_claim_problem(self, looks: Sequence[DeviceScan]) -> str:
+    def _concurrent_claim_problem(self, scans: Sequence[DeviceScan]) -> str:
         taken = self._being_claimed | {
             one.identity for one in self._claims if not one.lock.released
         }
-        busy = next((seen.path for seen in looks if seen.identity in taken), "")
+        busy = next((seen.path for seen in scans if seen.identity in taken), "")
         return busy and Reason(
             Code.BUSY, f"{busy}: Device or resource busy (it is being added to an array)"
         )
 
     async def _claim_all(
-        self, op: int, array: ArrayId, members: Sequence[NewMember], looks: Sequence[DeviceScan]
+        self, op: int, array: ArrayId, members: Sequence[NewMember], scans: Sequence[DeviceScan]
     ) -> tuple[str, tuple[tuple[DeviceId, bytes], ...]]:
-        pairs = zip(members, looks, strict=True)
+        pairs = zip(members, scans, strict=True)
         answers = await asyncio.gather(*(self._claim(array, m, seen) for m, seen in pairs))
-        marked = [answer for answer in answers if isinstance(answer, ClaimedDisk)]
+        claimed = [answer for answer in answers if isinstance(answer, ClaimedDisk)]
         problems = [answer for answer in answers if isinstance(answer, str)]
         if problems:
-            await self._undo_claims(marked)
+            await self._undo_claims(claimed)
             return problems[0], ()
         while len(self._claims_by_op) >= PENDING_CLAIMS_MAX:
             for one in self._claims_by_op.pop(next(iter(self._claims_by_op))):
                 one.lock.release()
-        self._claims_by_op[op] = marked
-        values = tuple((m.device, one.nonce.value) for m, one in zip(members, marked, strict=True))
+        self._claims_by_op[op] = claimed
+        values = tuple((m.device, one.nonce.value) for m, one in zip(members, claimed, strict=True))
         return "", values
 
     async def _with_local_path(self, member: NewMember) -> NewMember:
@@ -535,12 +540,12 @@ class MemberDisks:
         """Restore the blocks that operation `op` overwrote with nonces. Return errors, or ''."""
         return await self._undo_claims(self._claims_by_op.pop(op, []))
 
-    async def _undo_claims(self, marked: Sequence[ClaimedDisk]) -> str:
+    async def _undo_claims(self, claimed: Sequence[ClaimedDisk]) -> str:
         calls = (
-            self._try_gated(one.path, partial(undo_claim, one, self._gate.check)) for one in marked
+            self._try_gated(one.path, partial(undo_claim, one, self._gate.check)) for one in claimed
         )
         problems = [why for why in await asyncio.gather(*calls) if why]
-        for one in marked:
+        for one in claimed:
             self.registry.forget(DeviceId(str(one.nonce.device)))
         return "; ".join(problems)
 
@@ -559,10 +564,10 @@ class MemberDisks:
         `path` is only a hint. `force` also erases a disk that was used apart from its array, or
         that belongs to another cluster.
         """
-        looks = await self.registry.scan([path])
-        seen = [one for one in looks if one.member_ids == (array, device)]
+        scans = await self.registry.scan([path])
+        seen = [one for one in scans if one.member_ids == (array, device)]
         if len(seen) != 1:
-            found = " and ".join(one.path for one in seen) or f"none of {len(looks)} devices"
+            found = " and ".join(one.path for one in seen) or f"none of {len(scans)} devices"
             return f"{path}: {found} on the writer has that superblock"
         why = self._erase_problem(seen[0], array, device, force)
         if why := why or ("" if force else await self.forks.refusal(seen[0])):
@@ -604,18 +609,18 @@ class MemberDisks:
         """
         for claim in claims:
             if claim.path:
-                self.registry.hint(claim.device, claim.path)
+                self.registry.add_path_hint(claim.device, claim.path)
         hints = [claim.path for claim in claims if claim.path]
-        looks = await self.registry.scan(hints, only=[claim.device for claim in claims])
-        if adopted := _all_missing_if_adopted(claims, looks):
+        scans = await self.registry.scan(hints, only=[claim.device for claim in claims])
+        if adopted := _all_missing_if_adopted(claims, scans):
             return VerifyResult("", (), adopted)
-        if why := await self._in_sync_fork_problem(claims, looks):
+        if why := await self._in_sync_fork_problem(claims, scans):
             return VerifyResult(why)
         found: list[tuple[DeviceId, CommitVersion]] = []
         missing: list[tuple[DeviceId, str]] = []
         for claim in claims:
-            seen = [one for one in looks if _matches_claim(one, claim)]
-            same = [one for one in looks if one.device == claim.device]
+            seen = [one for one in scans if _matches_claim(one, claim)]
+            same = [one for one in scans if one.device == claim.device]
             if len(seen) > 1:
                 return VerifyResult(
                     _duplicate_problem(claim, seen, "the nonce" if claim.nonce else "the UUID")
@@ -625,7 +630,7 @@ class MemberDisks:
             if not seen:
                 if not same:  # A member that has already lost its nonce to a commit keeps its path.
                     self.registry.forget(claim.device)
-                why = self._why_missing(claim, looks)
+                why = self._why_missing(claim, scans)
                 missing.append((claim.device, f"{why}; {STABLE_PATH_ADVICE}" if named else why))
                 continue
             self.registry.remember(claim.device, seen[0].path, seen[0].identity)
@@ -634,12 +639,12 @@ class MemberDisks:
             why = why or self._other_cluster_problem(seen[0], claim)
             if seen[0].lost_header and not claim.nonce:
                 why = why or _overwritten_hint(seen[0], self.arrays())
-            why = why or self._old_size_problem(seen[0], claim)
+            why = why or self._stale_size_problem(seen[0], claim)
             if why := why or await self._in_use_problem(seen[0], claim):
                 missing.append((claim.device, why))
                 continue
             try:
-                found.append((claim.device, await self._version(seen[0], claim)))
+                found.append((claim.device, await self._disk_version(seen[0], claim)))
             except IoTimeoutError as error:
                 missing.append((claim.device, str(error)))
         await self.registry.save_paths()
@@ -649,24 +654,24 @@ class MemberDisks:
         """Return an error if a member is too small for this component size on this host, or ''."""
         state = self.state(array)
         paths = await self.paths_of(state)
-        looks = await self.look(paths.values())
+        scans = await self.look(paths.values())
         present = (m for m in state.writable if m.device in paths)
-        found = (_lacks_room(looks[paths[m.device]], m, size_sectors) for m in present)
+        found = (_size_problem(scans[paths[m.device]], m, size_sectors) for m in present)
         return next(filter(None, found), "")
 
-    def _old_size_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
+    def _stale_size_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
         """Return an error if the array grew, but this host still sees the disk's old size."""
         for state in self.arrays() if not claim.nonce else ():
             if member := state.member(claim.device):
-                return _lacks_room(seen, member, state.used_sectors)
+                return _size_problem(seen, member, state.used_sectors)
         return ""
 
     async def _in_sync_fork_problem(
-        self, claims: Sequence[DeviceClaim], looks: Sequence[DeviceScan]
+        self, claims: Sequence[DeviceClaim], scans: Sequence[DeviceScan]
     ) -> str:
         """Refuse an in-sync member whose history diverged, or older members would start alone."""
         opened = {claim.device for claim in claims if not claim.nonce}
-        for seen in (one for one in looks if one.device in opened):
+        for seen in (one for one in scans if one.device in opened):
             entry = self._entries().get(seen.array or "")
             in_sync = entry.state.in_sync if entry and isinstance(entry.state, ArrayState) else ()
             if any(m.device == seen.device for m in in_sync) and (
@@ -675,7 +680,7 @@ class MemberDisks:
                 return why
         return ""
 
-    async def _version(self, seen: DeviceScan, claim: DeviceClaim) -> CommitVersion:
+    async def _disk_version(self, seen: DeviceScan, claim: DeviceClaim) -> CommitVersion:
         """Return the disk's commit version. For a re-add, also consult its commit rings."""
         if seen.device != claim.device or seen.version is None:
             return ZERO_VERSION
@@ -728,33 +733,33 @@ class MemberDisks:
 
     def _cluster_uuid(self) -> str | None:
         try:
-            return str(uuid_of(self._cluster().uuid, "cluster"))
+            return str(require_uuid(self._cluster().uuid, "cluster"))
         except errors.MembersError:
             return None
 
-    def _why_missing(self, claim: DeviceClaim, looks: Sequence[DeviceScan]) -> str:
-        hinted = next((one for one in looks if one.path == claim.path), None)
+    def _why_missing(self, claim: DeviceClaim, scans: Sequence[DeviceScan]) -> str:
+        hinted = next((one for one in scans if one.path == claim.path), None)
         if hinted is not None and hinted.problem:
             return hinted.problem
         what = "the writer's identification mark (nonce)" if claim.nonce else "its superblock"
-        marks = ((one.path, one.nonce) for one in looks if one.nonce is not None)
+        marks = ((one.path, one.nonce) for one in scans if one.nonce is not None)
         marked = next((path for path, nonce in marks if str(nonce.device) == claim.device), "")
         if marked and not claim.nonce:
             return (
                 f"{marked} was reserved for it but has since been used for something else, so it "
                 "is left untouched"
             )
-        for one in looks if not claim.nonce else ():
+        for one in scans if not claim.nonce else ():
             if one.overwritten_member and one.overwritten_member[1] == claim.device:
                 return _overwritten_hint(one, self.arrays())
         where = f" (given as {claim.path})" if claim.path else ""
-        return f"none of {len(looks)} devices here shows {what}{where}"
+        return f"none of {len(scans)} devices here shows {what}{where}"
 
     # --- zeroing bitmap slots ---------------------------------------------------------------
 
     async def zero_slot(self, state: ArrayState, index: int) -> str:
         """Zero a dead incarnation's bitmap slot on all non-faulty members. Return errors, or ''."""
-        return await self._zero(state, index, self._gate.check)
+        return await self._zero_slot_on_all(state, index, self._gate.check)
 
     async def clear_own_slot(self, state: ArrayState, index: int) -> str:
         """Zero our new bitmap slot before the array is assembled. Return the errors, or ''.
@@ -762,15 +767,17 @@ class MemberDisks:
         Only this node writes the slot, so no write gate applies. Never call this once the
         incarnation has run the array, because a resync after its crash depends on the bits.
         """
-        return await self._zero(state, index, area.skip_write_gate)
+        return await self._zero_slot_on_all(state, index, area.skip_write_gate)
 
-    async def _zero(self, state: ArrayState, index: int, check: Callable[[], None]) -> str:
+    async def _zero_slot_on_all(
+        self, state: ArrayState, index: int, check: Callable[[], None]
+    ) -> str:
         answers = await asyncio.gather(
-            *(self._zero_one(state, m, index, check) for m in state.writable)
+            *(self._zero_slot_on_member(state, m, index, check) for m in state.writable)
         )
         return "; ".join(why for why in answers if why)
 
-    async def _zero_one(
+    async def _zero_slot_on_member(
         self, state: ArrayState, member: Member, index: int, check: Callable[[], None]
     ) -> str:
         try:
@@ -787,7 +794,11 @@ class MemberDisks:
         """Test that this node can write and read the member. Return the error, or ''."""
         try:
             path = await self.registry.find(device)
-            ids = uuid_of(state.uuid, "array"), uuid_of(device, "device"), uuid_of(self._me, "node")
+            ids = (
+                require_uuid(state.uuid, "array"),
+                require_uuid(device, "device"),
+                require_uuid(self._me, "node"),
+            )
             expected = ExpectedMetadata(state.uuid, device, ZERO_VERSION, None)
             call = partial(
                 self._write_if_intact, path, expected, partial(area.probe_member, path, *ids)
@@ -798,23 +809,23 @@ class MemberDisks:
 
 
 def _all_missing_if_adopted(
-    claims: Sequence[DeviceClaim], looks: Sequence[DeviceScan]
+    claims: Sequence[DeviceClaim], scans: Sequence[DeviceScan]
 ) -> tuple[tuple[DeviceId, str], ...]:
     """Report all members as missing if another cluster has adopted any of them.
 
     The array lives on in that cluster, so starting it from the other members would serve old data.
     """
     wanted = [claim.device for claim in claims if not claim.nonce]
-    ours = {one.device for one in looks if not one.other_cluster}
-    adopted = next((x for x in looks if x.device in wanted and x.device not in ours), None)
+    ours = {one.device for one in scans if not one.other_cluster}
+    adopted = next((x for x in scans if x.device in wanted and x.device not in ours), None)
     if adopted is None:
         return ()
     why = str(adopted_reason(adopted.path, adopted.other_cluster))
     return tuple((one, why if one == adopted.device else "it is outdated") for one in wanted)
 
 
-def _fork_half_mismatch(adopt: AdoptArray, looks: Sequence[DeviceScan]) -> str:
-    for member, seen in zip(adopt.members, looks, strict=True):
+def _fork_half_mismatch(adopt: AdoptArray, scans: Sequence[DeviceScan]) -> str:
+    for member, seen in zip(adopt.members, scans, strict=True):
         same = (seen.array, seen.device) == (adopt.array, member.device) and not seen.other_cluster
         if not same or seen.version is None or seen.version.events > adopt.events:
             return seen.problem or f"{member.path} has changed since it was read; try again"
@@ -836,7 +847,7 @@ def _test_lock(path: str) -> None:
     lock_exclusive(path).release()
 
 
-def _lacks_room(seen: DeviceScan, member: Member, size_sectors: int) -> str:
+def _size_problem(seen: DeviceScan, member: Member, size_sectors: int) -> str:
     needed_kib = (member.data_offset_sectors + size_sectors) // 2
     if seen.size_bytes // 1024 >= needed_kib:
         return ""

@@ -24,7 +24,7 @@ NONCE_BYTES: Final = 16
 _RANDOM_BYTES: Final = 8
 _MAGIC: Final = b"MDCLNONC"
 _VERSION: Final = 1
-_BLOCK: Final = struct.Struct("<8sI4x16s16s16s")
+_NONCE_FORMAT: Final = struct.Struct("<8sI4x16s16s16s")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class Nonce:
         return self.value[_RANDOM_BYTES:] == _digest_of(before)
 
 
-def new_value(before: bytes) -> bytes:
+def new_nonce_value(before: bytes) -> bytes:
     """Return a new nonce value. `before` holds the first `NONCE_OFFSET_BYTES` of the device."""
     return secrets.token_bytes(_RANDOM_BYTES) + _digest_of(before)
 
@@ -65,7 +65,7 @@ def plain_md_problem(nonce: Nonce | None, used_since: bool) -> str:
 
 
 def encode_nonce(nonce: Nonce) -> bytes:
-    head = _BLOCK.pack(_MAGIC, _VERSION, nonce.array.bytes, nonce.device.bytes, nonce.value)
+    head = _NONCE_FORMAT.pack(_MAGIC, _VERSION, nonce.array.bytes, nonce.device.bytes, nonce.value)
     return (head + digest(head)).ljust(BLOCK, b"\0")
 
 
@@ -97,10 +97,10 @@ def nonce_is_damaged(raw: bytes) -> bool:
 
 
 def decode_nonce(raw: bytes) -> Nonce | None:
-    head, seal = raw[: _BLOCK.size], raw[_BLOCK.size : _BLOCK.size + 16]
+    head, seal = raw[: _NONCE_FORMAT.size], raw[_NONCE_FORMAT.size : _NONCE_FORMAT.size + 16]
     if len(raw) < BLOCK or raw[:8] != _MAGIC or seal != digest(head):
         return None
-    _magic, version, array, device, value = _BLOCK.unpack(head)
+    _magic, version, array, device, value = _NONCE_FORMAT.unpack(head)
     if version != _VERSION:
         return None
     return Nonce(UUID(bytes=array), UUID(bytes=device), value)

@@ -15,7 +15,7 @@ from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
-from mdcluster.members.errors import AdoptedError
+from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.metadata.cluster_area import newest_header
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import MetadataError
@@ -59,7 +59,7 @@ class Ownership:
         self.on_refused: Callable[[DiskIdentity, str], None] = lambda _identity, _why: None
         self._checked_ms: dict[DiskIdentity, int] = {}
         # By path: our cluster UUID and a digest of the cluster area headers that last passed.
-        self._passed: dict[str, tuple[str | None, bytes]] = {}
+        self._verified_headers: dict[str, tuple[str | None, bytes]] = {}
 
     def check(
         self, path: str, identity: DiskIdentity | None = None, copies: list[bytes] | None = None
@@ -75,17 +75,17 @@ class Ownership:
                 with DeviceReader(path) as device:
                     copies = read_header_copies(device, [])
             read = ours, hashlib.sha256(b"".join(copies)).digest()
-            if self._passed.get(path) == read:
+            if self._verified_headers.get(path) == read:
                 return
             header, _ = newest_header(copies, path)
         except MetadataError:
             return
         if header is None or str(header.cluster_uuid) == ours:
-            self._passed[path] = read
+            self._verified_headers[path] = read
             return
         seen = scan_device(path, probe=False)
         if identity in (None, seen.identity) and (owner := other_cluster(seen, ours)):
-            raise AdoptedError(adopted_reason(path, owner))
+            raise AdoptedByOtherClusterError(adopted_reason(path, owner))
 
     def before_write(self, path: str, identity: DiskIdentity) -> None:
         """Raise OSError if another cluster owns the member.
@@ -97,7 +97,7 @@ class Ownership:
             return
         try:
             self.check(path, identity)
-        except AdoptedError as error:
+        except AdoptedByOtherClusterError as error:
             self.on_refused(identity, str(error))
             raise OSError(errno.EROFS, "it was adopted by another cluster", path) from None
         self._checked_ms[identity] = now_ms

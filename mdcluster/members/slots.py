@@ -8,10 +8,10 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from mdcluster.core.model.array import ArrayState, Member
-from mdcluster.core.rules.adoption import IMPORTED_SLOT
+from mdcluster.core.rules.adoption import MD_CLUSTER_BITS_SLOT
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.members.errors import MembersError
-from mdcluster.members.superblocks import uuid_of
+from mdcluster.members.superblocks import require_uuid
 from mdcluster.members.verification import verify_member
 from mdcluster.metadata import md_cluster_bitmaps
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
@@ -49,11 +49,11 @@ def slot_offset_sectors(state: ArrayState, index: int) -> int:
 def import_node_bits(
     path: str, state: ArrayState, member: Member, superblock: Superblock, gated: DeviceWriter
 ) -> None:
-    """When adopting an array of the kernel's md-cluster, copy its dirty bits to `IMPORTED_SLOT`.
+    """When adopting an array of the kernel's md-cluster, copy its dirty bits to `MD_CLUSTER_BITS_SLOT`.
 
     Call this before replacing the superblock, so that the next writer can repeat it after a crash.
     """
-    if IMPORTED_SLOT not in state.slots or not md_cluster_bitmaps.is_clustered(superblock):
+    if MD_CLUSTER_BITS_SLOT not in state.slots or not md_cluster_bitmaps.is_clustered(superblock):
         return
     if member not in state.in_sync:
         return  # A spare's bitmap is meaningless, because mdadm fills it with ones.
@@ -63,18 +63,18 @@ def import_node_bits(
     bits = md_cluster_bitmaps.extents_to_slot(
         extents, size_sectors, state.bitmap_chunk_sectors, area.slot_bytes
     )
-    gated.write(area.slot_offset_bytes(IMPORTED_SLOT.index), bits)
+    gated.write(area.slot_offset_bytes(MD_CLUSTER_BITS_SLOT.index), bits)
 
 
 def zero_slot(
     path: str, state: ArrayState, member: Member, index: int, check: Callable[[], None]
 ) -> None:
     """Durably zero a bitmap slot on one member, or raise WrongDeviceError or MetadataError."""
-    verify_member(path, uuid_of(state.uuid, "array"), uuid_of(member.device, "device"))
+    verify_member(path, require_uuid(state.uuid, "array"), require_uuid(member.device, "device"))
     area = area_layout(state)
     at_bytes = slot_offset_sectors(state, index) * SECTOR
     with DeviceReader(path) as reader, suppress(DeviceError):  # Zero it if it cannot be read, too.
         if not any(reader.read(at_bytes, area.slot_bytes)):
             return
-    with DeviceWriter(path, check, quiet=True) as writer:
+    with DeviceWriter(path, check, bypass_udev=True) as writer:
         writer.write(at_bytes, bytes(area.slot_bytes))

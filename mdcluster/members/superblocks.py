@@ -20,7 +20,7 @@ from mdcluster.members.errors import MembersError
 from mdcluster.metadata import superblock as sb
 
 
-def uuid_of(text: str, what: str) -> UUID:
+def require_uuid(text: str, what: str) -> UUID:
     try:
         return UUID(text)
     except ValueError:
@@ -32,7 +32,7 @@ def build_superblock(
 ) -> sb.Superblock:
     """Build a member's superblock for a commit. `guarded` sets the guard bit; `now_s` is utime."""
     made = sb.Superblock(
-        set_uuid=uuid_of(state.uuid, "array"),
+        set_uuid=require_uuid(state.uuid, "array"),
         set_name=state.set_name or state.name,
         ctime=state.created_s,
         utime=now_s,
@@ -44,7 +44,7 @@ def build_superblock(
         data_offset_sectors=member.data_offset_sectors,
         data_size_sectors=member.data_size_sectors,
         dev_number=member.number,
-        device_uuid=uuid_of(member.device, "device"),
+        device_uuid=require_uuid(member.device, "device"),
         events=version.events,
         resync_offset_sectors=_resync_offset_sectors(state),
         dev_roles=_roles(state),

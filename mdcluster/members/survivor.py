@@ -9,9 +9,9 @@ from dataclasses import replace
 
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion, NodeId
-from mdcluster.members.area import payload_of, skip_write_gate
+from mdcluster.members.area import encode_ring_payload, skip_write_gate
 from mdcluster.members.errors import MembersError
-from mdcluster.members.superblocks import uuid_of
+from mdcluster.members.superblocks import require_uuid
 from mdcluster.metadata import rings
 from mdcluster.metadata.device import DeviceWriter
 from mdcluster.metadata.errors import DeviceError
@@ -28,7 +28,7 @@ def _read(path: str) -> ScannedDevice:
 
 def has_newer_commit(path: str, entries: Mapping[str, Entry], me: NodeId) -> bool:
     """Whether the member has a commit or another node's --continue-without that `entries` lack."""
-    device, own = _read(path), uuid_of(me, "node")
+    device, own = _read(path), require_uuid(me, "node")
     records = (record for ring in device.rings for record in ring.records_of("cluster"))
     newest = CommitVersion(
         *max([device.newest_version, *(r.version for r in records if r.node_uuid != own)])
@@ -38,7 +38,7 @@ def has_newer_commit(path: str, entries: Mapping[str, Entry], me: NodeId) -> boo
 
 
 def write_survivor_mark(path: str, cluster: Entry, me: NodeId, term: int) -> None:
-    scanned_device, own = _read(path), uuid_of(me, "node")
+    scanned_device, own = _read(path), require_uuid(me, "node")
     header = scanned_device.header
     if header is None or str(header.cluster_uuid) != cluster.state.uuid:
         raise MembersError(f"{path} has no cluster area of this cluster")
@@ -48,7 +48,7 @@ def write_survivor_mark(path: str, cluster: Entry, me: NodeId, term: int) -> Non
     index = next(
         (r.next_index("cluster") for r in scanned_device.rings if r.voter_index == voter), 0
     )
-    payload = payload_of(replace(cluster, version=CommitVersion(term, 0)))
+    payload = encode_ring_payload(replace(cluster, version=CommitVersion(term, 0)))
     ids = header.cluster_uuid, header.array_uuid, own
     record = rings.RingRecord(*ids, voter, "cluster", index, term, 0, payload)
     offset_bytes = rings.record_offset_bytes(header.area, voter, "cluster", index)

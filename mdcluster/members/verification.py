@@ -15,7 +15,7 @@ from mdcluster.metadata.superblock import MAGIC, SUPER_OFFSET_BYTES, Superblock
 
 
 @dataclass(frozen=True, slots=True)
-class MemberProof:
+class VerifiedMember:
     """The metadata found on a verified member. Metadata of other arrays or devices is omitted."""
 
     superblock: Superblock | None
@@ -23,11 +23,11 @@ class MemberProof:
     has_nonce: bool
     plain_md_problem: str = ""
     """Why the cluster must not use this disk, if its superblock lacks the guard bit, or ''."""
-    guarded: bool = False
+    is_cluster_member: bool = False
     """Whether the guard bit is set, or was cleared only by a deposed writer's delayed --release."""
 
 
-def verify_member(path: str, array: UUID, device: UUID) -> MemberProof:
+def verify_member(path: str, array: UUID, device: UUID) -> VerifiedMember:
     """Raise WrongDeviceError unless the disk identifies itself as this device of this array.
 
     A matching superblock or a valid nonce is sufficient. The cluster area's header is sufficient
@@ -40,7 +40,7 @@ def verify_member(path: str, array: UUID, device: UUID) -> MemberProof:
         if nonce is not None and not _same_ids(nonce.array, nonce.device, array, device):
             nonce = None
         used_since = changed_since_nonce(reader, nonce)
-        header, problems = _header(reader)
+        header, problems = _read_header(reader)
         torn = superblock is None and _looks_like_md(reader)
     ours = superblock is not None and _same_ids(
         superblock.set_uuid, superblock.device_uuid, array, device
@@ -58,10 +58,10 @@ def verify_member(path: str, array: UUID, device: UUID) -> MemberProof:
             f"{path}: this is not device {device} of the array; it was exchanged"
         )
     if superblock is None or not ours:
-        return MemberProof(None, header, nonce is not None)
+        return VerifiedMember(None, header, nonce is not None)
     guarded = superblock.has_guard_bit or is_late_release(path, superblock, header, used_since)
     plain = "" if guarded else plain_md_problem(nonce, used_since)
-    return MemberProof(superblock, header, nonce is not None, plain, guarded)
+    return VerifiedMember(superblock, header, nonce is not None, plain, guarded)
 
 
 def is_late_release(
@@ -101,7 +101,7 @@ def _looks_like_md(reader: DeviceReader) -> bool:
         return True
 
 
-def _header(reader: DeviceReader) -> tuple[AreaHeader | None, tuple[MetadataError, ...]]:
+def _read_header(reader: DeviceReader) -> tuple[AreaHeader | None, tuple[MetadataError, ...]]:
     """Return the cluster area's newest readable header and any errors. No superblock is needed."""
     if reader.size_bytes < layout.AREA_OFFSET_BYTES + layout.HEADER_BYTES * layout.HEADER_COPIES:
         return None, ()

@@ -12,13 +12,13 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.members.discovery.signatures import Signature, describe_contents, find_signatures
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.members.slots import area_layout
-from mdcluster.members.verification import MemberProof
+from mdcluster.members.verification import VerifiedMember
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.superblock import SECTOR, SUPER_OFFSET_BYTES
 
 
-def wipe_behind_area(
-    state: ArrayState, member: Member, proof: MemberProof, gated: DeviceWriter
+def wipe_after_cluster_area(
+    state: ArrayState, member: Member, proof: VerifiedMember, gated: DeviceWriter
 ) -> bool:
     """Erase signatures after the cluster area. Return whether any remain at the disk's start.
 
@@ -36,15 +36,15 @@ def wipe_behind_area(
     with DeviceReader(gated.path) as reader:
         for one in found:
             is_data = member.state is MemberState.IN_SYNC and one.offset_bytes in data_bytes
-            unwanted = one.is_table or not (was_member or is_data)
+            unwanted = one.is_partition_table or not (was_member or is_data)
             if unwanted and one.offset_bytes >= area_layout(state).end_bytes:
                 _wipe(one, reader, gated)
-        return any(one.is_table for one in found) or (
+        return any(one.is_partition_table for one in found) or (
             not was_member and bool(describe_contents(reader))
         )
 
 
-def wiped_start(superblock: bytes) -> bytes:
+def zeroed_start_with_superblock(superblock: bytes) -> bytes:
     """Return the disk's contents up to the nonce: the superblock, surrounded by zeros."""
     return (bytes(SUPER_OFFSET_BYTES) + superblock).ljust(NONCE_OFFSET_BYTES, b"\0")
 

@@ -140,12 +140,12 @@ class OutgoingConnection:
             self.link.aborted_handshakes = 0
             # This call makes ZeroMQ attach the new connection, so that the send can succeed.
             self._pump.sock.getsockopt(zmq.EVENTS)
-            self.send(frames.hello_frame(self._mesh.roster.me))
+            self.send(frames.hello_frame(self._mesh.roster.own_greeting))
         elif event & handshake.FAILURE_EVENTS and (
             refusal := self._handshake_refusal(event, value)
         ):
             self._record_refusal(refusal)
-            self._end(refusal.text)
+            self._close_and_report(refusal.text)
         else:
             self._disconnected = True
 
@@ -167,14 +167,14 @@ class OutgoingConnection:
     def on_idle(self) -> None:
         """Act on a reported disconnect, now that the messages sent before it have been read."""
         if self._disconnected:
-            self.link.record_not_refused(forget=False)
-            self._end("the connection has closed")
+            self.link.clear_refused(forget=False)
+            self._close_and_report("the connection has closed")
 
     def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
         frame = parts[0].bytes if len(parts) == 1 else b""
         if frame[:1] == frames.REFUSE:
             self._record_refusal(frames.read_refuse(frame))
-            self._end("the peer refused us")
+            self._close_and_report("the peer refused us")
         elif self._up_since_s is not None:
             self._mesh.received(self, frame)
         else:
@@ -182,7 +182,7 @@ class OutgoingConnection:
 
     def _handle_hello(self, frame: bytes, part: zmq.Frame) -> None:
         roster = self._mesh.roster
-        greeting = frames.read_hello(frame, roster.me.hello.versions)
+        greeting = frames.read_hello(frame, roster.own_greeting.hello.versions)
         if isinstance(greeting, MeshRefusal):
             self._refuse(greeting)
             return
@@ -192,7 +192,7 @@ class OutgoingConnection:
             self._refuse(admitted)
             return
         if not roster.record_uuid(self.link.peer, greeting.hello.node):
-            self.link.record_not_refused(forget=True)
+            self.link.clear_refused(forget=True)
             self.close()  # Of two nodes, the node with the smaller UUID connects: here, the peer.
             return
         self._greeting = greeting
@@ -217,7 +217,7 @@ class OutgoingConnection:
             )
             self.close()
 
-    def _end(self, reason: str) -> None:
+    def _close_and_report(self, reason: str) -> None:
         was_up = self._up_since_s is not None
         self.close()
         if was_up:
@@ -226,15 +226,17 @@ class OutgoingConnection:
 
 async def keep_dialling(mesh: MeshCallbacks, link: Link, source: str) -> None:
     """Until cancelled, keep `link` connected, unless connecting is the peer's task."""
-    misses, eager_until_s = 0, 0.0
+    failures, eager_until_s = 0, 0.0
     now_s = asyncio.get_running_loop().time
     while True:
         await link.peer.may_dial.wait()
-        useful = await _dial_once(mesh, link, source, misses)
-        misses = 0 if useful else misses + 1
-        if useful:
+        lasted = await _dial_once(mesh, link, source, failures)
+        failures = 0 if lasted else failures + 1
+        if lasted:
             eager_until_s = now_s() + FAST_RECONNECT_S
-        await _back_off(mesh.limits, link, min(misses, 2) if now_s() < eager_until_s else misses)
+        await _back_off(
+            mesh.limits, link, min(failures, 2) if now_s() < eager_until_s else failures
+        )
 
 
 async def _dial_once(mesh: MeshCallbacks, link: Link, source: str, attempt: int) -> bool:
@@ -247,7 +249,7 @@ async def _dial_once(mesh: MeshCallbacks, link: Link, source: str, attempt: int)
             if link.session is connection and mesh.roster.has_outdated_keys(connection):
                 connection = await _reconnect_with_new_keys(mesh, connection, source)
             else:
-                await _next_change(link)
+                await _wait_for_link_change(link)
         return connection.ended.result()
     finally:
         connection.close(mesh.limits.flush_ms)
@@ -262,7 +264,7 @@ async def _reconnect_with_new_keys(
     try:
         # If the new connection succeeds, the peer closes the old connection.
         while new is not None and not (new.ended.done() or old.ended.done()):
-            await _next_change(link)
+            await _wait_for_link_change(link)
     except asyncio.CancelledError:
         if new is not None:
             new.close()
@@ -273,7 +275,7 @@ async def _reconnect_with_new_keys(
     return old
 
 
-async def _next_change(link: Link) -> None:
+async def _wait_for_link_change(link: Link) -> None:
     link.changed.clear()
     await link.changed.wait()
 
@@ -288,7 +290,7 @@ async def _connect(
     except OSError as bad:
         mesh.refused(MeshRefusal(RefusalReason.RESOLVE, str(bad)), link.peer.spec.name, link)
         return None
-    link.peer.hosts[name] = hosts
+    link.peer.ips_by_host[name] = hosts
     return _dial(mesh, link, hosts[attempt % len(hosts)], source, attempt // len(hosts))
 
 
@@ -312,9 +314,9 @@ def _dial(
         return None
 
 
-async def _back_off(limits: MeshLimits, link: Link, misses: int) -> None:
+async def _back_off(limits: MeshLimits, link: Link, failures: int) -> None:
     """Wait before the next connection attempt. `link.redial_now` ends the wait early."""
-    longest_ms = min(limits.redial_max_ms, limits.redial_min_ms * 2 ** min(misses, 16))
+    longest_ms = min(limits.redial_max_ms, limits.redial_min_ms * 2 ** min(failures, 16))
     await asyncio.sleep(limits.redial_min_ms * random.uniform(0.5, 1.0) / 1000)
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(longest_ms * random.uniform(0.5, 1.0) / 1000):

@@ -51,28 +51,28 @@ class IncomingConnection:
         self.stage = HandshakeStage.NEW
         self.keys = SessionKeys()
         self.routing_id: bytes | None = None
-        self.admission: tuple[Link, Greeting] | None = None
+        self.link_and_greeting: tuple[Link, Greeting] | None = None
         self.deadline: asyncio.TimerHandle | None = None
         self._listener = listener
 
     @property
     def link(self) -> Link:
-        assert self.admission is not None
-        return self.admission[0]
+        assert self.link_and_greeting is not None
+        return self.link_and_greeting[0]
 
     @property
     def greeting(self) -> Greeting:
-        assert self.admission is not None
-        return self.admission[1]
+        assert self.link_and_greeting is not None
+        return self.link_and_greeting[1]
 
     @property
     def host(self) -> str:
         return self.ends[1][0]
 
     @property
-    def source(self) -> str:
+    def log_label(self) -> str:
         """The peer's label in the log: its node name once that is verified, or else its address."""
-        return self.link.peer.spec.name if self.admission else self.host or "unknown host"
+        return self.link.peer.spec.name if self.link_and_greeting else self.host or "unknown host"
 
     def send(self, frame: bytes) -> bool:
         return self._listener.send(self, frame)
@@ -91,7 +91,7 @@ class Listener:
     def __init__(
         self,
         mesh: MeshCallbacks,
-        index: int,
+        address_index: int,
         host: str,
         port: int,
         key: KeyPair | None = None,
@@ -99,15 +99,15 @@ class Listener:
         share: bool = False,
     ) -> None:
         self.key = key.public if key else ""
-        self._retired = False
-        self._denied_count = 0
+        self._closing_when_idle = False
+        self._pending_auth_failures = 0
         self._mesh = mesh
-        self._index = index
+        self._address_index = address_index
         self._loop = asyncio.get_running_loop()
         self._by_fd: dict[int, IncomingConnection] = {}
-        self._by_id: dict[bytes, IncomingConnection] = {}
-        self._ended: list[IncomingConnection] = []
-        self._failure: tuple[int, int] | None = None
+        self._by_routing_id: dict[bytes, IncomingConnection] = {}
+        self._disconnected: list[IncomingConnection] = []
+        self._handshake_failure: tuple[int, int] | None = None
         # Monitor the socket before binding it, or an early connection would never be answered.
         self._pump = SocketPump(
             listening_socket(mesh.context, host, mesh.limits, key), _EVENTS, self
@@ -132,10 +132,10 @@ class Listener:
     def closed(self) -> bool:
         return self._pump.closed()
 
-    def retire(self) -> None:
+    def close_when_idle(self) -> None:
         """Close this listener as soon as its last established connection has ended."""
-        self._retired = True
-        stages = {conn.stage for conn in (*self._by_fd.values(), *self._ended)}
+        self._closing_when_idle = True
+        stages = {conn.stage for conn in (*self._by_fd.values(), *self._disconnected)}
         if not stages & {HandshakeStage.AWAITING_READY, HandshakeStage.UP}:
             self.close()
 
@@ -159,14 +159,17 @@ class Listener:
             self._accept(value)
         elif event == zmq.EVENT_DISCONNECTED:
             conn = self._by_fd.pop(value, None)
-            failure, self._failure = self._failure, None
+            failure, self._handshake_failure = self._handshake_failure, None
             if conn is not None:
                 self._record_early_disconnect(conn, failure)
-                self._ended.append(conn)
+                self._disconnected.append(conn)
         elif event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
-            self._denied_count += 1  # The peer disconnects later, when it reads the error.
+            self._pending_auth_failures += 1  # The peer disconnects later, when it reads the error.
         elif event & handshake.FAILURE_EVENTS:
-            self._failure = (event, value)  # ZeroMQ reports the failed connection's end next.
+            self._handshake_failure = (
+                event,
+                value,
+            )  # ZeroMQ reports the failed connection's end next.
 
     def _accept(self, fd: int) -> None:
         conn = IncomingConnection(self, fd)
@@ -180,35 +183,39 @@ class Listener:
         self, conn: IncomingConnection, failure: tuple[int, int] | None
     ) -> None:
         """If a connection ended before its first message, count and log it as refused."""
-        if conn.stage is not HandshakeStage.NEW or conn.routing_id is not None or self._retired:
+        if (
+            conn.stage is not HandshakeStage.NEW
+            or conn.routing_id is not None
+            or self._closing_when_idle
+        ):
             return
         if failure:
             refusal = handshake.explain_failure(*failure, keyed=bool(self.key)) or MeshRefusal(
                 RefusalReason.NOT_ZEROMQ,
                 "no ZeroMQ handshake; this port is only for mdclusterd peers",
             )
-        elif self._denied_count:
-            self._denied_count -= 1  # `ZapHandler` has already reported the rejected key.
+        elif self._pending_auth_failures:
+            self._pending_auth_failures -= 1  # `ZapHandler` has already reported the rejected key.
             return
         else:
             refusal = MeshRefusal(
                 RefusalReason.NO_HELLO, "ended without a HELLO (garbage, or oversized)"
             )
-        self._mesh.refused(refusal, conn.source)
+        self._mesh.refused(refusal, conn.log_label)
 
     def on_idle(self) -> None:
         """Discard the closed connections, now that their last messages have been read."""
-        ended, self._ended = self._ended, []
+        ended, self._disconnected = self._disconnected, []
         for conn in ended:
             if conn.deadline is not None:
                 conn.deadline.cancel()
             if conn.routing_id is not None:
-                self._by_id.pop(conn.routing_id, None)
+                self._by_routing_id.pop(conn.routing_id, None)
             was_up, conn.stage = conn.stage is HandshakeStage.UP, HandshakeStage.CLOSED
             if was_up:
                 self._mesh.down(conn, "the connection has closed")
-        if self._retired:
-            self.retire()
+        if self._closing_when_idle:
+            self.close_when_idle()
 
     def _set_deadline(self, conn: IncomingConnection) -> None:
         limits = self._mesh.limits
@@ -221,13 +228,14 @@ class Listener:
         if conn.stage in {HandshakeStage.NEW, HandshakeStage.AWAITING_READY}:
             missing = "HELLO" if conn.stage is HandshakeStage.NEW else "READY"
             self._mesh.refused(
-                MeshRefusal(RefusalReason.NO_HELLO, f"connected without a {missing}"), conn.source
+                MeshRefusal(RefusalReason.NO_HELLO, f"connected without a {missing}"),
+                conn.log_label,
             )
         conn.close()
 
     def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
         """Handle one message, which must consist of a routing ID and exactly one frame."""
-        conn = self._by_id.get(parts[0].bytes) or self._first_message(parts)
+        conn = self._by_routing_id.get(parts[0].bytes) or self._bind_routing_id(parts)
         if conn is None or conn.stage is HandshakeStage.CLOSED:
             return
         if self._client_key(parts) != conn.keys.peer:
@@ -241,8 +249,8 @@ class Listener:
         if conn.stage is HandshakeStage.NEW:
             self._handle_hello(conn, frame)
         elif frame[:1] == frames.REFUSE:
-            self._mesh.refused(frames.read_refuse(frame), conn.source, conn.link)
-            self._drop(conn, "the peer refused us")
+            self._mesh.refused(frames.read_refuse(frame), conn.log_label, conn.link)
+            self._close_and_report(conn, "the peer refused us")
         elif conn.stage is HandshakeStage.UP:
             self._mesh.received(conn, frame)
         elif conn.stage is HandshakeStage.AWAITING_READY and frame == frames.READY:
@@ -252,7 +260,7 @@ class Listener:
                 conn, MeshRefusal(RefusalReason.GARBAGE, "neither READY nor REFUSE after HELLO")
             )
 
-    def _first_message(self, parts: Sequence[zmq.Frame]) -> IncomingConnection | None:
+    def _bind_routing_id(self, parts: Sequence[zmq.Frame]) -> IncomingConnection | None:
         """Find the connection of a new routing ID. Return None if that connection has ended."""
         fd = int(parts[-1].get(zmq.SRCFD))
         self._pump.drain_events()
@@ -261,7 +269,7 @@ class Listener:
             return None
         conn.keys = SessionKeys(self.key, self._client_key(parts))
         conn.routing_id = parts[0].bytes
-        self._by_id[conn.routing_id] = conn
+        self._by_routing_id[conn.routing_id] = conn
         return conn
 
     def _client_key(self, parts: Sequence[zmq.Frame]) -> str:
@@ -270,19 +278,19 @@ class Listener:
 
     def _handle_hello(self, conn: IncomingConnection, frame: bytes) -> None:
         roster = self._mesh.roster
-        greeting = frames.read_hello(frame, roster.me.hello.versions)
+        greeting = frames.read_hello(frame, roster.own_greeting.hello.versions)
         if isinstance(greeting, MeshRefusal):
             self._refuse(conn, greeting)
             return
         if refusal := roster.authenticate(greeting, conn.keys):
             self._refuse(conn, refusal)
             return
-        link = roster.admit(greeting, self._index, host=conn.host)
+        link = roster.admit(greeting, self._address_index, host=conn.host)
         if isinstance(link, MeshRefusal):
             self._refuse(conn, link, greeting)
             return
-        conn.admission = (link, greeting)
-        conn.send(frames.hello_frame(roster.me))
+        conn.link_and_greeting = (link, greeting)
+        conn.send(frames.hello_frame(roster.own_greeting))
         if roster.record_uuid(link.peer, greeting.hello.node):
             conn.stage = HandshakeStage.AWAITING_DISCONNECT
             self._mesh.supersede(greeting)
@@ -309,9 +317,13 @@ class Listener:
     ) -> None:
         """Log `refusal`, send it to the peer, and close the connection after `flush_ms`."""
         peer = self._mesh.roster.peers.get(greeting.hello.name) if greeting else None
-        link = peer.links[self._index] if peer and self._index < len(peer.links) else None
+        link = (
+            peer.links[self._address_index]
+            if peer and self._address_index < len(peer.links)
+            else None
+        )
         # Log only configured node names, because an unknown client can claim any name.
-        self._mesh.refused(refusal, peer.spec.name if peer else conn.source, link)
+        self._mesh.refused(refusal, peer.spec.name if peer else conn.log_label, link)
         conn.send(frames.refuse_frame(refusal))
         was_up, conn.stage = conn.stage is HandshakeStage.UP, HandshakeStage.CLOSED
         if conn.deadline is not None:
@@ -320,7 +332,7 @@ class Listener:
         if was_up:
             self._mesh.down(conn, refusal.text)
 
-    def _drop(self, conn: IncomingConnection, reason: str) -> None:
+    def _close_and_report(self, conn: IncomingConnection, reason: str) -> None:
         was_up = conn.stage is HandshakeStage.UP
         conn.close()
         if was_up:

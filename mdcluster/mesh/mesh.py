@@ -27,7 +27,15 @@ from mdcluster.mesh.listener import Listener
 from mdcluster.mesh.options import SILENT_PINGS_MAX, MeshLimits
 from mdcluster.mesh.refusals import MeshRefusal, RefusalLog, RefusalReason
 from mdcluster.mesh.resolve import listen_address, resolve
-from mdcluster.mesh.roster import Link, LinkStatus, Peer, PeerSpec, Roster, Session, unknown_key
+from mdcluster.mesh.roster import (
+    Link,
+    LinkStatus,
+    Peer,
+    PeerSpec,
+    Roster,
+    Session,
+    unknown_key_refusal,
+)
 from mdcluster.mesh.tcp import Endpoint, format_endpoint, missing_address_warnings
 from mdcluster.mesh.zap import ZapHandler
 
@@ -35,7 +43,7 @@ OnMessage = Callable[[str, bytes], None]
 OnUp = Callable[[Hello], None]
 OnDown = Callable[[str, str], None]
 
-_BEFORE_HELLO = {
+_HANDSHAKE_REFUSALS = {
     RefusalReason.PLAIN_TEXT,
     RefusalReason.UNKNOWN_KEY,
     RefusalReason.WRONG_KEY,
@@ -71,17 +79,17 @@ class Mesh:
             Greeting(me, secrets.randbits(64)), committed_name, key=key, own_keys=spec.keys
         )
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        self._line = spec
+        self._own_spec = spec
         self._configured_peers = tuple(peers)
         self._on_message, self._on_up, self._on_down = on_message, on_up, on_down
         self._log = log or logging.getLogger("mdcluster.mesh")
         self._refusals = RefusalLog(self._log)
         self._listeners: list[Listener] = []
-        self._retired: list[Listener] = []
+        self._old_listeners: list[Listener] = []
         self._zap: ZapHandler | None = None
-        self._tasks: dict[str, list[asyncio.Task[None]]] = {}
-        self._running: set[asyncio.Task[None]] = set()
-        self._up: dict[str, Peer] = {}
+        self._dial_tasks: dict[str, list[asyncio.Task[None]]] = {}
+        self._running_tasks: set[asyncio.Task[None]] = set()
+        self._connected_peers: dict[str, Peer] = {}
         self._started = self._stopped = False
 
     async def start(self) -> None:
@@ -89,10 +97,10 @@ class Mesh:
         try:
             # Start authentication before any bind, or libzmq accepts every client key.
             self._zap = ZapHandler(self.context, self._allow_key)
-            for index, (host, port) in enumerate(self._line.addresses):
+            for index, (host, port) in enumerate(self._own_spec.addresses):
                 self._listeners.append(await self._bind(index, host, port))
             for text in missing_address_warnings(
-                self._line.name, [host for host, _ in self.addresses]
+                self._own_spec.name, [host for host, _ in self.addresses]
             ):
                 self._log.warning("%s; the link stays down until the address is available", text)
         except BaseException:
@@ -112,12 +120,12 @@ class Mesh:
             in_use = bad.errno == errno.EADDRINUSE
             hint = "; is another mdclusterd running here?" if in_use else ""
             text = (
-                f"address {format_endpoint((host, port))} of node {self._line.name!r} "
+                f"address {format_endpoint((host, port))} of node {self._own_spec.name!r} "
                 "cannot be bound"
             )
             raise MeshError(f"{text}: {bad.strerror}{hint}") from None
         except OSError as bad:
-            raise MeshError(f"node {self._line.name!r}: {bad}") from None
+            raise MeshError(f"node {self._own_spec.name!r}: {bad}") from None
 
     async def stop(self) -> None:
         """Close all connections, giving queued payloads up to `limits.flush_ms` to leave.
@@ -127,13 +135,13 @@ class Mesh:
         if self._stopped:
             return
         self._stopped = True
-        self._up.clear()
-        for listener in (*self._listeners, *self._retired):
+        self._connected_peers.clear()
+        for listener in (*self._listeners, *self._old_listeners):
             listener.close(self.limits.flush_ms)
         if self._zap is not None:
             self._zap.close()
         # Cancelling the tasks closes their sockets, which `context.term()` waits for.
-        running = tuple(self._running)
+        running = tuple(self._running_tasks)
         for task in running:
             task.cancel()
         await asyncio.gather(*running, return_exceptions=True)
@@ -145,19 +153,19 @@ class Mesh:
         A connection survives if its peer's addresses are unchanged and its keys are still listed.
         """
         wanted = {spec.name: spec for spec in peers}
-        if len(wanted) != len(peers) or self._line.name in wanted:
+        if len(wanted) != len(peers) or self._own_spec.name in wanted:
             raise MeshError("the names of this node and of its peers must all differ")
         self._configured_peers = tuple(peers)
         if not self._started or self._stopped:
             return
         for name, peer in tuple(self.roster.peers.items()):
             if name in wanted and wanted[name].addresses == peer.spec.addresses:
-                self._update(peer, wanted[name])
+                self._update_peer(peer, wanted[name])
             else:
-                self._remove(name)
+                self._remove_peer(name)
         for name, spec in wanted.items():
             if name not in self.roster.peers:
-                self._add(spec)
+                self._add_peer(spec)
 
     def set_key(self, key: KeyPair, own_keys: tuple[str, ...]) -> None:
         """Use `key` for new connections. Call `reload` afterwards to replace the existing ones.
@@ -174,12 +182,14 @@ class Mesh:
                     listener.close()
                 raise MeshError(f"cannot listen with the new key: {bad.strerror}") from None
             for listener in self._listeners:
-                listener.retire()
-            self._retired = [x for x in (*self._retired, *self._listeners) if not x.closed()]
+                listener.close_when_idle()
+            self._old_listeners = [
+                x for x in (*self._old_listeners, *self._listeners) if not x.closed()
+            ]
             self._listeners[:] = listeners
         self.roster.key, self.roster.own_keys = key, own_keys
 
-    def _update(self, peer: Peer, spec: PeerSpec) -> None:
+    def _update_peer(self, peer: Peer, spec: PeerSpec) -> None:
         rekeyed, peer.spec = spec != peer.spec, spec
         for link in peer.links:
             if link.session is not None and not link.session.keys.are_listed(
@@ -195,7 +205,7 @@ class Mesh:
     def _allow_key(self, key: str, host: str) -> bool:
         known = self.roster.key_owner(key) is not None
         if not known:
-            self.refused(unknown_key(key), host)
+            self.refused(unknown_key_refusal(key), host)
         return known
 
     async def _keep_pinging(self) -> None:
@@ -210,29 +220,29 @@ class Mesh:
             await asyncio.sleep(self.limits.link_timeout_ms / SILENT_PINGS_MAX / 1000)
             for session in list(self.roster.sessions()):
                 link = session.link
-                if link.silent_ticks > SILENT_PINGS_MAX:
+                if link.unanswered_pings > SILENT_PINGS_MAX:
                     self._close_session(session, "the peer does not answer")
-                elif not link.silent_ticks or self._ping(session):
-                    link.silent_ticks += 1
+                elif not link.unanswered_pings or self._ping(session):
+                    link.unanswered_pings += 1
 
     def _ping(self, session: Session) -> bool:
         """Send a ping, or return False if the peer's protocol version does not support pings."""
-        if answers := session.greeting.hello.versions[1] >= rtt.SINCE_VERSION:
+        if answers := session.greeting.hello.versions[1] >= rtt.PING_SINCE_VERSION:
             session.send(rtt.ping_frame())
         return answers
 
-    def _add(self, spec: PeerSpec) -> None:
+    def _add_peer(self, spec: PeerSpec) -> None:
         peer = Peer(spec, min(len(spec.addresses), len(self._listeners)))
         self.roster.peers[spec.name] = peer
-        self._tasks[spec.name] = [
+        self._dial_tasks[spec.name] = [
             self._spawn(keep_dialling(self, link, self._source_address(link.index)), spec.name)
             for link in peer.links
         ]
 
     def _spawn(self, work: Coroutine[None, None, None], name: str) -> "asyncio.Task[None]":
         task = asyncio.get_running_loop().create_task(work, name=f"mesh {name}")
-        self._running.add(task)
-        task.add_done_callback(self._running.discard)
+        self._running_tasks.add(task)
+        task.add_done_callback(self._running_tasks.discard)
         return task
 
     def _source_address(self, index: int) -> str:
@@ -240,12 +250,12 @@ class Mesh:
         host = self._listeners[index].address[0]
         return "" if host in {"0.0.0.0", "::"} else host
 
-    def _remove(self, name: str) -> None:
+    def _remove_peer(self, name: str) -> None:
         peer = self.roster.peers.pop(name)
         for link in peer.links:
             if link.session is not None:
                 self._close_session(link.session, "the node was removed from clusterips")
-        for task in self._tasks.pop(name):
+        for task in self._dial_tasks.pop(name):
             task.cancel()
 
     def send(self, node: str, payload: bytes) -> bool:
@@ -254,11 +264,13 @@ class Mesh:
         Return False if the node is not connected, its queues are full, or the payload exceeds
         `limits.payload_max_bytes`. An oversized payload is also counted and logged.
         """
-        peer = self._up.get(node)
+        peer = self._connected_peers.get(node)
         if peer is None:
             return False
         if len(payload) > self.limits.payload_max_bytes:
-            self.refused(self._oversize("to be sent", payload), f"payload for {peer.spec.name}")
+            self.refused(
+                self._oversize_refusal("to be sent", payload), f"payload for {peer.spec.name}"
+            )
             return False
         frame = frames.DATA + payload
         for link in peer.links_in_send_order(self.limits.link_failover_ms):
@@ -270,13 +282,13 @@ class Mesh:
 
     def update_hello(self, me: Hello) -> None:
         """Announce the identity and settings `me` on future connections, but not on open ones."""
-        if me.node != self.roster.me.hello.node:
+        if me.node != self.roster.own_greeting.hello.node:
             raise MeshError("a running node cannot change its UUID")
-        self.roster.me = dataclasses.replace(self.roster.me, hello=me)
+        self.roster.own_greeting = dataclasses.replace(self.roster.own_greeting, hello=me)
 
     def refuse_payload(self, node: str, why: str) -> None:
         """Count and log a payload from `node` that was malformed or that the core rejected."""
-        peer = self._up.get(node)
+        peer = self._connected_peers.get(node)
         self.refused(MeshRefusal(RefusalReason.PAYLOAD, why), peer.spec.name if peer else node)
 
     def links(self) -> list[LinkStatus]:
@@ -288,7 +300,7 @@ class Mesh:
         return tuple(listener.address for listener in self._listeners)
 
     @property
-    def refusals(self) -> dict[str, int]:
+    def refusal_counts(self) -> dict[str, int]:
         """The number of refused connections and payloads, by `RefusalReason` value."""
         return dict(self._refusals.counts)
 
@@ -312,9 +324,9 @@ class Mesh:
         self._drop_rekeyed_sessions(session)
         if link.session is not None:
             self._close_session(link.session, "the node has reconnected")
-        link.session, link.rtt_us, link.silent_ticks = session, None, 0
+        link.session, link.rtt_us, link.unanswered_pings = session, None, 0
         link.changed.set()
-        link.record_not_refused(forget=True)
+        link.clear_refused(forget=True)
         peer = link.peer
         self._refusals.forget(peer.spec.name)
         how = format_endpoint(session.ends[1]) + (
@@ -322,8 +334,8 @@ class Mesh:
         )
         self._log.info("%s: link %d up, %s", peer.spec.name, link.index, how)
         hello = session.greeting.hello
-        if hello.node not in self._up:
-            self._up[hello.node] = peer
+        if hello.node not in self._connected_peers:
+            self._connected_peers[hello.node] = peer
             self._on_up(hello)
         self._ping(session)
 
@@ -354,7 +366,7 @@ class Mesh:
         self._log.info("%s: link %d down: %s", peer.spec.name, link.index, reason)
         if (
             peer.first_session is None
-            and self._up.pop(node, None) is not None
+            and self._connected_peers.pop(node, None) is not None
             and not self._stopped
         ):
             # A peer that has revoked this node's key never reconnects, so connect to find that out.
@@ -370,7 +382,7 @@ class Mesh:
         link = session.link
         if self._stopped or link.session is not session:
             return
-        link.silent_ticks = 0
+        link.unanswered_pings = 0
         kind, payload = frame[:1], frame[1:]
         if kind == rtt.PING:
             session.send(rtt.pong_frame(frame))
@@ -381,7 +393,7 @@ class Mesh:
                 MeshRefusal(RefusalReason.GARBAGE, "unknown frame type"), link.peer.spec.name
             )
         elif len(payload) > self.limits.payload_max_bytes:
-            self.refused(self._oversize("received", payload), link.peer.spec.name)
+            self.refused(self._oversize_refusal("received", payload), link.peer.spec.name)
         else:
             link.messages_in += 1
             link.bytes_in += len(payload)
@@ -394,7 +406,7 @@ class Mesh:
             link.record_refusal(refusal)
         if refusal.reason is RefusalReason.ADDRESS and link is not None:
             self._schedule_resolve(link.peer)
-        if link is None and refusal.reason in _BEFORE_HELLO:
+        if link is None and refusal.reason in _HANDSHAKE_REFUSALS:
             # A failed handshake names no node, so connect to all absent peers to see which fails.
             for peer in self.roster.peers.values():
                 if peer.first_session is None:
@@ -403,18 +415,18 @@ class Mesh:
     def _schedule_resolve(self, peer: Peer) -> None:
         """Resolve a peer's host names again, after the peer connected from an unknown address."""
         name = f"{peer.spec.name} look-up"
-        busy = any(task.get_name() == f"mesh {name}" for task in self._running)
+        busy = any(task.get_name() == f"mesh {name}" for task in self._running_tasks)
         if peer.host_names() and not busy and not self._stopped:
             self._spawn(self._resolve_peer(peer), name)
 
     async def _resolve_peer(self, peer: Peer) -> None:
         for host in peer.host_names():
             try:
-                peer.hosts[host] = await resolve(host)
+                peer.ips_by_host[host] = await resolve(host)
             except OSError as bad:
                 self.refused(MeshRefusal(RefusalReason.RESOLVE, str(bad)), peer.spec.name)
 
-    def _oversize(self, what: str, payload: bytes) -> MeshRefusal:
+    def _oversize_refusal(self, what: str, payload: bytes) -> MeshRefusal:
         limit = self.limits.payload_max_bytes
         return MeshRefusal(
             RefusalReason.OVERSIZE, f"payload of {len(payload)} bytes {what}, limit {limit}"

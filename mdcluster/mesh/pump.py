@@ -36,8 +36,8 @@ class SocketPump:
         """If ZeroMQ cannot monitor `sock` for `events`, close `sock` and raise `zmq.ZMQError`."""
         self.sock = sock
         self._closed = False
-        self._owner = handler
-        self._queued = False
+        self._handler = handler
+        self._batch_scheduled = False
         self._loop = asyncio.get_running_loop()
         try:
             self._monitor: zmq.Socket[bytes] = sock.get_monitor_socket(events)
@@ -54,7 +54,7 @@ class SocketPump:
 
     def check_after_send(self) -> None:
         """Poll for input. Call this after each send, which can swallow ZeroMQ's read signal."""
-        if not self.closed() and self._ready(self.sock):
+        if not self.closed() and self._is_readable(self.sock):
             self._schedule_batch()
 
     def drain_events(self) -> None:
@@ -63,10 +63,10 @@ class SocketPump:
             pass
 
     def _report_event(self) -> bool:
-        if self.closed() or not self._ready(self._monitor):
+        if self.closed() or not self._is_readable(self._monitor):
             return False
         event = parse_monitor_message(self._monitor.recv_multipart(zmq.NOBLOCK))
-        self._owner.on_event(event["event"], event["value"])
+        self._handler.on_event(event["event"], event["value"])
         return True
 
     def close(self, linger_ms: int = 0) -> None:
@@ -81,16 +81,16 @@ class SocketPump:
         self.sock.close(linger=linger_ms)
 
     @staticmethod
-    def _ready(sock: zmq.Socket[bytes]) -> bool:
+    def _is_readable(sock: zmq.Socket[bytes]) -> bool:
         return bool(int(sock.getsockopt(zmq.EVENTS)) & _POLLIN)
 
     def _schedule_batch(self) -> None:
-        if not self._queued:
-            self._queued = True
+        if not self._batch_scheduled:
+            self._batch_scheduled = True
             self._loop.call_soon(self._run_batch)
 
     def _run_batch(self) -> None:
-        self._queued = False
+        self._batch_scheduled = False
         drained = False
         try:
             drained = self._drain()
@@ -107,8 +107,8 @@ class SocketPump:
         for _ in range(BATCH_MAX):
             if self.closed():
                 return True
-            if not self._ready(self.sock):
-                self._owner.on_idle()
+            if not self._is_readable(self.sock):
+                self._handler.on_idle()
                 return not more_events
-            self._owner.on_parts(self.sock.recv_multipart(zmq.NOBLOCK, copy=False))
+            self._handler.on_parts(self.sock.recv_multipart(zmq.NOBLOCK, copy=False))
         return False

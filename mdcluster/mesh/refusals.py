@@ -10,13 +10,13 @@ import time
 from collections import Counter, OrderedDict, deque
 from dataclasses import dataclass
 
-REMEMBERED_MAX = 256
+LOGGED_KEYS_MAX = 256
 LINES_PER_MINUTE_MAX = 60
 TEXT_CHARS_MAX = 512
 
 
 class RefusalReason(enum.StrEnum):
-    """Why a connection or payload was refused. The values are the keys of `Mesh.refusals`."""
+    """Why a connection or payload was refused. The values are the keys of `Mesh.refusal_counts`."""
 
     CLUSTER = "cluster"  # The two nodes have different cluster names.
     VERSION = "version"  # The nodes have no protocol version in common.
@@ -86,12 +86,12 @@ class MeshRefusal:
 
 
 class RefusalLog:
-    """Counts refused connections, and logs each of the last `REMEMBERED_MAX` distinct ones once."""
+    """Counts refused connections, and logs each of the last `LOGGED_KEYS_MAX` distinct ones once."""
 
     def __init__(self, log: logging.Logger) -> None:
         self.counts: Counter[str] = Counter()
         self.latest: dict[str, str] = {}
-        self._logged_s: deque[float] = deque(maxlen=LINES_PER_MINUTE_MAX)
+        self._log_times_s: deque[float] = deque(maxlen=LINES_PER_MINUTE_MAX)
         self._log = log
         self._logged: OrderedDict[tuple[RefusalReason, RefusalReason | None, str], None] = (
             OrderedDict()
@@ -105,11 +105,11 @@ class RefusalLog:
             self._logged.move_to_end(key)
             return
         now_s = time.monotonic()
-        if len(self._logged_s) == LINES_PER_MINUTE_MAX and now_s - self._logged_s[0] < 60:
+        if len(self._log_times_s) == LINES_PER_MINUTE_MAX and now_s - self._log_times_s[0] < 60:
             return
-        self._logged_s.append(now_s)
+        self._log_times_s.append(now_s)
         self._logged[key] = None
-        if len(self._logged) > REMEMBERED_MAX:
+        if len(self._logged) > LOGGED_KEYS_MAX:
             self._logged.popitem(last=False)
         self._log.warning(
             "%s: refused (%s): %s; repeats are counted but not logged",

@@ -43,8 +43,8 @@ async def listen_address(host: str, others: Iterable[str]) -> str:
     The latter is common, because Debian's installer maps the host name to 127.0.1.1 in /etc/hosts.
     """
     found = await resolve(host)
-    away = [address for address in found if not ipaddress.ip_address(address).is_loopback]
-    if not away and any(await asyncio.gather(*map(_is_remote, others))):
+    routable = [address for address in found if not ipaddress.ip_address(address).is_loopback]
+    if not routable and any(await asyncio.gather(*map(_is_remote, others))):
         if canonical_ip(host) is not None:
             raise OSError(
                 f"other nodes cannot reach the loopback address {host}; put this host's real "
@@ -54,7 +54,7 @@ async def listen_address(host: str, others: Iterable[str]) -> str:
             f"host name {host!r} resolves to {found[0]} on this host, which other nodes cannot "
             "reach; put its real address into /etc/hosts or clusterips"
         )
-    return (away or found)[0]
+    return (routable or found)[0]
 
 
 async def _is_remote(host: str) -> bool:

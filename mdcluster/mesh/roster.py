@@ -125,14 +125,16 @@ class Link:
         self.redial_now = asyncio.Event()
         self.changed = asyncio.Event()  # Wakes `keep_dialling` when a connection or key changes.
         self.rtt_us: int | None = None
-        self.silent_ticks = 0  # runs of `Mesh._close_silent_links` since the last received frame
+        self.unanswered_pings = (
+            0  # runs of `Mesh._close_silent_links` since the last received frame
+        )
         self.aborted_handshakes = 0  # consecutive handshakes that the peer aborted
         self.refusal: MeshRefusal | None = None
         self._refused = False
-        self._refused_s = 0.0
+        self._refused_at_s = 0.0
         self.messages_in = self.messages_out = self.bytes_in = self.bytes_out = 0
         self._state = LinkState.DIALLING
-        self._since_s = time.monotonic()
+        self._state_since_s = time.monotonic()
 
     @property
     def address(self) -> Endpoint:
@@ -140,10 +142,10 @@ class Link:
 
     def record_refusal(self, refusal: MeshRefusal) -> None:
         self.refusal, self._refused = refusal, True
-        self._refused_s = time.monotonic()
+        self._refused_at_s = time.monotonic()
         self.update_state()
 
-    def record_not_refused(self, *, forget: bool) -> None:
+    def clear_refused(self, *, forget: bool) -> None:
         """Leave the state `REFUSED`. `forget` also clears the stored reason, `self.refusal`."""
         self._refused = False
         if forget:
@@ -159,7 +161,7 @@ class Link:
             state = LinkState.REFUSED if self._refused else LinkState.DIALLING
         if state is not self._state:
             self._state = state
-            self._since_s = time.monotonic()
+            self._state_since_s = time.monotonic()
 
     def status(self) -> LinkStatus:
         self.update_state()
@@ -172,13 +174,15 @@ class Link:
             local=format_endpoint(local),
             remote=format_endpoint(remote),
             state=self._state,
-            since_s=time.monotonic() - self._since_s,
+            since_s=time.monotonic() - self._state_since_s,
             dialled=session is not None and session.dialled,
             messages_in=self.messages_in,
             messages_out=self.messages_out,
             bytes_in=self.bytes_in,
             bytes_out=self.bytes_out,
-            refusal=self.refusal if time.monotonic() - self._refused_s < REFUSAL_SHOWN_S else None,
+            refusal=self.refusal
+            if time.monotonic() - self._refused_at_s < REFUSAL_SHOWN_S
+            else None,
             rtt_us=self.rtt_us if session is not None else None,
             key=session.keys.peer if session is not None else "",
         )
@@ -194,7 +198,7 @@ class Peer:
         self.may_dial.set()
         self.links = tuple(Link(self, index) for index in range(links))
         # Maps each of the peer's hosts in clusterips to its IP addresses, or to () if unresolved.
-        self.hosts: dict[str, tuple[str, ...]] = {
+        self.ips_by_host: dict[str, tuple[str, ...]] = {
             host: (known,) if (known := canonical_ip(host)) else () for host, _ in spec.addresses
         }
         self._preferred_link = 0  # the index in `links` to try first for sending
@@ -204,10 +208,10 @@ class Peer:
         """Prefer `link` for sending from now on, because a payload has just arrived on it."""
         self._preferred_link, self._unanswered_since_s = link.index, None
 
-    def links_in_send_order(self, answer_ms: int) -> list[Link]:
+    def links_in_send_order(self, failover_ms: int) -> list[Link]:
         """Return the connected paths to the peer, in the order in which to try them for a payload.
 
-        After `answer_ms` without a reply, the next path becomes the first. TCP takes seconds to
+        After `failover_ms` without a reply, the next path becomes the first. TCP takes seconds to
         notice a cut cable, and by then the node would count as dead.
         """
         links = (*self.links[self._preferred_link :], *self.links[: self._preferred_link])
@@ -215,7 +219,7 @@ class Peer:
         now_s = time.monotonic()
         if self._unanswered_since_s is None:
             self._unanswered_since_s = now_s
-        elif up and now_s - self._unanswered_since_s > answer_ms / 1000:
+        elif up and now_s - self._unanswered_since_s > failover_ms / 1000:
             up = [*up[1:], up[0]]
             self._preferred_link, self._unanswered_since_s = up[0].index, now_s
         return up
@@ -226,18 +230,18 @@ class Peer:
 
     def has_address(self, host: str) -> bool:
         """Return whether the IP address `host` belongs to the peer, ignoring IPv6 zones."""
-        own = {known.partition("%")[0] for hosts in self.hosts.values() for known in hosts}
+        own = {known.partition("%")[0] for hosts in self.ips_by_host.values() for known in hosts}
         return canonical_ip(host) in own
 
     def host_names(self) -> tuple[str, ...]:
-        return tuple(host for host in self.hosts if canonical_ip(host) is None)
+        return tuple(host for host in self.ips_by_host if canonical_ip(host) is None)
 
 
 @dataclass(slots=True)
 class Roster:
     """All peers by name, and the rules for accepting their connections."""
 
-    me: Greeting
+    own_greeting: Greeting
     committed_name: Callable[[str], str] = lambda _node: ""
     peers: dict[str, Peer] = field(default_factory=dict)
     key: KeyPair | None = None
@@ -262,13 +266,13 @@ class Roster:
             return None
         if not keys.own:
             return MeshRefusal(
-                RefusalReason.PLAIN_TEXT, f"node {self.me.hello.name!r} requires keys"
+                RefusalReason.PLAIN_TEXT, f"node {self.own_greeting.hello.name!r} requires keys"
             )
         if keys.own not in self.own_keys:  # The key left clusterips during the handshake.
-            return unknown_key(keys.own)
+            return unknown_key_refusal(keys.own)
         hello, owner = greeting.hello, self.key_owner(keys.peer)
         if owner is None:
-            return unknown_key(keys.peer)
+            return unknown_key_refusal(keys.peer)
         if owner.spec.name != hello.name:
             text = f"node {hello.name!r} uses the key of {owner.spec.name!r}"
             return MeshRefusal(RefusalReason.WRONG_KEY, text)
@@ -290,7 +294,7 @@ class Roster:
         """
         hello = greeting.hello
         name = hello.name
-        if refusal := find_mismatch(self.me.hello, hello) or self._check_own_uuid(
+        if refusal := find_mismatch(self.own_greeting.hello, hello) or self._check_own_uuid(
             greeting, dialled
         ):
             return refusal
@@ -325,7 +329,7 @@ class Roster:
     def _check_copied_identity(self, greeting: Greeting) -> MeshRefusal | None:
         hello = greeting.hello
         owner = self.committed_name(hello.node)
-        if owner in ("", hello.name) or owner not in {*self.peers, self.me.hello.name}:
+        if owner in ("", hello.name) or owner not in {*self.peers, self.own_greeting.hello.name}:
             return None
         return MeshRefusal(
             RefusalReason.DUPLICATE,
@@ -334,9 +338,9 @@ class Roster:
         )
 
     def _check_own_uuid(self, greeting: Greeting, dialled: Link | None) -> MeshRefusal | None:
-        if greeting.hello.node != self.me.hello.node:
+        if greeting.hello.node != self.own_greeting.hello.node:
             return None
-        if greeting.instance != self.me.instance:
+        if greeting.instance != self.own_greeting.instance:
             return MeshRefusal(
                 RefusalReason.OWN_UUID,
                 f"node {greeting.hello.name!r} has our own UUID {greeting.hello.node}: a second "
@@ -386,12 +390,12 @@ class Roster:
     def record_uuid(self, peer: Peer, node: str) -> bool:
         """Record the peer's UUID. Return True if this node's is smaller, so it must connect."""
         peer.node = node
-        if self.me.hello.node < node:
+        if self.own_greeting.hello.node < node:
             peer.may_dial.set()
             return True
         peer.may_dial.clear()
         return False
 
 
-def unknown_key(key: str) -> MeshRefusal:
+def unknown_key_refusal(key: str) -> MeshRefusal:
     return MeshRefusal(RefusalReason.UNKNOWN_KEY, f"key={key} is not in clusterips")

@@ -7,7 +7,7 @@ import time
 from typing import Final
 
 PING, PONG = b"\x05", b"\x06"
-SINCE_VERSION: Final = 3
+PING_SINCE_VERSION: Final = 3
 """The first protocol version with PING and PONG. Older peers would log them as malformed frames."""
 
 

@@ -69,7 +69,7 @@ def _write_range(bits: bytearray, first: int, end: int, value: bool) -> None:
     bits[lo:hi] = word.to_bytes(hi - lo, "little")
 
 
-def are_set(bits: bytes | bytearray, first: int, end: int) -> bool:
+def all_set(bits: bytes | bytearray, first: int, end: int) -> bool:
     """Return whether all bits [first, end) are set. Raise `IndexError` if they exceed `bits`."""
     lo, hi, mask = _byte_range_and_mask(bits, first, end)
     return int.from_bytes(bits[lo:hi], "little") & mask == mask

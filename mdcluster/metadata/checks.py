@@ -12,10 +12,10 @@ from uuid import UUID
 from mdcluster.metadata import errors, layout
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.cluster_area import AreaHeader
-from mdcluster.metadata.plain_md import BITMAP_CLUSTERED, BITMAP_MAGIC, BitmapHeader
+from mdcluster.metadata.plain_md import BITMAP_MAGIC, BITMAP_VERSION_CLUSTERED, BitmapHeader
 
 _BLOCK_BYTES = 4096
-_ADVICE = "do not write to this member; compare it with the others"
+_DO_NOT_WRITE_ADVICE = "do not write to this member; compare it with the others"
 
 
 class Region(NamedTuple):
@@ -27,9 +27,9 @@ class Region(NamedTuple):
 
 
 def regions(
-    superblock: sb.Superblock, header: AreaHeader | None, bitmap_head: BitmapHeader | None
+    superblock: sb.Superblock, header: AreaHeader | None, bitmap_header: BitmapHeader | None
 ) -> tuple[Region, ...]:
-    """Return where each structure lies on a member, sorted. `bitmap_head` is md's bitmap header."""
+    """Return where each structure lies on a member, sorted. `bitmap_header` is md's bitmap header."""
     data_at = superblock.data_offset_sectors * sb.SECTOR
     found = [
         Region("the superblock", sb.SUPER_OFFSET_BYTES, sb.SUPER_OFFSET_BYTES + _BLOCK_BYTES),
@@ -37,7 +37,7 @@ def regions(
     ]
     if superblock.feature_map & sb.FEATURE_BITMAP:
         at = sb.SUPER_OFFSET_BYTES + superblock.bitmap_offset * sb.SECTOR
-        bits = bitmap_head.chunks if bitmap_head and bitmap_head.looks_valid else 0
+        bits = bitmap_header.chunks if bitmap_header and bitmap_header.looks_valid else 0
         found.append(Region("the internal bitmap", at, at + max(256 + -(-bits // 8), sb.SECTOR)))
     if superblock.bblog_size_sectors and superblock.bblog_offset_sectors:
         at = sb.SUPER_OFFSET_BYTES + superblock.bblog_offset_sectors * sb.SECTOR
@@ -59,21 +59,21 @@ def check_overlaps(
             yield errors.OverlapError(
                 errors.DeviceLocation(path, one.lo),
                 f"{one.name} begins within {last.name}, which ends at byte {last.hi}",
-                _ADVICE,
+                _DO_NOT_WRITE_ADVICE,
             )
         last = max(last, one, key=lambda region: region.hi)
     if sorted_regions[0].lo < 0 or last.hi > size_bytes:
         yield errors.OverlapError(
             errors.DeviceLocation(path, max(last.lo, 0)),
             f"{last.name} ends at byte {last.hi}, the device has {size_bytes}",
-            _ADVICE,
+            _DO_NOT_WRITE_ADVICE,
         )
 
 
 def check_bounds(superblock: sb.Superblock, path: str) -> Iterator[errors.MetadataError]:
     location = errors.DeviceLocation(path, sb.SUPER_OFFSET_BYTES)
     for text in _out_of_bounds(superblock):
-        yield errors.DamagedError(location, text, _ADVICE)
+        yield errors.DamagedError(location, text, _DO_NOT_WRITE_ADVICE)
 
 
 def _out_of_bounds(superblock: sb.Superblock) -> Iterator[str]:
@@ -82,7 +82,10 @@ def _out_of_bounds(superblock: sb.Superblock) -> Iterator[str]:
             f"device number {superblock.dev_number} is not in its table of "
             f"{len(superblock.dev_roles)} roles"
         )
-    if superblock.feature_map & sb.FEATURE_RESHAPE or superblock.level not in layout.LEVELS:
+    if (
+        superblock.feature_map & sb.FEATURE_RESHAPE
+        or superblock.level not in layout.SUPPORTED_LEVELS
+    ):
         return
     size, covered = superblock.size_sectors, layout.bitmap_covered_sectors(superblock)
     if size > superblock.data_size_sectors:
@@ -111,7 +114,7 @@ def check_internal_bitmap(
     location = errors.DeviceLocation(
         path, sb.SUPER_OFFSET_BYTES + superblock.bitmap_offset * sb.SECTOR
     )
-    if head.magic == BITMAP_MAGIC and head.version > BITMAP_CLUSTERED:
+    if head.magic == BITMAP_MAGIC and head.version > BITMAP_VERSION_CLUSTERED:
         yield errors.UnsupportedError(location, f"an internal bitmap of version {head.version}")
         return
     if not head.looks_valid:
@@ -136,10 +139,10 @@ def check_area_matches(
             "an adoption or a release was interrupted; the cluster's writer will finish it",
         )
     covered = layout.bitmap_covered_sectors(superblock)
-    if superblock.has_guard_bit and covered != header.covered_sectors:
+    if superblock.has_guard_bit and covered != header.bitmap_covered_sectors:
         yield errors.DamagedError(
             location,
-            f"bitmaps cover {header.covered_sectors} sectors, the array has {covered}",
+            f"bitmaps cover {header.bitmap_covered_sectors} sectors, the array has {covered}",
             "a resize was interrupted; the next writer repairs it",
         )
 
@@ -160,4 +163,4 @@ def check_node_table(header: AreaHeader, path: str) -> Iterator[errors.MetadataE
     for slot in sorted(set(slots)):
         if slot >= header.area.slot_count:
             text = f"bitmap slot {slot} does not exist, there are {header.area.slot_count}"
-            yield errors.MisplacedError(location, text, _ADVICE)
+            yield errors.MisplacedError(location, text, _DO_NOT_WRITE_ADVICE)

@@ -28,7 +28,7 @@ from mdcluster.metadata.errors import (
     TornError,
     UnsupportedError,
 )
-from mdcluster.metadata.layout import HEADER_BYTES, LANE_RECORDS, MAX_NODES, RECORD_BYTES
+from mdcluster.metadata.layout import HEADER_BYTES, MAX_NODES, RECORD_BYTES, RECORDS_PER_LANE
 from mdcluster.metadata.superblock import BLOCK
 
 VERSION: Final = 1
@@ -37,15 +37,15 @@ NAME_BYTES: Final = 64
 NONE_INDEX: Final = 0xFFFF
 DIGEST_BYTES: Final = 16
 
-_HEADER_NAMES: Final = (
+_HEADER_FIELD_NAMES: Final = (
     *("magic", "version", "nodes", "generation", "cluster", "array", "device", "cluster_name"),
     *("rings", "slots", "record_bytes", "lane_records", "lanes", "slot_bytes", "area_bytes"),
     *("chunk_sectors", "covered_sectors"),
 )
 _HEADER: Final = struct.Struct("<8sHH4xQ16s16s16s64sHHIHHIQIQ")
 # One `NodeEntry`: node UUID, boot ID, boot counter, voter index, bitmap slot and name.
-_NODE: Final = struct.Struct("<16s16sIHH64s")
-_NODES_AT: Final = 256
+_NODE_ENTRY: Final = struct.Struct("<16s16sIHH64s")
+_NODE_TABLE_AT: Final = 256
 _HEADER_TAIL: Final = struct.Struct("<Q16s")  # `AreaHeader.generation` again, then the checksum
 _HEADER_TAIL_AT: Final = HEADER_BYTES - _HEADER_TAIL.size
 
@@ -80,7 +80,7 @@ class AreaHeader:
     generation: int
     area: layout.AreaLayout
     bitmap_chunk_sectors: int
-    covered_sectors: int
+    bitmap_covered_sectors: int
     nodes: tuple[NodeEntry, ...] = ()
 
     @property
@@ -130,12 +130,12 @@ def encode_header(header: AreaHeader) -> bytes:
             area.ring_count,
             area.slot_count,
             RECORD_BYTES,
-            LANE_RECORDS,
-            layout.LANES,
+            RECORDS_PER_LANE,
+            layout.LANES_PER_RING,
             area.slot_bytes,
             area.size_bytes,
             header.bitmap_chunk_sectors,
-            header.covered_sectors,
+            header.bitmap_covered_sectors,
         )
         table = b"".join(_encode_node(node) for node in header.nodes)
         generation = struct.pack("<Q", header.generation)
@@ -143,12 +143,12 @@ def encode_header(header: AreaHeader) -> bytes:
         raise TooLargeError(
             DeviceLocation("cluster area"), f"header field out of range: {exc}"
         ) from exc
-    body = (head.ljust(_NODES_AT, b"\0") + table).ljust(_HEADER_TAIL_AT, b"\0") + generation
+    body = (head.ljust(_NODE_TABLE_AT, b"\0") + table).ljust(_HEADER_TAIL_AT, b"\0") + generation
     return body + digest(body)
 
 
 def _encode_node(node: NodeEntry) -> bytes:
-    return _NODE.pack(
+    return _NODE_ENTRY.pack(
         node.node_uuid.bytes,
         node.boot_id.bytes,
         node.boot_counter,
@@ -186,7 +186,7 @@ def decode_header(raw: bytes, location: DeviceLocation) -> AreaHeader:
             location, "no cluster area header", "the array was not created or adopted by a cluster"
         )
     _verify_checksum(raw, location, "header of the cluster area")
-    fields = dict(zip(_HEADER_NAMES, _HEADER.unpack_from(raw), strict=True))
+    fields = dict(zip(_HEADER_FIELD_NAMES, _HEADER.unpack_from(raw), strict=True))
     if fields["version"] != VERSION:
         raise NewerFormatError(
             location,
@@ -201,7 +201,7 @@ def _build_header(fields: dict[str, Any], raw: bytes, location: DeviceLocation) 
         layout.AREA_OFFSET_BYTES, fields["rings"], fields["slots"], fields["slot_bytes"]
     )
     shape = tuple(fields[name] for name in ("record_bytes", "lane_records", "lanes", "area_bytes"))
-    known = (RECORD_BYTES, LANE_RECORDS, layout.LANES, area.size_bytes)
+    known = (RECORD_BYTES, RECORDS_PER_LANE, layout.LANES_PER_RING, area.size_bytes)
     nodes, chunk_sectors = fields["nodes"], fields["chunk_sectors"]
     if shape != known or not _is_valid_layout(area) or nodes > MAX_NODES:
         raise UnsupportedError(location, f"cluster area with an unknown layout {shape}, {area}")
@@ -226,7 +226,7 @@ def _build_header(fields: dict[str, Any], raw: bytes, location: DeviceLocation) 
 
 
 def _is_valid_layout(area: layout.AreaLayout) -> bool:
-    largest_rings, largest_slots = layout.AREA_PROFILES[0]
+    largest_rings, largest_slots = layout.RING_AND_SLOT_COUNTS[0]
     return (
         0 < area.ring_count <= largest_rings
         and 0 < area.slot_count <= largest_slots
@@ -255,7 +255,9 @@ def _verify_checksum(raw: bytes, location: DeviceLocation, what: str) -> None:
 
 
 def _decode_node(raw: bytes, number: int) -> NodeEntry:
-    node, boot, counter, voter, slot, name = _NODE.unpack_from(raw, _NODES_AT + number * _NODE.size)
+    node, boot, counter, voter, slot, name = _NODE_ENTRY.unpack_from(
+        raw, _NODE_TABLE_AT + number * _NODE_ENTRY.size
+    )
     return NodeEntry(
         UUID(bytes=node),
         _decode_name(name),
@@ -298,7 +300,7 @@ def newest_header(
         return None, tuple(blank[:1] if len(blank) == len(bad) else bad)
     bad = [exc for exc in bad if exc not in blank]
     if newest.generation > 1:
-        bad += [_missing_copy_error(exc.where) for exc in blank]
+        bad += [_missing_copy_error(exc.location) for exc in blank]
     return newest, tuple(bad)
 
 

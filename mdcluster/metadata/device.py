@@ -64,7 +64,7 @@ def _open(path: str, flags: int) -> tuple[int, bool]:
     return os.open(path, flags), False
 
 
-def _open_unwatched(path: str, flags: int) -> tuple[int, bool]:
+def _open_without_udev(path: str, flags: int) -> tuple[int, bool]:
     """Like `_open`, but reach a block device through a temporary device file that udev ignores.
 
     When a watched device file is closed after writing, udev probes the device and runs all rules.
@@ -122,10 +122,10 @@ def _device_error(location: DeviceLocation, action: str, exc: OSError) -> Device
 
 
 class _Device:
-    def __init__(self, path: str, flags: int, *, quiet: bool = False) -> None:
+    def __init__(self, path: str, flags: int, *, bypass_udev: bool = False) -> None:
         self.path = path
         try:
-            self._fd, self.direct = (_open_unwatched if quiet else _open)(path, flags)
+            self._fd, self.direct = (_open_without_udev if bypass_udev else _open)(path, flags)
         except (OSError, ValueError) as exc:  # A null byte in the path raises `ValueError`.
             cause = exc if isinstance(exc, OSError) else OSError(errno.EINVAL, str(exc))
             raise _device_error(DeviceLocation(path), "open it", cause) from exc
@@ -191,10 +191,10 @@ class DeviceReader(_Device):
 
     def read_stable(self, read: Callable[[], T]) -> T:
         """Repeat `read` until two runs read the same bytes, or raise `UnstableReadError`."""
-        given, unsteady = self.try_read_stable(read)
-        if unsteady is not None:
-            raise unsteady
-        return given
+        result, unstable = self.try_read_stable(read)
+        if unstable is not None:
+            raise unstable
+        return result
 
     def try_read_stable(self, read: Callable[[], T]) -> tuple[T, UnstableReadError | None]:
         """Repeat `read` until two consecutive runs read equal bytes, to exclude a concurrent write.
@@ -202,19 +202,19 @@ class DeviceReader(_Device):
         Return the last result, together with an error if no two of `READ_ATTEMPTS` runs agreed.
         The pause between runs grows, so that a writer can finish. Calls must not be nested.
         """
-        given, last = self._run_and_hash(read)
+        result, last = self._run_and_hash(read)
         for attempt in range(1, READ_ATTEMPTS):
             again, now = self._run_and_hash(read)
             if now == last:
                 return again, None
-            given, last = again, now
+            result, last = again, now
             time.sleep(READ_PAUSE_S * 2**attempt)
-        unsteady = UnstableReadError(
+        unstable = UnstableReadError(
             DeviceLocation(self.path),
             f"the metadata changed during each of {READ_ATTEMPTS} reads",
             "the array is being updated continuously; the output may mix different commits",
         )
-        return given, unsteady
+        return result, unstable
 
     def _run_and_hash(self, read: Callable[[], T]) -> tuple[T, bytes]:
         self._read_hash = hashlib.sha256()
@@ -251,9 +251,11 @@ class DeviceWriter(_Device):
     the device after the close. Use it for writes that do not change how udev identifies the device.
     """
 
-    def __init__(self, path: str, check: Callable[[], None], *, quiet: bool = False) -> None:
-        super().__init__(path, os.O_RDWR | os.O_DSYNC, quiet=quiet)
-        self._check = check
+    def __init__(
+        self, path: str, check_write_allowed: Callable[[], None], *, bypass_udev: bool = False
+    ) -> None:
+        super().__init__(path, os.O_RDWR | os.O_DSYNC, bypass_udev=bypass_udev)
+        self._check_write_allowed = check_write_allowed
 
     def write(self, offset_bytes: int, data: bytes) -> None:
         """Durably write whole 4 KiB blocks at a multiple of 4 KiB, or raise `ValueError`.
@@ -286,7 +288,7 @@ class DeviceWriter(_Device):
     ) -> None:
         done = 0
         while done < len(view):
-            self._check()
+            self._check_write_allowed()
             try:
                 with view[done:] as rest:
                     step = os.pwrite(self._fd, rest, offset_bytes + done)

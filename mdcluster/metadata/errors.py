@@ -38,15 +38,15 @@ class MetadataError(MdclusterError):
     def __init__(self, location: DeviceLocation, what: str, advice: str = "") -> None:
         text = f"{location}: {what}"
         super().__init__(f"{text}; {advice}" if advice else text)
-        self.where = location
+        self.location = location
         self.what = what
         self.advice = advice
 
     def as_dict(self) -> dict[str, str | int | None]:
         return {
             "kind": self.kind,
-            "device": self.where.path,
-            "offset_bytes": self.where.offset_bytes,
+            "device": self.location.path,
+            "offset_bytes": self.location.offset_bytes,
             "what": self.what,
             "advice": self.advice,
         }

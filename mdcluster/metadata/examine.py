@@ -47,7 +47,7 @@ _RAID6_LAYOUTS: Final = _PARITY_LAYOUTS | {
 _RAID0_LAYOUTS: Final = {1: "original", 2: "alternate", 0: "dangerous"}
 _SECONDS_MASK: Final = (1 << 40) - 1
 _MD_RESERVED_SECTORS: Final = (32 + 4) * 2  # md keeps the data 36 KiB past the superblock's start
-_U64: Final = (1 << 64) - 1
+_U64_MASK: Final = (1 << 64) - 1
 
 
 def level_name(level: int) -> str | None:
@@ -100,7 +100,7 @@ def unused_space_sectors(superblock: Superblock, device_sectors: int) -> tuple[i
     else:
         log_end = log + superblock.bblog_size_sectors if has_log else 0
         before = max(data - max(start + _MD_RESERVED_SECTORS, log_end), 0)
-        after = (device_sectors - used - data) & _U64
+        after = (device_sectors - used - data) & _U64_MASK
     if superblock.role == sb.ROLE_JOURNAL:
         after = (device_sectors - data) % 8
     return None if (before, after) == (0, 0) or after == 1 else (before, after)
@@ -145,7 +145,7 @@ def examine_text(
         _size_lines(superblock, device_size_bytes // sb.SECTOR),
         _bitmap_lines(superblock),
         _reshape_lines(superblock),
-        _update_lines(superblock, stored_checksum),
+        _update_time_lines(superblock, stored_checksum),
         _layout_lines(superblock),
         _role_lines(superblock),
     )
@@ -186,7 +186,7 @@ def _size_lines(superblock: Superblock, device_sectors: int) -> Iterator[str]:
         yield _line("Data Offset", f"{superblock.data_offset_sectors} sectors")
     new_offset = superblock.feature_map & sb.FEATURE_NEW_OFFSET
     if superblock.new_offset_sectors and new_offset:
-        moved = (superblock.data_offset_sectors + superblock.new_offset_sectors) & _U64
+        moved = (superblock.data_offset_sectors + superblock.new_offset_sectors) & _U64_MASK
         yield _line("New Offset", f"{moved} sectors")
     yield _line("Super Offset", f"{superblock.super_offset_sectors} sectors")
     if superblock.feature_map & sb.FEATURE_RECOVERY:
@@ -228,7 +228,7 @@ def _reshape_lines(superblock: Superblock) -> Iterator[str]:
         yield f"          Flags :{flags}"
 
 
-def _update_lines(superblock: Superblock, stored: int | None) -> Iterator[str]:
+def _update_time_lines(superblock: Superblock, stored: int | None) -> Iterator[str]:
     yield _line("Update Time", format_local(superblock.utime & _SECONDS_MASK))
     if superblock.bblog_size_sectors and superblock.bblog_offset_sectors:
         entries = superblock.bblog_size_sectors * 512 // 8

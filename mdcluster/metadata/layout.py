@@ -19,12 +19,12 @@ before the area holds mdadm's internal bitmap (up to 128 KiB) and bad block log.
 HEADER_BYTES: Final = BLOCK
 HEADER_COPIES: Final = 2
 RECORD_BYTES: Final = 16 * 1024
-LANES: Final = 2
-LANE_RECORDS: Final = 4
-RING_BYTES: Final = RECORD_BYTES * LANES * LANE_RECORDS
+LANES_PER_RING: Final = 2
+RECORDS_PER_LANE: Final = 4
+RING_BYTES: Final = RECORD_BYTES * LANES_PER_RING * RECORDS_PER_LANE
 MAX_NODES: Final = 32
 
-AREA_PROFILES: Final = ((32, 64), (16, 32), (8, 16), (4, 8))
+RING_AND_SLOT_COUNTS: Final = ((32, 64), (16, 32), (8, 16), (4, 8))
 """The possible (commit rings, bitmap slots) of a cluster area. A new array gets the first pair, and
 an adopted array the first that fits. Each node needs a slot for its old and its new incarnation."""
 
@@ -32,7 +32,7 @@ MIB_SECTORS: Final = 2048
 RAID1_ROUND_SECTORS: Final = 128  # mdadm Create.c rounds the size of a raid1 to 64 KiB
 DEFAULT_CHUNK_SECTORS: Final = 1024
 RAID10_NEAR2: Final = 0x102
-LEVELS: Final = (1, 10)
+SUPPORTED_LEVELS: Final = (1, 10)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,14 +113,14 @@ def bitmap_covered_sectors(superblock: Superblock) -> int:
 
 
 def area_for_slots(slot_count: int, slot_bytes: int) -> AreaLayout:
-    """Raise `UnsupportedError` unless `AREA_PROFILES` has an entry with `slot_count` slots."""
-    for rings, slots in AREA_PROFILES:
+    """Raise `UnsupportedError` unless `RING_AND_SLOT_COUNTS` has an entry with `slot_count` slots."""
+    for rings, slots in RING_AND_SLOT_COUNTS:
         if slots == slot_count:
             return AreaLayout(AREA_OFFSET_BYTES, rings, slots, slot_bytes)
     raise UnsupportedError(DeviceLocation("array"), f"a cluster area of {slot_count} bitmap slots")
 
 
-def plan_area(
+def plan_adoption_area(
     data_start_bytes: int, covered_sectors: int, location: DeviceLocation
 ) -> tuple[AreaLayout, int]:
     """Return the cluster area and the bitmap chunk size (in sectors) for an array to be adopted.
@@ -128,8 +128,8 @@ def plan_area(
     Choose the area with the most commit rings that fits before the data. If necessary, enlarge the
     chunks until a bitmap slot takes only 4 KiB. Raise `TooSmallError` if no area fits.
     """
-    least = AreaLayout(AREA_OFFSET_BYTES, *AREA_PROFILES[-1], BLOCK)
-    for _, slots in AREA_PROFILES:
+    least = AreaLayout(AREA_OFFSET_BYTES, *RING_AND_SLOT_COUNTS[-1], BLOCK)
+    for _, slots in RING_AND_SLOT_COUNTS:
         chunk = bitmap.choose_chunk_sectors(covered_sectors)
         while True:
             area = area_for_slots(slots, bitmap.slot_bytes(covered_sectors, chunk))
@@ -184,7 +184,7 @@ def plan_layout(
     device_sectors = device_size_bytes // SECTOR
     upper = array_size_sectors(level, layout, raid_disks, device_sectors)
     bits = bitmap_chunk_sectors or bitmap.choose_chunk_sectors(upper)
-    area = AreaLayout(AREA_OFFSET_BYTES, *AREA_PROFILES[0], bitmap.slot_bytes(upper, bits))
+    area = AreaLayout(AREA_OFFSET_BYTES, *RING_AND_SLOT_COUNTS[0], bitmap.slot_bytes(upper, bits))
     data_offset = max(mdadm_data_offset_sectors(device_sectors, chunk), area.data_start_sectors)
     component = component_sectors(device_sectors - data_offset, chunk)
     if not component:

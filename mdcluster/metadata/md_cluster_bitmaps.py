@@ -32,7 +32,7 @@ def dirty_extents(device: DeviceReader, superblock: sb.Superblock) -> list[tuple
     end = start + first.nodes * stride
     if not (
         first.looks_valid
-        and (first.version, first.state) == (plain_md.BITMAP_CLUSTERED, 0)
+        and (first.version, first.state) == (plain_md.BITMAP_VERSION_CLUSTERED, 0)
         and first.uuid == superblock.set_uuid.bytes
         and first.sync_size_sectors >= covered
         and 0 < first.nodes <= _NODES_MAX

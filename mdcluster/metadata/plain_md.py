@@ -30,15 +30,15 @@ PLAIN_METADATA_END_BYTES: Final = layout.AREA_OFFSET_BYTES - 4096
 FEATURE_CLUSTERED: Final = 0x100
 BITMAP_MAGIC: Final = 0x6D746962
 BITMAP_VERSIONS: Final = (3, 4)
-BITMAP_CLUSTERED: Final = 5
-_BITMAP: Final = struct.Struct("<II16sQQQIIIIII64s")
+BITMAP_VERSION_CLUSTERED: Final = 5
+_BITMAP_HEADER: Final = struct.Struct("<II16sQQQIIIIII64s")
 _BITMAP_UNTRUSTED_FLAGS: Final = 2 | 4  # md's state flags BITMAP_STALE and BITMAP_WRITE_ERROR
 _BITMAP_BYTES_MAX: Final = PLAIN_METADATA_END_BYTES
 
-_LOG_SECTORS_MAX: Final = 100
+_BBLOG_SECTORS_MAX: Final = 100
 """The size limit of a bad block log. mdadm ignores a larger log, and md refuses the array."""
-_LOG_END: Final = (1 << 64) - 1
-_LOG_COUNT_MASK: Final = 0x3FF
+_BBLOG_END_MARKER: Final = (1 << 64) - 1
+_BBLOG_LENGTH_MASK: Final = 0x3FF
 
 _UNSUPPORTED_FEATURES: Final = (
     (2, "a recovery in progress: let it finish under mdadm first"),
@@ -79,7 +79,7 @@ class BitmapHeader:
     def looks_valid(self) -> bool:
         """Whether the magic number, version and chunk size are valid. The UUID is not checked."""
         power = self.chunk_bytes >= SECTOR and not self.chunk_bytes & (self.chunk_bytes - 1)
-        known = (*BITMAP_VERSIONS, BITMAP_CLUSTERED)
+        known = (*BITMAP_VERSIONS, BITMAP_VERSION_CLUSTERED)
         return self.magic == BITMAP_MAGIC and self.version in known and power
 
     @property
@@ -89,11 +89,11 @@ class BitmapHeader:
 
 
 def decode_bitmap_header(raw: bytes) -> BitmapHeader:
-    return BitmapHeader(*_BITMAP.unpack_from(raw))
+    return BitmapHeader(*_BITMAP_HEADER.unpack_from(raw))
 
 
 def encode_bitmap_header(head: BitmapHeader) -> bytes:
-    return _BITMAP.pack(*astuple(head)).ljust(BITMAP_HEADER_BYTES, b"\0")
+    return _BITMAP_HEADER.pack(*astuple(head)).ljust(BITMAP_HEADER_BYTES, b"\0")
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,15 +187,15 @@ def _count_bad_extents(device: DeviceReader, superblock: Superblock) -> int:
 def bad_extents(device: DeviceReader, superblock: Superblock) -> list[tuple[int, int]] | None:
     """Return (first sector, length) of each bad block log entry, or None if there is no log."""
     sectors = superblock.bblog_size_sectors
-    if not 0 < sectors <= _LOG_SECTORS_MAX or not superblock.bblog_offset_sectors:
+    if not 0 < sectors <= _BBLOG_SECTORS_MAX or not superblock.bblog_offset_sectors:
         return None
     if not superblock.feature_map & FEATURE_BAD_BLOCKS:
         return []
     at = SUPER_OFFSET_BYTES + superblock.bblog_offset_sectors * SECTOR
     found: list[tuple[int, int]] = []
     for (entry,) in struct.iter_unpack("<Q", device.read(max(at, 0), sectors * SECTOR)):
-        if entry == _LOG_END:
+        if entry == _BBLOG_END_MARKER:
             break
         shift = superblock.bblog_shift
-        found.append((entry >> 10 << shift, (entry & _LOG_COUNT_MASK) << shift))
+        found.append((entry >> 10 << shift, (entry & _BBLOG_LENGTH_MASK) << shift))
     return found

@@ -15,19 +15,21 @@ from uuid import UUID
 
 from mdcluster.metadata import errors, layout
 from mdcluster.metadata.cluster_area import DIGEST_BYTES, VERSION, AreaHeader, digest
-from mdcluster.metadata.layout import LANE_RECORDS, RECORD_BYTES
+from mdcluster.metadata.layout import RECORD_BYTES, RECORDS_PER_LANE
 
 RECORD_MAGIC: Final = b"MDCLCMIT"
 Lane = Literal["cluster", "array"]
 LANE_NAMES: Final[tuple[Lane, ...]] = ("cluster", "array")
 
 # The fields: magic, version, `Lane`, voter index, payload length, three UUIDs, term, seq, index.
-_RECORD: Final = struct.Struct("<8sHHH2xI4x16s16s16sQQQ")
+_RECORD_HEADER: Final = struct.Struct("<8sHHH2xI4x16s16s16sQQQ")
 _RECORD_DIGEST_AT: Final = 96
 _PAYLOAD_AT: Final = 128
 _RECORD_TAIL_AT: Final = RECORD_BYTES - 8  # `RingRecord.index` again, to reveal a torn write
 PAYLOAD_BYTES_MAX: Final = _RECORD_TAIL_AT - _PAYLOAD_AT
-_ADVICE: Final = "earlier commits are valid; if this one was committed, other voters have it"
+_BAD_RECORD_ADVICE: Final = (
+    "earlier commits are valid; if this one was committed, other voters have it"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +88,7 @@ def encode_record(record: RingRecord) -> bytes:
             f"a commit in a ring holds at most {PAYLOAD_BYTES_MAX}",
         )
     try:
-        head = _RECORD.pack(
+        head = _RECORD_HEADER.pack(
             RECORD_MAGIC,
             VERSION,
             LANE_NAMES.index(record.lane),
@@ -125,10 +127,10 @@ def decode_record(raw: bytes, location: errors.DeviceLocation) -> RingRecord:
     if raw == bytes(len(raw)):  # Most records are unused, and `any()` is slow on 16 KiB.
         raise errors.NotFoundError(location, "no commit was written here")
     if raw[:8] != RECORD_MAGIC:
-        raise errors.DamagedError(location, "neither a commit record nor empty", _ADVICE)
+        raise errors.DamagedError(location, "neither a commit record nor empty", _BAD_RECORD_ADVICE)
     _verify_record_checksum(raw, location)
     _magic, version, lane, voter, length, cluster, array, node, term, seq, index = (
-        _RECORD.unpack_from(raw)
+        _RECORD_HEADER.unpack_from(raw)
     )
     if version != VERSION:
         raise errors.NewerFormatError(
@@ -136,7 +138,7 @@ def decode_record(raw: bytes, location: errors.DeviceLocation) -> RingRecord:
             f"commit record of version {version}",
             f"this program knows version {VERSION}; upgrade mdcluster on this node",
         )
-    if lane >= layout.LANES or length > PAYLOAD_BYTES_MAX:
+    if lane >= layout.LANES_PER_RING or length > PAYLOAD_BYTES_MAX:
         raise errors.UnsupportedError(location, f"commit record of lane {lane} with {length} bytes")
     return RingRecord(
         UUID(bytes=cluster),
@@ -155,20 +157,22 @@ def _verify_record_checksum(raw: bytes, location: errors.DeviceLocation) -> None
     digest_end = _RECORD_DIGEST_AT + DIGEST_BYTES
     if raw[_RECORD_DIGEST_AT:digest_end] == digest(raw[:_RECORD_DIGEST_AT], raw[digest_end:]):
         return
-    head_index = _RECORD.unpack_from(raw)[-1]
+    head_index = _RECORD_HEADER.unpack_from(raw)[-1]
     (tail_index,) = struct.unpack_from("<Q", raw, _RECORD_TAIL_AT)
     if head_index != tail_index:
         raise errors.TornError(
             location,
             f"commit record is torn (begins as number {head_index}, ends as {tail_index})",
-            _ADVICE,
+            _BAD_RECORD_ADVICE,
         )
-    raise errors.BadChecksumError(location, "commit record has a wrong checksum", _ADVICE)
+    raise errors.BadChecksumError(
+        location, "commit record has a wrong checksum", _BAD_RECORD_ADVICE
+    )
 
 
 def record_offset_bytes(area: layout.AreaLayout, voter_index: int, lane: Lane, index: int) -> int:
-    place = LANE_NAMES.index(lane) * LANE_RECORDS + index % LANE_RECORDS
-    return area.ring_offset_bytes(voter_index) + place * RECORD_BYTES
+    position = LANE_NAMES.index(lane) * RECORDS_PER_LANE + index % RECORDS_PER_LANE
+    return area.ring_offset_bytes(voter_index) + position * RECORD_BYTES
 
 
 def decode_ring(raw: bytes, voter_index: int, header: AreaHeader, path: str) -> Ring:
@@ -180,12 +184,12 @@ def decode_ring(raw: bytes, voter_index: int, header: AreaHeader, path: str) -> 
     start = header.area.ring_offset_bytes(voter_index)
     found: list[tuple[errors.DeviceLocation, RingRecord]] = []
     problems: list[errors.MetadataError] = []
-    for place in range(layout.LANES * LANE_RECORDS):
-        location = errors.DeviceLocation(path, start + place * RECORD_BYTES)
-        piece = raw[place * RECORD_BYTES : (place + 1) * RECORD_BYTES]
+    for position in range(layout.LANES_PER_RING * RECORDS_PER_LANE):
+        location = errors.DeviceLocation(path, start + position * RECORD_BYTES)
+        piece = raw[position * RECORD_BYTES : (position + 1) * RECORD_BYTES]
         try:
             record = decode_record(piece, location)
-            _check_record_position(record, place, voter_index, header, location)
+            _check_record_position(record, position, voter_index, header, location)
         except errors.NotFoundError:
             continue
         except errors.MetadataError as exc:
@@ -199,7 +203,7 @@ def decode_ring(raw: bytes, voter_index: int, header: AreaHeader, path: str) -> 
 
 def _check_record_position(
     record: RingRecord,
-    place: int,
+    position: int,
     voter_index: int,
     header: AreaHeader,
     location: errors.DeviceLocation,
@@ -216,12 +220,12 @@ def _check_record_position(
             f"commit of array {record.array_uuid}, expected {header.array_uuid}",
             "it is ignored; the voter's next commits replace it",
         )
-    right = LANE_NAMES.index(record.lane) * LANE_RECORDS + record.index % LANE_RECORDS
-    if (record.voter_index, right) != (voter_index, place):
+    expected = LANE_NAMES.index(record.lane) * RECORDS_PER_LANE + record.index % RECORDS_PER_LANE
+    if (record.voter_index, expected) != (voter_index, position):
         raise errors.MisplacedError(
             location,
             f"record {record.index} of voter {record.voter_index}, lane {record.lane}, "
-            f"at place {place} of voter {voter_index}'s ring",
+            f"at place {position} of voter {voter_index}'s ring",
             "blocks are misplaced; do not trust this member",
         )
 

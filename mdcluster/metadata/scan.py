@@ -85,7 +85,7 @@ class ArrayMembers:
 
     `members` have a valid superblock. `damaged` devices are truncated, or are known only by their
     cluster area. `usable` lists the members that mdadm would accept, judging by events and roles
-    but not by commits, and `outdated` has an error for each other member. `problems` reports
+    but not by commits, and `outdated_errors` has an error for each other member. `problems` reports
     duplicate devices, and cluster areas of two different clusters. A member is out of date unless
     it has reached the commit version `required_version`.
     """
@@ -94,7 +94,7 @@ class ArrayMembers:
     members: tuple[ScannedDevice, ...]
     freshest: ScannedDevice
     usable: tuple[ScannedDevice, ...]
-    outdated: tuple[errors.MetadataError, ...]
+    outdated_errors: tuple[errors.MetadataError, ...]
     problems: tuple[errors.MetadataError, ...]
     required_version: tuple[int, int]
     damaged: tuple[ScannedDevice, ...] = ()
@@ -110,15 +110,15 @@ class ArrayMembers:
 
 @dataclass(frozen=True, slots=True)
 class ScanResult:
-    """The arrays found, sorted by UUID. `others` are in no array that has a readable superblock."""
+    """The arrays found, sorted by UUID. `ungrouped` are in no array that has a readable superblock."""
 
     arrays: tuple[ArrayMembers, ...]
-    others: tuple[ScannedDevice, ...]
+    ungrouped: tuple[ScannedDevice, ...]
 
     @property
     def problems(self) -> tuple[errors.MetadataError, ...]:
-        """The errors of all devices and arrays, except those in `ArrayMembers.outdated`."""
-        found = [exc for device in self.others for exc in device.all_problems]
+        """The errors of all devices and arrays, except those in `ArrayMembers.outdated_errors`."""
+        found = [exc for device in self.ungrouped for exc in device.all_problems]
         for array in self.arrays:
             found += [exc for device in array.all_members for exc in device.all_problems]
             found += array.problems
@@ -129,8 +129,8 @@ class ScanResult:
         return {array.set_uuid: array.newest_version for array in self.arrays}
 
     @property
-    def all_members(self) -> tuple[ScannedDevice, ...]:
-        return (*(device for array in self.arrays for device in array.all_members), *self.others)
+    def all_devices(self) -> tuple[ScannedDevice, ...]:
+        return (*(device for array in self.arrays for device in array.all_members), *self.ungrouped)
 
 
 def scan(
@@ -175,12 +175,12 @@ def read_member(path: str, with_rings: bool = True) -> ScannedDevice:
     """
     try:
         with DeviceReader(path) as device:
-            scanned_device, unsteady = device.try_read_stable(lambda: _read_all(device, with_rings))
+            scanned_device, unstable = device.try_read_stable(lambda: _read_all(device, with_rings))
     except errors.MetadataError as exc:
         return ScannedDevice(path, problems=(exc,))
-    if unsteady is None:
+    if unstable is None:
         return scanned_device
-    return replace(scanned_device, problems=(*scanned_device.problems, unsteady))
+    return replace(scanned_device, problems=(*scanned_device.problems, unstable))
 
 
 def _read_all(device: DeviceReader, with_rings: bool) -> ScannedDevice:
@@ -238,12 +238,12 @@ def _other_version_error(device: DeviceReader) -> errors.UnsupportedError | None
 def other_version_superblocks(device: DeviceReader) -> Iterator[tuple[str, int]]:
     """Yield (version, offset) where 0.90, 1.0 or 1.1 has md's magic (mdadm: super0.c, super1.c)."""
     sectors = device.size_bytes // sb.SECTOR
-    places = (
+    offsets = (
         ("1.1", 0),
         ("1.0", (sectors - 16 & ~7) * sb.SECTOR),
         ("0.90", (sectors & ~127) * sb.SECTOR - 65536),
     )
-    for version, offset in places:
+    for version, offset in offsets:
         if offset < 0 or offset + 4 > device.size_bytes:
             continue
         if int.from_bytes(device.read(offset, 4), "little") == sb.MAGIC:
@@ -380,12 +380,14 @@ def group_members(
     """
     pairs = [(device, device.superblock) for device in members if device.superblock is not None]
     freshest, newest = max(pairs, key=lambda pair: pair[1].events)
-    newest_at = max(device.newest_version for device in (*members, *damaged))
-    least_at = newest_at if known_version is None else min(newest_at, known_version)
+    newest_version = max(device.newest_version for device in (*members, *damaged))
+    required_version = (
+        newest_version if known_version is None else min(newest_version, known_version)
+    )
     problems = (*_duplicate_device_errors(pairs), *_mixed_cluster_errors((*members, *damaged)))
     usable, outdated = [], []
     for device, superblock in pairs:
-        problem = _why_unusable(device, superblock, freshest, newest, least_at)
+        problem = _why_unusable(device, superblock, freshest, newest, required_version)
         if problem is None:
             usable.append(device)
         else:
@@ -397,7 +399,7 @@ def group_members(
         tuple(usable),
         tuple(outdated),
         problems,
-        least_at,
+        required_version,
         tuple(damaged),
     )
 
@@ -455,7 +457,7 @@ def _why_unusable(
     superblock: sb.Superblock,
     freshest: ScannedDevice,
     newest: sb.Superblock,
-    least_at: tuple[int, int],
+    required_version: tuple[int, int],
 ) -> errors.MetadataError | None:
     """Return why `device` cannot be assembled with `freshest`, the most recent member, or None."""
     location = errors.DeviceLocation(device.path, sb.SUPER_OFFSET_BYTES)
@@ -466,7 +468,9 @@ def _why_unusable(
             "each may hold writes that the other lacks: keep both, and copy what you need from one "
             "before it is re-added",
         )
-    if superblock.events + EVENT_MARGIN < min(newest.events, least_at[0] << 32 | least_at[1]):
+    if superblock.events + EVENT_MARGIN < min(
+        newest.events, required_version[0] << 32 | required_version[1]
+    ):
         return errors.StaleError(
             location,
             f"events {_format_events(superblock)} are behind {_format_events(newest)} "

@@ -93,7 +93,7 @@ _FIELDS: Final = (
     ("max_dev", "I"),
     ("pad3", "32s"),
 )
-_NAMES: Final = tuple(name for name, _ in _FIELDS)
+_FIELD_NAMES: Final = tuple(name for name, _ in _FIELDS)
 _FIXED_FIELDS: Final = struct.Struct("<" + "".join(kind for _, kind in _FIELDS))
 _CHECKSUM_AT: Final = 216
 _MAX_DEV_AT: Final = 220
@@ -185,9 +185,9 @@ class Superblock:
     def checksum(self) -> int:
         return stored_checksum(encode(self))
 
-    def with_guard_bit(self, owned: bool) -> Superblock:
+    def with_guard_bit(self, guarded: bool) -> Superblock:
         rest = self.feature_map & ~GUARD_BIT
-        return replace(self, feature_map=rest | GUARD_BIT if owned else rest)
+        return replace(self, feature_map=rest | GUARD_BIT if guarded else rest)
 
     def with_recovery(self, offset_sectors: int) -> Superblock:
         features = self.feature_map | FEATURE_RECOVERY
@@ -257,7 +257,7 @@ def decode(raw: bytes, location: DeviceLocation, *, verify_checksum: bool = True
 
 def _unpack(raw: bytes, max_dev: int) -> Superblock:
     """Unpack a superblock whose magic number and `max_dev` the caller has validated."""
-    fields = dict(zip(_NAMES, _FIXED_FIELDS.unpack_from(raw), strict=True))
+    fields = dict(zip(_FIELD_NAMES, _FIXED_FIELDS.unpack_from(raw), strict=True))
     for name in ("magic", "major_version", "sb_csum", "max_dev"):
         del fields[name]
     fields["set_uuid"] = UUID(bytes=fields["set_uuid"])
@@ -286,7 +286,7 @@ def _validated(superblock: Superblock, location: DeviceLocation) -> Superblock:
 
 def encode(superblock: Superblock) -> bytes:
     """Return the 4096 bytes, with checksum. Raise `TooLargeError` if a value does not fit."""
-    values = {name: getattr(superblock, name, 0) for name in _NAMES}
+    values = {name: getattr(superblock, name, 0) for name in _FIELD_NAMES}
     name = superblock.set_name.encode("utf-8", "surrogateescape")
     roles = superblock.dev_roles
     if len(name) > NAME_BYTES:

@@ -18,8 +18,8 @@ class Recorder:
         self.registry = registry = CollectorRegistry()
         self._clock_s = clock_s
         self._term = 0
-        self._proposed: dict[str, tuple[CommitVersion, float]] = {}
-        self._suspended: dict[str, tuple[tuple[int, int], float]] = {}
+        self._commit_starts: dict[str, tuple[CommitVersion, float]] = {}
+        self._suspension_starts: dict[str, tuple[tuple[int, int], float]] = {}
 
         def counter(name: str, text: str) -> Counter:
             return Counter(name, text, ["node"], "mdcluster", registry=registry).labels(node)
@@ -35,15 +35,15 @@ class Recorder:
             "node_fenced": counter("fences", "Fences that this node saw confirmed."),
             "stalled": counter("stalls", "Times that this daemon was frozen or starved of CPU."),
         }
-        self._commit = histogram("commit_seconds", "Time for a quorum to store a commit.")
+        self._commit_histogram = histogram("commit_seconds", "Time for a quorum to store a commit.")
         self.journal_fsync = histogram("journal_fsync_seconds", "Journal writes, with their fsync.")
 
     def on_effects(self, effects: list[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, PersistEntry):
                 key, version = effect.entry.key, effect.entry.version
-                if key not in self._proposed or self._proposed[key][0] != version:
-                    self._proposed[key] = version, self._clock_s()
+                if key not in self._commit_starts or self._commit_starts[key][0] != version:
+                    self._commit_starts[key] = version, self._clock_s()
             elif isinstance(effect, SetSuspendedRange):
                 self._suspended_since_s(effect)
 
@@ -53,19 +53,22 @@ class Recorder:
         elif kind == "writer_changed" and int(facts["term"]) > self._term:
             self._term = int(facts["term"])
             self._elections.inc()
-        elif kind == "committed" and (proposed := self._proposed.get(str(facts["key"]))):
+        elif kind == "committed" and (proposed := self._commit_starts.get(str(facts["key"]))):
             version, since_s = proposed
             if (version.term, version.seq) == (facts["term"], facts["seq"]):
-                self._commit.observe(self._clock_s() - since_s)
+                self._commit_histogram.observe(self._clock_s() - since_s)
 
     def suspended_ages_s(self, ranges: Iterable[SuspendedRangeReport]) -> dict[str, float]:
         """Return, by array UUID, the time since each suspended range last moved."""
         since = {r.array: self._suspended_since_s(r) for r in ranges if r.lo_sectors < r.hi_sectors}
-        self._suspended = {array: self._suspended[array] for array in since}
+        self._suspension_starts = {array: self._suspension_starts[array] for array in since}
         return {array: self._clock_s() - since_s for array, since_s in since.items()}
 
-    def _suspended_since_s(self, held: SetSuspendedRange | SuspendedRangeReport) -> float:
-        bounds = held.lo_sectors, held.hi_sectors
-        if held.array not in self._suspended or self._suspended[held.array][0] != bounds:
-            self._suspended[held.array] = bounds, self._clock_s()
-        return self._suspended[held.array][1]
+    def _suspended_since_s(self, range_: SetSuspendedRange | SuspendedRangeReport) -> float:
+        bounds = range_.lo_sectors, range_.hi_sectors
+        if (
+            range_.array not in self._suspension_starts
+            or self._suspension_starts[range_.array][0] != bounds
+        ):
+            self._suspension_starts[range_.array] = bounds, self._clock_s()
+        return self._suspension_starts[range_.array][1]

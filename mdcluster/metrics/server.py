@@ -24,7 +24,7 @@ RETRY_S = 5.0
 
 
 @dataclass
-class _OneFamily:
+class _SingleMetricCollector:
     family: Metric
 
     def collect(self) -> Iterable[Metric]:
@@ -98,6 +98,6 @@ class MetricsServer:
                 parts = []
                 for family in self._collect():
                     await asyncio.sleep(0)  # Let the event loop handle heartbeats.
-                    parts.append(generate_latest(_OneFamily(family)))
+                    parts.append(generate_latest(_SingleMetricCollector(family)))
                 self._page, self._rendered_s = b"".join(parts), time.monotonic()
             return self._page

@@ -55,7 +55,7 @@ HELP = {
 Samples = Iterator[tuple[str, dict[str, str], float]]
 
 
-def families(
+def metric_families(
     status: ClusterStatus,
     arrays: Iterable[ArrayDetail],
     suspended_s: Mapping[str, float],

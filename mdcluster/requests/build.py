@@ -23,13 +23,13 @@ from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.rules.geometry import copies_of, survives_without
 from mdcluster.core.rules.hints import forget_command, remove_command
 from mdcluster.core.rules.statecheck import bitmap_problem
-from mdcluster.members.claims import claim_problem, loss_by_adding
+from mdcluster.members.claims import claim_problem, describe_overwritten_data
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.ownership import adopted_reason
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScans
 from mdcluster.requests.errors import RequestError
-from mdcluster.requests.forced_start import before_start
+from mdcluster.requests.forced_start import changes_before_start
 from mdcluster.requests.names import (
     describe_membership,
     find_array,
@@ -76,8 +76,8 @@ def devices_named(
     return tuple(dict.fromkeys(name for name in names if name.startswith("/")))
 
 
-def scan_of(name: str, looks: DeviceScans) -> DeviceScan:
-    seen = looks.get(name)
+def scan_of(name: str, scans: DeviceScans) -> DeviceScan:
+    seen = scans.get(name)
     if seen is None:
         raise RequestError(f"{printable(name)} is not an absolute device path")
     if seen.problem:
@@ -88,22 +88,22 @@ def scan_of(name: str, looks: DeviceScans) -> DeviceScan:
 def restore_before_start(
     args: AssembleArgs,
     arrays: Sequence[ArrayState],
-    looks: DeviceScans,
+    scans: DeviceScans,
     visible: DeviceScans | None = None,
 ) -> Changes:
-    return before_start(args, _array_to_start(args, arrays, looks), looks, visible or {})
+    return changes_before_start(args, _array_to_start(args, arrays, scans), scans, visible or {})
 
 
-def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], looks: DeviceScans) -> ChangeRequest:
+def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], scans: DeviceScans) -> ChangeRequest:
     """Build the change that starts an array. Any named devices must be its members."""
-    state = _array_to_start(args, arrays, looks)
+    state = _array_to_start(args, arrays, scans)
     if args.uuid is not None and parse_uuid(args.uuid) != parse_uuid(state.uuid):
         raise RequestError(
             f"array {state.name} has the UUID {state.uuid}, not {printable(args.uuid)}: not started"
         )
     listed = set()
     for name in args.devices:
-        seen = scan_of(name, looks)
+        seen = scan_of(name, scans)
         array, device = seen.overwritten_member or (seen.array, seen.device)
         if array is None or parse_uuid(array) != parse_uuid(state.uuid):
             cause = f"{printable(name)} is not a member of array {state.name}"
@@ -127,7 +127,7 @@ def _only_outdated_refusal(state: ArrayState, devices: Sequence[str]) -> Reason:
 
 
 def _array_to_start(
-    args: AssembleArgs, arrays: Sequence[ArrayState], looks: DeviceScans
+    args: AssembleArgs, arrays: Sequence[ArrayState], scans: DeviceScans
 ) -> ArrayState:
     """Find the array to start. If there is none, the error names the devices' actual array."""
     try:
@@ -140,7 +140,7 @@ def _array_to_start(
         if not args.devices:
             raise
         name = args.devices[0]
-        text = Hint(f"{error}; {printable(name)}: ", _describe_owner(scan_of(name, looks), arrays))
+        text = Hint(f"{error}; {printable(name)}: ", _describe_owner(scan_of(name, scans), arrays))
         raise RequestError(text) from None
 
 
@@ -195,26 +195,28 @@ def sync_action(
 
 
 def add(
-    args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, new_uuid: NewUuid = uuid4
+    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans, new_uuid: NewUuid = uuid4
 ) -> ChangeRequest:
     """Build the change that adds a spare, which is recovered at once if the array is degraded."""
-    return _add_all((args.device,), args, arrays, looks, new_uuid)[0]
+    return _add_all((args.device,), args, arrays, scans, new_uuid)[0]
 
 
 def _add_all(
     names: Sequence[str],
     args: MemberArgs | GrowArgs,
     arrays: Sequence[ArrayState],
-    looks: DeviceScans,
+    scans: DeviceScans,
     new_uuid: NewUuid,
 ) -> list[ChangeRequest]:
     state = find_array(arrays, args.array)
-    devices = [scan_of(name, looks) for name in names]
+    devices = [scan_of(name, scans) for name in names]
     members = [_new_member(state, seen, new_uuid) for seen in devices]
     if problem := claim_problem(state.uuid, members, devices, arrays, args.force):
         raise RequestError(prefixed(f"{state.name}: cannot add the device", problem))
     return [
-        ChangeRequest(AddMember(state.uuid, new), args.force, warning=loss_by_adding(seen, arrays))
+        ChangeRequest(
+            AddMember(state.uuid, new), args.force, warning=describe_overwritten_data(seen, arrays)
+        )
         for new, seen in zip(members, devices, strict=True)
     ]
 
@@ -232,22 +234,22 @@ def _new_member(state: ArrayState, seen: DeviceScan, new_uuid: NewUuid) -> chang
 
 
 def add_or_re_add(
-    args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans
+    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans
 ) -> ChangeRequest:
     """Re-add a former member if possible, or else add it anew, like `mdadm --add` (Manage.c)."""
     state = find_array(arrays, args.array)
-    seen = scan_of(args.device, looks)
+    seen = scan_of(args.device, scans)
     former = None
     if seen.device is not None and seen.array == state.uuid:
         former = state.removed_member(seen.device)
     if seen.plain_md_problem or seen.other_cluster or seen.lost_header:
         former = None
     if former is None or seen.version is None or seen.version < former.version_at_failure:
-        return add(args, arrays, looks)
+        return add(args, arrays, scans)
     again = ReAddMember(state.uuid, former.device, seen.path)
     others = [other for other in arrays if other is not state]
     if isinstance(apply_change(state, again, others=others), Refused):
-        return add(args, arrays, looks)
+        return add(args, arrays, scans)
     return ChangeRequest(again, args.force)
 
 
@@ -264,7 +266,7 @@ def _bitmap_changes(args: GrowArgs, state: ArrayState) -> tuple[SetBitmap, ...]:
 
 
 def grow(
-    args: GrowArgs, arrays: Sequence[ArrayState], looks: DeviceScans, new_uuid: NewUuid = uuid4
+    args: GrowArgs, arrays: Sequence[ArrayState], scans: DeviceScans, new_uuid: NewUuid = uuid4
 ) -> Changes:
     """Build the changes for `--grow`, omitting the steps that an interrupted request completed.
     New members are added as spares before the device count changes. With a vacant role the order
@@ -284,11 +286,11 @@ def grow(
         if args.devices:
             hint = Hint("add them with ", mdcadm(state.name, "--add", *args.devices))
             raise RequestError(Hint("a change of size cannot add devices; ", hint))
-        return tuple(ChangeRequest(x, args.force) for x in resize(args, state, looks.values()))
+        return tuple(ChangeRequest(x, args.force) for x in resize(args, state, scans.values()))
     if len(set(args.devices)) != len(args.devices):
         raise RequestError("a device is named twice")
-    names = [name for name in args.devices if not _was_added(args, state, looks.get(name))]
-    requests = _add_all(names, args, arrays, looks, new_uuid)
+    names = [name for name in args.devices if not _was_added(args, state, scans.get(name))]
+    requests = _add_all(names, args, arrays, scans, new_uuid)
     if requests and state.raid_disks == args.raid_disks:
         return tuple(requests)
     shape = ChangeRequest(changes.SetRaidDisks(state.uuid, args.raid_disks), args.force)
@@ -312,7 +314,7 @@ def _was_added(args: GrowArgs, state: ArrayState, seen: DeviceScan | None) -> bo
 
 
 def re_add(
-    args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
+    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: MemberPaths
 ) -> Changes:
     """Build the changes that re-add former members. The keywords `failed` and `faulty` select all
     faulty members found on this node, and `missing` also selects the removed members."""
@@ -324,7 +326,7 @@ def re_add(
             ChangeRequest(ReAddMember(state.uuid, m.device, here[m.device]), args.force)
             for m in found
         )
-    seen = looks.get(args.device)
+    seen = scans.get(args.device)
     known = replace(state, members=(*state.members, *state.removed))
     member = find_member(known, args.device, paths.known, seen)
     path = args.device if seen is not None else paths.known.get(member.device)
@@ -336,12 +338,12 @@ def re_add(
 
 
 def replacement(
-    args: verbs.ReplaceArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
+    args: verbs.ReplaceArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: MemberPaths
 ) -> ChangeRequest:
     """Build the change that replaces a member with a spare. The member stays in use meanwhile."""
     state = find_array(arrays, args.array)
     old, by = (
-        find_member(state, name, paths.known, looks.get(name)).device if name else None
+        find_member(state, name, paths.known, scans.get(name)).device if name else None
         for name in (args.device, args.by)
     )
     if old is None:
@@ -350,7 +352,7 @@ def replacement(
 
 
 def fail(
-    args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
+    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: MemberPaths
 ) -> Changes:
     """Build the changes that fail a member, all `detached` members, or a raid10 set (`set-A`)."""
     state = find_array(arrays, args.array)
@@ -359,13 +361,13 @@ def fail(
     elif args.device in RAID10_SETS:
         gone = members_in_set(state, args.device)
     else:
-        gone = [find_member(state, args.device, paths.known, looks.get(args.device))]
+        gone = [find_member(state, args.device, paths.known, scans.get(args.device))]
     why = "an administrator set it faulty"
     return tuple(ChangeRequest(FailMember(state.uuid, m.device, why), args.force) for m in gone)
 
 
 def remove(
-    args: MemberArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
+    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: MemberPaths
 ) -> Changes:
     """Build the changes that remove a member, all `faulty` ones, or the `detached` faulty ones."""
     state = find_array(arrays, args.array)
@@ -374,7 +376,7 @@ def remove(
     elif args.device == DETACHED:
         gone = [m for m in _faulty(state) if m.device not in paths.present]
     else:
-        gone = [find_member(state, args.device, paths.known, looks.get(args.device))]
+        gone = [find_member(state, args.device, paths.known, scans.get(args.device))]
     for member in (m for m in gone if m.role >= 0 and state.exclusive and not state.running):
         cause = f"{state.name}: hot remove failed for {args.device}: it is {member.state.label}"
         hint = Hint("run ", remove_command(state, member))
@@ -383,14 +385,14 @@ def remove(
 
 
 def erase(
-    args: verbs.EraseArgs, arrays: Sequence[ArrayState], looks: DeviceScans, paths: MemberPaths
+    args: verbs.EraseArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: MemberPaths
 ) -> Changes:
     """Build the changes for `--zero-superblock`. Raise RequestError if the device is in use.
 
     A member of a stopped array is first removed from the array. If the member has the last copy
     of any data, the whole array is removed instead, as it would be lost with mdadm.
     """
-    seen = scan_of(args.device, looks)
+    seen = scan_of(args.device, scans)
     if seen.member_ids is None:
         raise RequestError(f"{seen.path} has no mdcluster metadata; use mdadm --zero-superblock")
     array, device = seen.member_ids
@@ -408,17 +410,17 @@ def erase(
         raise RequestError(adopted_reason(seen.path, seen.other_cluster, hint))
     if state.active or state.running or state.released:
         raise RequestError(erase_problem(device, seen.path, arrays))
-    _refuse_copy(seen, device, looks, paths)
+    _refuse_copy(seen, device, scans, paths)
     if survives_without(state, device):
         return ChangeRequest(RemoveMember(state.uuid, device)), erased
     return ChangeRequest(changes.ForgetArray(state.uuid)), erased
 
 
 def _refuse_copy(
-    seen: DeviceScan, device: DeviceId, looks: DeviceScans, paths: MemberPaths
+    seen: DeviceScan, device: DeviceId, scans: DeviceScans, paths: MemberPaths
 ) -> None:
     """Raise RequestError unless the device is the member itself, not a copy with the same UUID."""
-    known = looks.get(paths.present.get(device, ""))
+    known = scans.get(paths.present.get(device, ""))
     if known is None:
         raise RequestError(
             f"{seen.path} is one of several devices with the UUID of member {device}; detach the "

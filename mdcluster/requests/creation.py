@@ -16,7 +16,7 @@ from mdcluster.core.model.ranges import Ranges, union
 from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.model.refusal_texts import FORCE_HINT, OVERWRITE_HINT
 from mdcluster.core.rules.creation import name_conflict
-from mdcluster.core.rules.geometry import copy_orders
+from mdcluster.core.rules.geometry import ordered_mirror_sets
 from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 from mdcluster.core.rules.sync.bad_sectors import overflow_problem
@@ -26,9 +26,9 @@ from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata import bitmap
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.layout import (
-    AREA_PROFILES,
     DEFAULT_CHUNK_SECTORS,
     RAID10_NEAR2,
+    RING_AND_SLOT_COUNTS,
     MemberLayout,
     area_for_slots,
     array_size_sectors,
@@ -45,7 +45,7 @@ from mdcluster.requests.stale import roles_to_recover
 
 def create_or_replace(
     args: CreateArgs,
-    looks: DeviceScans,
+    scans: DeviceScans,
     arrays: Sequence[ArrayState],
     now_s: int,
     scope: Scope = Scope.CLUSTER,
@@ -53,12 +53,12 @@ def create_or_replace(
     """Build a `--create`, which replaces a stopped array of the same name if it reuses a member.
     With `Scope.NODE`, a stopped array counts as absent, as in mdadm, so no reuse is required."""
     old = next((state for state in arrays if state.name == array_name_of(args.name)), None)
-    reused = old and any(seen.device and old.member(seen.device) for seen in looks.values())
+    reused = old and any(seen.device and old.member(seen.device) for seen in scans.values())
     # `--force` without `--run` skips the confirmation, so it must not replace a stopped array.
     unconfirmed = args.force and not args.run
     keeps_name = unconfirmed or not (reused or scope is Scope.NODE)
     if old is None or keeps_name or old.active or old.running or old.released:
-        return (create(args, looks, arrays, now_s),)
+        return (create(args, scans, arrays, now_s),)
     if parse_uuid(args.uuid or "") == parse_uuid(old.uuid):
         raise RequestError(
             Hint(
@@ -70,7 +70,7 @@ def create_or_replace(
     cause = f"the stopped array {old.name} would be replaced"
     try:
         others = [state for state in arrays if state is not old]
-        request = create(args, looks, others, now_s, replaces=old if reused else None)
+        request = create(args, scans, others, now_s, replaces=old if reused else None)
         if args.run:
             return ChangeRequest(ForgetArray(old.uuid)), request
     except RequestError as error:
@@ -82,7 +82,7 @@ def create_or_replace(
 
 def create(
     args: CreateArgs,
-    looks: DeviceScans,
+    scans: DeviceScans,
     arrays: Sequence[ArrayState],
     now_s: int,
     new_uuid: NewUuid = uuid4,
@@ -90,7 +90,7 @@ def create(
 ) -> ChangeRequest:
     name, force = array_name_of(args.name), args.force or args.run
     _check_create(name, args, arrays)
-    devices = _devices_of(args, looks)
+    devices = _devices_of(args, scans)
     present = [seen for seen in devices if seen is not None]
     chunk, layout = _chunk_and_layout(args)
     plan = _disk_layout(args, chunk, layout, present)
@@ -111,7 +111,7 @@ def create(
         problem = _with_size_warning(problem, present, plan)
     if problem:
         raise RequestError(prefixed(f"cannot create {name}", problem))
-    orders = copy_orders(args.level, layout, args.raid_disks)
+    orders = ordered_mirror_sets(args.level, layout, args.raid_disks)
     recover = roles_to_recover(name, devices, orders, replaces, assume_clean=args.assume_clean)
     members = tuple(replace(m, role=-1) if m.role in recover else m for m in members)
     change = CreateArray(
@@ -169,7 +169,7 @@ def _array_uuid(text: str | None, new_uuid: NewUuid) -> UUID:
     return uuid
 
 
-def _devices_of(args: CreateArgs, looks: DeviceScans) -> list[DeviceScan | None]:
+def _devices_of(args: CreateArgs, scans: DeviceScans) -> list[DeviceScan | None]:
     found: list[DeviceScan | None] = []
     names: set[str] = set()
     for role, name in enumerate(args.devices):
@@ -181,7 +181,7 @@ def _devices_of(args: CreateArgs, looks: DeviceScans) -> list[DeviceScan | None]
         if name in names:
             raise RequestError(f"{printable(name)} is named twice")
         names.add(name)
-        found.append(scan_of(name, looks))
+        found.append(scan_of(name, scans))
     if not names:
         raise RequestError("no real devices given: name at least one")
     return found
@@ -223,7 +223,7 @@ def _disk_layout(
     def room_on(seen: DeviceScan) -> int:
         # Keep data off an old signature at the disk's end, which a delayed wipe may still zero.
         exact = args.assume_clean or args.size_sectors is not None
-        end_bytes = seen.size_bytes if exact else seen.tail_signature_bytes or seen.size_bytes
+        end_bytes = seen.size_bytes if exact else seen.tail_signature_offset or seen.size_bytes
         return component_sectors(end_bytes // SECTOR - _data_offset_on(seen, args, plan), chunk)
 
     least = min(devices, key=room_on)
@@ -255,7 +255,7 @@ def _with_offset(
     plan: MemberLayout, args: CreateArgs, offset_sectors: int, refusal: str
 ) -> MemberLayout:
     """Return the layout with this data offset and the largest cluster area that fits before it."""
-    areas = [area_for_slots(slots, plan.area.slot_bytes) for _, slots in AREA_PROFILES]
+    areas = [area_for_slots(slots, plan.area.slot_bytes) for _, slots in RING_AND_SLOT_COUNTS]
     area = next((one for one in areas if one.end_bytes <= offset_sectors * SECTOR), None)
     if area is None or offset_sectors % 8 or offset_sectors > SECTORS_MAX:
         chosen = args.data_offset_sectors is not None

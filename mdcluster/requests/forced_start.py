@@ -26,12 +26,12 @@ from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScan
 from mdcluster.requests.errors import RequestError
 
 
-def before_start(
+def changes_before_start(
     args: AssembleArgs, state: ArrayState, named: DeviceScans, visible: DeviceScans
 ) -> Changes:
     """`named` has scans of the devices on the command line, and `visible` of all members found."""
     given = _by_device(state, named)
-    looks = _by_device(state, visible) | given
+    scans = _by_device(state, visible) | given
     listed = (m for m in state.writable if m.device in given)
     damaged = [m for m in listed if given[m.device].overwritten_member]
     if damaged and not args.force:
@@ -40,13 +40,13 @@ def before_start(
         raise RequestError(Reason(Code.NEEDS_FORCE, cause, hint))
     if not args.force:
         return ()
-    recover = [m for m in damaged if _has_better_copy(state, m, looks)]
+    recover = [m for m in damaged if _has_better_copy(state, m, scans)]
     for member in recover:
         if not _has_better_copy(state, member, given):
             cause = f"{given[member.device].path} was overwritten, and an intact copy was not named"
             hint = f"name all members (see mdcadm --detail {state.name})"
             raise RequestError(Reason(Code.CONFLICT, cause, hint))
-    requests = list(_mark_unreadable(state, looks))
+    requests = list(_mark_unreadable(state, scans))
     if kept := tuple(_as_new(m, m.device, given[m.device]) for m in damaged if m not in recover):
         requests.append(ChangeRequest(RestoreSuperblocks(state.uuid, kept), force=True))
     for member in recover:
@@ -56,8 +56,8 @@ def before_start(
     return tuple(requests)
 
 
-def _by_device(state: ArrayState, looks: DeviceScans) -> dict[DeviceId, DeviceScan]:
-    owners = ((x.overwritten_member or (x.array, x.device), x) for x in looks.values())
+def _by_device(state: ArrayState, scans: DeviceScans) -> dict[DeviceId, DeviceScan]:
+    owners = ((x.overwritten_member or (x.array, x.device), x) for x in scans.values())
     return {device: seen for (array, device), seen in owners if device and array == state.uuid}
 
 
@@ -67,24 +67,29 @@ def _as_new(member: Member, device: DeviceId, seen: DeviceScan) -> NewMember:
     return NewMember(device, path, *room, site=member.site, write_mostly=member.write_mostly)
 
 
-def _rank(seen: DeviceScan) -> tuple[bool, CommitVersion, bool, bool]:
+def _freshness(seen: DeviceScan) -> tuple[bool, CommitVersion, bool, bool]:
     """Rank a member's data: current, least outdated, not overwritten, no foreign signature."""
-    age = seen.last_commit.version if seen.outdated and seen.last_commit else ZERO_VERSION
-    return not seen.outdated, age, not seen.overwritten_member, seen.tail_signature_bytes is None
+    age = seen.last_commit.version if seen.is_old_copy and seen.last_commit else ZERO_VERSION
+    return (
+        not seen.is_old_copy,
+        age,
+        not seen.overwritten_member,
+        seen.tail_signature_offset is None,
+    )
 
 
 def _has_better_copy(
-    state: ArrayState, member: Member, looks: Mapping[DeviceId, DeviceScan]
+    state: ArrayState, member: Member, scans: Mapping[DeviceId, DeviceScan]
 ) -> bool:
-    rank = _rank(looks[member.device])
-    better = {device for device, seen in looks.items() if _rank(seen) > rank}
+    rank = _freshness(scans[member.device])
+    better = {device for device, seen in scans.items() if _freshness(seen) > rank}
     return is_dispensable(state, member.device, {m.device for m in state.in_sync} - better)
 
 
-def _mark_unreadable(state: ArrayState, looks: Mapping[DeviceId, DeviceScan]) -> Changes:
+def _mark_unreadable(state: ArrayState, scans: Mapping[DeviceId, DeviceScan]) -> Changes:
     """Carry over the unreadable ranges of each outdated member that the array starts from."""
-    used = (m for m in state.in_sync if m.device in looks and not _has_better_copy(state, m, looks))
-    old = (looks[m.device] for m in used if looks[m.device].outdated)
+    used = (m for m in state.in_sync if m.device in scans and not _has_better_copy(state, m, scans))
+    old = (scans[m.device] for m in used if scans[m.device].is_old_copy)
     lost = union(*(seen.unreadable for seen in old))
     new = fitting_prefix(state, difference(lost, state.unreadable))
     changes = NoteBadSectors(state.uuid, new, unreadable=True), NoteBadSectors(state.uuid, new)

@@ -21,32 +21,32 @@ from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, printable
 
-_Steps = tuple[list[ArrayChange], list[DeviceScan]]
+_ForkPlan = tuple[list[ArrayChange], list[DeviceScan]]
 """The changes that keep one side of a split brain, and the other side's devices to add anew."""
 
 
 async def resolve_fork(
     args: ResolveForkArgs,
     arrays: Sequence[ArrayState],
-    looks: Sequence[DeviceScan],
+    scans: Sequence[DeviceScan],
     detector: ForkDetector,
 ) -> Changes:
-    """Build the changes. `looks` has the scan of `args.keep`, then those of all visible members."""
-    state, keep = find_array(arrays, args.array), looks[0]
-    mine = [seen for seen in looks[1:] if seen.array == state.uuid]
-    forked = [one for seen in mine if (one := await detector.check(seen))]
+    """Build the changes. `scans` has the scan of `args.keep`, then those of all visible members."""
+    state, keep = find_array(arrays, args.array), scans[0]
+    members = [seen for seen in scans[1:] if seen.array == state.uuid]
+    forked = [one for seen in members if (one := await detector.check(seen))]
     if not forked:
         cause = f"no disk that this node sees is forked from {state.name}"
         raise RequestError(Reason(Code.CONFLICT, cause, "see mdcadm --why on each node"))
-    if all(seen.identity != keep.identity for seen in mine):
+    if all(seen.identity != keep.identity for seen in members):
         cause = f"{printable(args.keep)} is not a member of either half of {state.name}"
         raise RequestError(Reason(Code.NOT_FOUND, cause, "see mdcinspect compare"))
     chosen = next((one for one in forked if one.device == keep.device), None)
     if chosen is None:
-        changes, lost = _keep_current(state, keep, forked, mine)
+        changes, lost = _keep_current(state, keep, forked, members)
     else:
-        changes, lost = _keep_other(state, chosen, forked, mine)
-    requests = _requests(args, state, arrays, changes, lost)
+        changes, lost = _keep_forked_half(state, chosen, forked, members)
+    requests = _change_requests(args, state, arrays, changes, lost)
     if not args.force:
         cause = _describe_loss(state, lost)
         raise RequestError(Reason(Code.NEEDS_FORCE, cause, "confirm with --force"))
@@ -54,10 +54,13 @@ async def resolve_fork(
 
 
 def _keep_current(
-    state: ArrayState, keep: DeviceScan, forked: Sequence[ForkedMember], mine: Sequence[DeviceScan]
-) -> _Steps:
+    state: ArrayState,
+    keep: DeviceScan,
+    forked: Sequence[ForkedMember],
+    members: Sequence[DeviceScan],
+) -> _ForkPlan:
     others = {one.device for one in forked}
-    _require_complete(state, keep, [seen for seen in mine if seen.device not in others])
+    _require_complete(state, keep, [seen for seen in members if seen.device not in others])
     changes: list[ArrayChange] = []
     for member in (m for m in state.members if m.device in others):
         if member.state is not MemberState.FAULTY:
@@ -66,12 +69,12 @@ def _keep_current(
     return changes, [one.scan for one in forked]
 
 
-def _keep_other(
+def _keep_forked_half(
     state: ArrayState,
     chosen: ForkedMember,
     forked: Sequence[ForkedMember],
-    mine: Sequence[DeviceScan],
-) -> _Steps:
+    members: Sequence[DeviceScan],
+) -> _ForkPlan:
     related = (one for one in forked if not is_forked(one.commit, chosen.commit))
     half = [one for one in related if not is_forked(chosen.commit, one.commit)]
     newest = max((one.commit for one in half), key=lambda commit: commit.version)
@@ -85,7 +88,7 @@ def _keep_other(
     # Members with data come first, so that they take the vacant roles and spares stay spares.
     listed = sorted((*state.writable, *theirs.writable), key=lambda member: member.role < 0)
     rest = dict.fromkeys([*(one.device for one in forked), *(m.device for m in listed)])
-    here = {seen.device: seen for seen in mine}
+    here = {seen.device: seen for seen in members}
     return [switch], [here[device] for device in rest if device in here and device not in kept]
 
 
@@ -99,7 +102,7 @@ def _require_complete(half: ArrayState, keep: DeviceScan, present: Sequence[Devi
         raise RequestError(Reason(Code.NOT_FOUND, cause, "make its disks visible to every node"))
 
 
-def _requests(
+def _change_requests(
     args: ResolveForkArgs,
     state: ArrayState,
     arrays: Sequence[ArrayState],

@@ -15,13 +15,13 @@ from mdcluster.requests.errors import RequestError
 _HEX = re.compile(r"[0-9a-fA-F]{32}")
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _SEPARATORS = str.maketrans("", "", ":.- ")
-_SHOWN_MAX = 80
-_LISTED_MAX = 64
+_INPUT_MAX_CHARS = 80
+_LISTED_ARRAYS_MAX = 64
 
 
 def printable(text: str) -> str:
     """Shorten and escape user input for use in a message."""
-    cut = text if len(text) <= _SHOWN_MAX else text[: _SHOWN_MAX - 3] + "..."
+    cut = text if len(text) <= _INPUT_MAX_CHARS else text[: _INPUT_MAX_CHARS - 3] + "..."
     return ascii(cut)[1:-1]
 
 
@@ -91,9 +91,9 @@ def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
         raise RequestError(
             f"several arrays have the name {printable(text)} in their superblocks; use {names}"
         )
-    names = ", ".join(sorted(state.name for state in known)[:_LISTED_MAX]) or "none"
-    if len(known) > _LISTED_MAX:
-        names += f" and {len(known) - _LISTED_MAX} more"
+    names = ", ".join(sorted(state.name for state in known)[:_LISTED_ARRAYS_MAX]) or "none"
+    if len(known) > _LISTED_ARRAYS_MAX:
+        names += f" and {len(known) - _LISTED_ARRAYS_MAX} more"
     cause = f"there is no array {printable(text)} in this cluster; its arrays are: {names}"
     raise RequestError(Reason(Code.NOT_FOUND, cause))
 

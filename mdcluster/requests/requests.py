@@ -17,7 +17,7 @@ from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules import data_loss
 from mdcluster.core.rules.hints import forget_command
-from mdcluster.core.rules.re_add import SITES_LEVEL
+from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
 from mdcluster.core.view import NodeView
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
@@ -73,7 +73,7 @@ class RequestBuilder:
         sites: Callable[[], SiteSettings] = SiteSettings,
     ) -> None:
         self._sites = sites
-        self._forks = detector
+        self._detector = detector
         self.scope = scope
         self._devices = devices
         self._view = view
@@ -106,35 +106,35 @@ class RequestBuilder:
     async def _with_placement(self, requests: Changes, args: _PlacingArgs) -> Changes:
         flagged = args.write_mostly if isinstance(args, verbs.CreateArgs | verbs.ManageArgs) else ()
         view, settings = self._view(), self._sites()
-        if view.cluster.level < SITES_LEVEL:
+        if view.cluster.level < SITES_FEATURE_LEVEL:
             if flagged:
-                cause = f"--write-mostly needs feature level {SITES_LEVEL}"
+                cause = f"--write-mostly needs feature level {SITES_FEATURE_LEVEL}"
                 raise RequestError(Reason(Code.CONFLICT, cause, "upgrade all nodes first"))
             return requests
         paths = list(new_paths(requests)) if settings.devices else []
         found = await asyncio.to_thread(settings.sites_of, paths) if paths else []
         placement = Placement(
             dict(zip(paths, found, strict=True)),
-            await self._all_names(flagged),
-            await self._all_names(args.readwrite if isinstance(args, verbs.ManageArgs) else ()),
+            await self._path_aliases(flagged),
+            await self._path_aliases(args.readwrite if isinstance(args, verbs.ManageArgs) else ()),
         )
         return tuple(
             with_placement(request, placement, states_of(view), force=args.force)
             for request in requests
         )
 
-    async def _all_names(self, devices: Sequence[str]) -> set[str]:
+    async def _path_aliases(self, devices: Sequence[str]) -> set[str]:
         """Return all the paths by which a change may refer to these devices."""
         paths = [device for device in devices if device.startswith("/")]
-        looks = (await self._devices.look(paths)).values() if paths else ()
-        return {*paths, *(name for seen in looks for name in (seen.path, seen.stable_path) if name)}
+        scans = (await self._devices.look(paths)).values() if paths else ()
+        return {*paths, *(name for seen in scans for name in (seen.path, seen.stable_path) if name)}
 
     async def _create(self, _verb: Verb, args: verbs.CreateArgs) -> Changes:
-        looks = await self._devices.look(build.devices_named(args))
-        self._refuse_moved_array(looks.values())
-        if any(seen.header for seen in looks.values()):
-            looks = await self._devices.with_history(looks)
-        made = create_or_replace(args, looks, self._states(), self._now_s(), self.scope)
+        scans = await self._devices.look(build.devices_named(args))
+        self._refuse_moved_array(scans.values())
+        if any(seen.header for seen in scans.values()):
+            scans = await self._devices.with_history(scans)
+        made = create_or_replace(args, scans, self._states(), self._now_s(), self.scope)
         return with_local_owner(made, self._view()) if args.exclusive else made
 
     async def _exclusive(
@@ -144,7 +144,7 @@ class RequestBuilder:
 
     async def _release(self, _verb: Verb, args: verbs.ReleaseArgs) -> Changes:
         state = find_array(self._states(), args.array)
-        for seen in (await self._devices.look(await self._visible(state.writable))).values():
+        for seen in (await self._devices.look(await self._visible_paths(state.writable))).values():
             if seen.other_cluster:
                 hint = outdated_hint(state.name)
                 raise RequestError(adopted_reason(seen.path, seen.other_cluster, hint))
@@ -168,12 +168,12 @@ class RequestBuilder:
             members = find_array(self._states(), args.array).members
             paths = [present[m.device] for m in members if m.device in present]
             return build.grow(args, self._states(), await self._devices.look(paths))
-        looks = await self._devices.look(build.devices_named(args))
-        return build.grow(args, self._states(), looks)
+        scans = await self._devices.look(build.devices_named(args))
+        return build.grow(args, self._states(), scans)
 
     async def _split(self, _verb: Verb, args: verbs.SplitArgs) -> Changes:
-        looks = await self._devices.look([args.device] if args.device.startswith("/") else [])
-        return (snapshots.split(args, self._view(), looks, self._known_paths, self._now_s()),)
+        scans = await self._devices.look([args.device] if args.device.startswith("/") else [])
+        return (snapshots.split(args, self._view(), scans, self._known_paths, self._now_s()),)
 
     async def _rejoin(self, verb: Verb, args: verbs.RejoinArgs) -> Changes:
         await self._devices.present()  # Rescan, since nothing else tracks a snapshot's disk.
@@ -184,22 +184,22 @@ class RequestBuilder:
         return (request,) if request else ()
 
     async def _resolve_fork(self, verb: Verb, args: verbs.ResolveForkArgs) -> Changes:
-        if self._forks is None:
+        if self._detector is None:
             raise RequestError(f"{verb} is not a change")
         keep = build.scan_of(args.keep, await self._devices.look([args.keep]))
         seen = await self._devices.look((await self._devices.present()).values())
-        return await resolve_fork(args, self._states(), (keep, *seen.values()), self._forks)
+        return await resolve_fork(args, self._states(), (keep, *seen.values()), self._detector)
 
     async def _assemble(self, _verb: Verb, args: verbs.AssembleArgs) -> Changes:
-        looks = await self._devices.look(build.devices_named(args))
-        await self._refuse_copies(looks.values())
-        start = build.assemble(args, self._states(), looks)
+        scans = await self._devices.look(build.devices_named(args))
+        await self._refuse_copies(scans.values())
+        start = build.assemble(args, self._states(), scans)
         state, visible = find_array(self._states(), args.array), {}
         if args.force and not state.running:
-            paths = await self._visible(state.in_sync)
-            visible = await self._devices.with_history(await self._devices.look(paths) | looks)
-            looks = {name: visible[name] for name in looks}
-        first = build.restore_before_start(args, self._states(), looks, visible)
+            paths = await self._visible_paths(state.in_sync)
+            visible = await self._devices.with_history(await self._devices.look(paths) | scans)
+            scans = {name: visible[name] for name in scans}
+        first = build.restore_before_start(args, self._states(), scans, visible)
         return (*first, with_scope(start, args.scope or self.scope, self._view()))
 
     async def _transfer(self, _verb: Verb, args: verbs.NodeArgs) -> Changes:
@@ -209,15 +209,15 @@ class RequestBuilder:
         view = self._view()
         return (build.admit(args, view.cluster, names_of(view), alive(view)),)
 
-    async def _visible(self, members: Iterable[Member]) -> list[str]:
+    async def _visible_paths(self, members: Iterable[Member]) -> list[str]:
         present = await self._devices.present()
         return [present[m.device] for m in members if m.device in present]
 
-    def _refuse_moved_array(self, looks: Iterable[DeviceScan]) -> None:
+    def _refuse_moved_array(self, scans: Iterable[DeviceScan]) -> None:
         """Keep a boot script's `--create --run` from destroying an array that changed clusters."""
         view = self._view()
         known = {s.uuid for s in states_of(view)} | {t.array for t in view.cluster.tombstones}
-        for seen in looks:
+        for seen in scans:
             if seen.other_cluster and seen.array in known:
                 cause = f"{seen.path} belongs to another {seen.other_cluster}"
                 cure = mdcadm("--zero-superblock", "--force", seen.path, risky=True)
@@ -242,8 +242,8 @@ class RequestBuilder:
         if not 0 < len(paths) <= MEMBERS_MAX:
             raise RequestError(f"{len(paths)} devices to adopt; expected 1 to {MEMBERS_MAX}")
         arrays = {state.uuid: state.name for state in self._states()}
-        looks = (await self._devices.look(paths)).values()
-        for seen in looks:
+        scans = (await self._devices.look(paths)).values()
+        for seen in scans:
             if seen.array in arrays:
                 name = arrays[seen.array]
                 if seen.other_cluster:
@@ -254,17 +254,17 @@ class RequestBuilder:
                     raise RequestError(Reason(Code.CONFLICT, cause, hint))
                 cause = f"{seen.path} already belongs to array {name} of this cluster"
                 raise RequestError(Reason(Code.CONFLICT, cause))
-        everywhere = [seen.stable_path or seen.path for seen in looks]
+        everywhere = [seen.stable_path or seen.path for seen in scans]
         change = await self._devices.adoption(everywhere, args.name, args.force)
         return (build.adopt(args, change, self._states()),)
 
     async def _erase(self, _verb: Verb, args: verbs.EraseArgs) -> Changes:
         present = await self._devices.present()
         named = build.devices_named(args)
-        looks = await self._devices.look(named)
-        owners = [seen.member_ids[1] for seen in looks.values() if seen.member_ids is not None]
-        looks |= await self._devices.look([present[one] for one in owners if one in present])
-        return build.erase(args, self._states(), looks, build.MemberPaths({}, present))
+        scans = await self._devices.look(named)
+        owners = [seen.member_ids[1] for seen in scans.values() if seen.member_ids is not None]
+        scans |= await self._devices.look([present[one] for one in owners if one in present])
+        return build.erase(args, self._states(), scans, build.MemberPaths({}, present))
 
     async def _manage(self, _verb: Verb, args: verbs.ManageArgs) -> Changes:
         """Build the changes for several steps, each against the state that earlier steps leave."""
@@ -281,7 +281,7 @@ class RequestBuilder:
             if step.verb is Verb.REPLACE:
                 one = ReplaceArgs(args.proposal, args.array, device, by, args.force)
             try:
-                built = await self._members(step.verb, one, arrays)
+                built = await self._member_step(step.verb, one, arrays)
             except RequestError as error:
                 earlier = with_paths(
                     refused, arrays, self._devices.paths, self._devices.former_paths
@@ -289,7 +289,7 @@ class RequestBuilder:
                 if earlier or error.refusal.code != Code.NEEDS_CONFIRMATION:
                     raise RequestError(earlier or error.refusal) from None
                 warnings.append(error.refusal.cause)
-                built = await self._members(step.verb, one._replace(force=True), arrays)
+                built = await self._member_step(step.verb, one._replace(force=True), arrays)
             for request in built:
                 arrays, why = build.predict_states(arrays, request)
                 refused = refused or why
@@ -316,33 +316,33 @@ class RequestBuilder:
     def _known_paths(self) -> Mapping[DeviceId, str]:
         return {**self._devices.former_paths, **self._devices.paths}
 
-    async def _members(
+    async def _member_step(
         self, verb: Verb, args: MemberArgs | ReplaceArgs, arrays: Sequence[ArrayState] | None = None
     ) -> Changes:
         """Build one `--fail`, `--add` or similar step. `arrays` defaults to the current state."""
         arrays = self._states() if arrays is None else arrays
-        looks = await self._devices.look(build.devices_named(args))
+        scans = await self._devices.look(build.devices_named(args))
         if isinstance(args, ReplaceArgs):
             paths = build.MemberPaths(self._known_paths, {})
-            return (build.replacement(args, arrays, looks, paths),)
+            return (build.replacement(args, arrays, scans, paths),)
         if verb is Verb.ADD:
-            return (build.add(args, arrays, looks),)
+            return (build.add(args, arrays, scans),)
         if verb is Verb.ATTACH:
-            return (build.add_or_re_add(args, arrays, looks),)
+            return (build.add_or_re_add(args, arrays, scans),)
         kinds = {Verb.FAIL: build.fail, Verb.REMOVE: build.remove, Verb.READD: build.re_add}
         if verb not in kinds:
             raise RequestError(f"{verb} does not apply to a member")
         present = await self._devices.present() if args.device in build.KEYWORDS else {}
-        requests = kinds[verb](args, arrays, looks, build.MemberPaths(self._known_paths, present))
+        requests = kinds[verb](args, arrays, scans, build.MemberPaths(self._known_paths, present))
         await self._refuse_forked(requests)
         return requests
 
     async def _refuse_forked(self, requests: Sequence[ChangeRequest]) -> None:
         """Refuse to re-add a split brain's other half, before the writer advises overwriting it."""
         paths = [x.change.path for x in requests if isinstance(x.change, ReAddMember)]
-        if self._forks is not None and paths:
+        if self._detector is not None and paths:
             for seen in (await self._devices.look(paths)).values():
-                if why := await self._forks.refusal(seen):
+                if why := await self._detector.refusal(seen):
                     raise RequestError(why)
 
 
@@ -364,12 +364,12 @@ BUILDERS: Final[Mapping[Verb, Callable[[RequestBuilder, Verb, Any], Awaitable[Ch
     Verb.ACTION: RequestBuilder._sync_action,
     Verb.GROW: RequestBuilder._grow,
     Verb.MANAGE: RequestBuilder._manage,
-    Verb.FAIL: RequestBuilder._members,
-    Verb.REMOVE: RequestBuilder._members,
-    Verb.ADD: RequestBuilder._members,
-    Verb.READD: RequestBuilder._members,
-    Verb.ATTACH: RequestBuilder._members,
-    Verb.REPLACE: RequestBuilder._members,
+    Verb.FAIL: RequestBuilder._member_step,
+    Verb.REMOVE: RequestBuilder._member_step,
+    Verb.ADD: RequestBuilder._member_step,
+    Verb.READD: RequestBuilder._member_step,
+    Verb.ATTACH: RequestBuilder._member_step,
+    Verb.REPLACE: RequestBuilder._member_step,
     Verb.SPLIT: RequestBuilder._split,
     Verb.REJOIN: RequestBuilder._rejoin,
     Verb.RESOLVE_FORK: RequestBuilder._resolve_fork,

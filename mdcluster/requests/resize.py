@@ -7,17 +7,17 @@ from mdcluster.control.verbs import GrowArgs
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import SetBitmap, SetSize
 from mdcluster.core.rules.bitmaps import CHUNK_MAX_SECTORS
-from mdcluster.core.rules.geometry import pages_needed
+from mdcluster.core.rules.geometry import bitmap_pages_needed
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata.layout import component_sectors
 from mdcluster.metadata.superblock import SECTOR
 
 
 def resize(
-    args: GrowArgs, state: ArrayState, looks: Iterable[DeviceScan]
+    args: GrowArgs, state: ArrayState, scans: Iterable[DeviceScan]
 ) -> tuple[SetBitmap | SetSize, ...]:
     """Bitmap slots cannot grow, so a change to larger bitmap chunks may precede the new size."""
-    disks = {seen.device: seen.size_bytes // SECTOR for seen in looks}
+    disks = {seen.device: seen.size_bytes // SECTOR for seen in scans}
     rooms = {
         m.device: max(m.data_size_sectors, disks.get(m.device, 0) - m.data_offset_sectors)
         for m in state.members
@@ -30,7 +30,7 @@ def resize(
     grown = tuple((m.device, rooms[m.device]) for m in small)
     change = SetSize(state.uuid, size, grown)
     wanted = replace(state, size_sectors=size)
-    while size > state.size_sectors and pages_needed(wanted) > state.slot_pages:
+    while size > state.size_sectors and bitmap_pages_needed(wanted) > state.slot_pages:
         wanted = replace(wanted, bitmap_chunk_sectors=2 * wanted.bitmap_chunk_sectors)
     chunk = wanted.bitmap_chunk_sectors
     # An interrupted `--grow` may have left no bitmap. The writer then refuses, and names a cure.

@@ -20,13 +20,13 @@ Paths = Mapping[DeviceId, str]
 
 
 def split(
-    args: SplitArgs, view: NodeView, looks: DeviceScans, paths: Paths, now_s: int
+    args: SplitArgs, view: NodeView, scans: DeviceScans, paths: Paths, now_s: int
 ) -> ChangeRequest:
     """Make a member a snapshot. Default to the last role, as single-copy reads use the first."""
     state = find_array(states_of(view), args.array)
     member = max(state.in_sync, key=lambda m: m.role)
     if args.device:
-        member = find_member(state, args.device, paths, looks.get(args.device))
+        member = find_member(state, args.device, paths, scans.get(args.device))
     uuid, name = ArrayId(str(uuid4())), array_name_of(args.name)
     return ChangeRequest(SplitMember(state.uuid, member.device, uuid, name, now_s), args.force)
 

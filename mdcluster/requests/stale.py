@@ -34,7 +34,7 @@ def roles_to_recover(
     current = {role for role, seen in own.items() if _is_current(seen, [*present.values()], old)}
     sets = [[role for role in order if role in present] for order in orders]
     overwritten = {role for role in current if present[role].overwritten_member}
-    damaged = {role for role in overwritten if not present[role].torn_device}
+    damaged = {role for role in overwritten if not present[role].torn_superblock_device}
     current -= {
         role
         for role in damaged

@@ -34,10 +34,10 @@ def verified_proposal_id(proposal: str, caller: Caller, is_known: Callable[[str]
 
     A retry gets the same substitute on every node.
     """
-    claim = proposer_of(proposal, {})
-    if not claim or is_known(proposal):
+    claimed_user = proposer_of(proposal, {})
+    if not claimed_user or is_known(proposal):
         return proposal
-    user, _, host = claim.partition("@")
+    user, _, host = claimed_user.partition("@")
     digest = hashlib.sha256(proposal.encode(errors="surrogatepass")).hexdigest()[:32]
     substitute = f"{caller.user}@{safe_name(host)}/{digest}"
     genuine = user in caller and host == safe_name(host)

@@ -25,18 +25,18 @@ class ChangeReporter:
         names: Callable[[], DisplayNames],
         names_by_boot_id: Callable[[], Mapping[str, str]],
     ) -> None:
-        self._last = {entry.key: entry for entry in known}
+        self._last_entries = {entry.key: entry for entry in known}
         self._names = names
         self._names_by_boot_id = names_by_boot_id
 
     def on_commit(self, entry: Entry) -> None:
         """Emit `changed` for a commit that this node applies. Ignore repeated and older commits."""
-        before = self._last.get(entry.key)
+        before = self._last_entries.get(entry.key)
         if before is not None and entry.version <= before.version:
             return
-        self._last[entry.key] = entry
+        self._last_entries[entry.key] = entry
         if isinstance(entry.state, ClusterState):
-            self._last = without_released(self._last, entry.state)
+            self._last_entries = without_released(self._last_entries, entry.state)
         state = before.state if before is not None else None
         if state == entry.state:
             return
@@ -49,8 +49,8 @@ class ChangeReporter:
             "seq": entry.version.seq,
         }
         boots = self._names_by_boot_id()
-        askers = (proposer_of(proposal, boots) for proposal in _new_proposal_ids(before, entry))
-        if by := ", ".join(dict.fromkeys(filter(None, askers))):
+        proposers = (proposer_of(proposal, boots) for proposal in _new_proposal_ids(before, entry))
+        if by := ", ".join(dict.fromkeys(filter(None, proposers))):
             facts["by"] = by[:NAME_MAX_CHARS]
         observe.notify("changed", {**facts, "what": what[:DESCRIPTION_MAX_CHARS]})
 

@@ -117,7 +117,7 @@ class EffectQueue:
         self._writing_count = 0
         self._deadline_s = deadline_s
         self._deadline: asyncio.TimerHandle | None = None  # times out the current journal write
-        self._failing = False
+        self._journal_failing = False
         self._closed = False
         self._draining = False
         self.dropped = 0
@@ -209,8 +209,8 @@ class EffectQueue:
         self._writing_count = 0
         self._write_next()
         self._drain()
-        if self._failing:
-            self._failing = False
+        if self._journal_failing:
+            self._journal_failing = False
             self._owner.persist_recovered()
 
     def _on_write_timeout(self) -> None:
@@ -222,8 +222,8 @@ class EffectQueue:
 
     def _on_write_error(self, why: str) -> None:
         """Report a failed journal write once. `Persister` keeps retrying the write."""
-        if not self._failing and not self._closed:
-            self._failing = True
+        if not self._journal_failing and not self._closed:
+            self._journal_failing = True
             self._owner.persist_failed(why)
 
     def _drop_peer_messages(self) -> None:
@@ -272,7 +272,7 @@ class Persister:
             wait=wait_random_exponential(multiplier=retry_min_s, max=retry_max_s),
             stop=stop_when_event_set(self._stopping),
             sleep=sleep_using_event(self._stopping),
-            before_sleep=self._report,
+            before_sleep=self._report_retry,
             reraise=True,
         )
 
@@ -307,7 +307,7 @@ class Persister:
             if error is not None:
                 return
 
-    def _report(self, state: RetryCallState) -> None:
+    def _report_retry(self, state: RetryCallState) -> None:
         failure = state.outcome.exception() if state.outcome is not None else None
         self._call_in_loop(functools.partial(self._on_error, str(failure)))
 

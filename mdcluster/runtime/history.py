@@ -32,8 +32,8 @@ NUMBER_MAX: Final = 1 << 53
 _REPEATING_KINDS: Final = frozenset({"apply_failed", "fence_started", "refused", "waiting"})
 """Events that repeat while a condition lasts. Uninterrupted repetitions are recorded once."""
 RECENT_EVENTS_MAX: Final = 32
-_NAMED_FIELDS: Final = ("time", "on", "array", "array_uuid", "node", "by")
-_FIELDS_NOT_IN_TEXT: Final = (*_NAMED_FIELDS, "term", "name", "node_uuid", "seq", "serial")
+_STRING_FIELDS: Final = ("time", "on", "array", "array_uuid", "node", "by")
+_FIELDS_NOT_IN_TEXT: Final = (*_STRING_FIELDS, "term", "name", "node_uuid", "seq", "serial")
 
 log = logging.getLogger("mdcluster.history")
 
@@ -47,7 +47,7 @@ class History:
         self._term = term
         self._entries: deque[HistoryEntry] = deque(maxlen=ENTRIES_MAX)
         self._entries.extend(stored_entries(state_dir))
-        self._number = self._entries[-1].number if self._entries else 0
+        self._last_number = self._entries[-1].number if self._entries else 0
         self._recent: deque[tuple[str, ...]] = deque(maxlen=RECENT_EVENTS_MAX)
         self._lines: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._failed = False
@@ -67,11 +67,11 @@ class History:
             self._recent.clear()
         elif self._is_repetition(kind, str(fields.get("array", "")), text):
             return
-        self._number += 1
+        self._last_number += 1
         term = fields.get("term")
-        names = {key: str(fields.get(key, ""))[:NAME_MAX] for key in _NAMED_FIELDS}
+        names = {key: str(fields.get(key, ""))[:NAME_MAX] for key in _STRING_FIELDS}
         entry = HistoryEntry(
-            self._number,
+            self._last_number,
             event=kind,
             term=term if isinstance(term, int) else self._term(),
             text=text,
@@ -92,19 +92,21 @@ class History:
     def entries_after(self, number: int) -> HistoryData:
         found = [entry for entry in self._entries if entry.number > number][:PAGE_MAX]
         first = self._entries[0].number if self._entries else 0
-        return HistoryData(tuple(found), first, self._number)
+        return HistoryData(tuple(found), first, self._last_number)
 
     def _write_all(self) -> None:
-        whole = False  # A crash or a full disk may have left half a line at the end of the file.
+        at_line_start = (
+            False  # A crash or a full disk may have left half a line at the end of the file.
+        )
         while (line := self._lines.get()) is not None:
             try:
-                self._write(line if whole else b"\n" + line)
+                self._write(line if at_line_start else b"\n" + line)
             except OSError as error:
                 if not self._failed:
                     log.warning("%s cannot be written: %s", self._path, error.strerror)
-                self._failed, whole = True, False
+                self._failed, at_line_start = True, False
             else:
-                self._failed, whole = False, True
+                self._failed, at_line_start = False, True
 
     def _write(self, line: bytes) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW

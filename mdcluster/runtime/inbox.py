@@ -15,7 +15,7 @@ import msgpack  # type: ignore[import-untyped]
 from mdcluster.core import messages
 from mdcluster.core.model.features import tag_of
 
-SLICE_S = 0.005
+TIME_SLICE_S = 0.005
 QUEUE_MAX = 16_384
 QUEUE_MAX_BYTES = 64 << 20
 
@@ -60,7 +60,7 @@ class Inbox:
 
     def _has_time(self) -> bool:
         if self._slice_end_s is None:
-            self._slice_end_s = time.monotonic() + SLICE_S
+            self._slice_end_s = time.monotonic() + TIME_SLICE_S
             asyncio.get_running_loop().call_soon(self._next_slice)
             return True
         return time.monotonic() < self._slice_end_s

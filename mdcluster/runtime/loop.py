@@ -54,7 +54,7 @@ CODEC = Codec(WIRE_CLASSES)
 
 TOO_MANY_CHANGES = "too many changes in one request; split it into several; nothing was changed"
 
-AnswerSink = Callable[[effects.ClientReply], None]
+ReplyCallback = Callable[[effects.ClientReply], None]
 
 
 class CoreFaultError(MdclusterError):
@@ -83,12 +83,12 @@ class Runtime:
         retry_min_ms: int = 50,
         retry_max_ms: int = 2000,
         write_deadline_ms: int = 10_000,
-        stalled_ms: int = 400,
+        stall_threshold_ms: int = 400,
         watchdog: WatchdogFeeder | None = None,
         clock_ms: Callable[[], int] = boottime_ms,
     ) -> None:
         """A journal write counts as failed after `write_deadline_ms`. A timer that fires more than
-        `stalled_ms` late is reported as a stall of the process or the host."""
+        `stall_threshold_ms` late is reported as a stall of the process or the host."""
         self.me = me
         self.core = core
         self.gate = gate
@@ -108,8 +108,8 @@ class Runtime:
         self.access_witness: Callable[[effects.AccessWitness], None] = lambda _: None
         self.incarnations: dict[str, Incarnation] = {}
         self._clock_ms = clock_ms
-        self._stalled_ms = stalled_ms
-        self._reported_deadline_ms = 0
+        self._stall_threshold_ms = stall_threshold_ms
+        self._last_missed_deadline_ms = 0
         self._effect_queue = EffectQueue(
             me.node,
             self,
@@ -121,16 +121,16 @@ class Runtime:
         self._mesh: PeerMesh | None = None
         self._executor: EffectStarter | None = None
         self._inbox = Inbox(self._deliver)
-        self.wait_exchange = WaitExchange(self._send_direct)
-        self.remote = RemoteCalls(me.node, self._send_direct)
+        self.wait_exchange = WaitExchange(self._send_bypassing_core)
+        self.remote = RemoteCalls(me.node, self._send_bypassing_core)
         self._silent_until_ms = 0
         self._pending: deque[events.Event] = deque()
         self._stepping = True  # Events are only queued until `start` is called.
         self._timer = CoreTimer(clock_ms, self._on_timer)
-        self._levels: dict[str, int] = {}  # the protocol version agreed with each peer
-        self._encoded: tuple[tuple[Message, int] | None, bytes] = (None, b"")
-        self._answer_sinks: dict[str, list[AnswerSink]] = {}
-        self._starters: dict[type[effects.Effect], Callable[..., None]] = {
+        self._peer_feature_levels: dict[str, int] = {}  # the protocol version agreed with each peer
+        self._last_encoded: tuple[tuple[Message, int] | None, bytes] = (None, b"")
+        self._reply_callbacks: dict[str, list[ReplyCallback]] = {}
+        self._effect_handlers: dict[type[effects.Effect], Callable[..., None]] = {
             effects.Send: self._send,
             effects.SetTimer: lambda effect: self._timer.set(effect.at_ms),
             effects.OpenWriteGate: lambda effect: self.gate.open(effect.term, effect.until_ms),
@@ -186,7 +186,7 @@ class Runtime:
         self.gate.close()
         if self.fault is None:
             self.fault = error
-            log.critical("this node is stopping: %s", error, exc_info=_if_unexpected(error))
+            log.critical("this node is stopping: %s", error, exc_info=_error_if_bug(error))
         self._timer.stop()
         self.ended.set()
 
@@ -209,14 +209,14 @@ class Runtime:
 
     def _step(self, event: events.Event) -> list[effects.Effect]:
         now_ms = self._clock_ms()
-        if now_ms - self._timer.at_ms > self._stalled_ms:
+        if now_ms - self._timer.at_ms > self._stall_threshold_ms:
             self._report_stall(now_ms - self._timer.at_ms)
         return self.core.step(event, now_ms)
 
     def _report_stall(self, late_ms: int) -> None:
         """Report that this process was stalled, once for each missed deadline of the timer."""
-        if self._reported_deadline_ms != self._timer.at_ms:
-            self._reported_deadline_ms = self._timer.at_ms
+        if self._last_missed_deadline_ms != self._timer.at_ms:
+            self._last_missed_deadline_ms = self._timer.at_ms
             why = "this process was frozen, the machine suspended or overloaded"
             observe.notify("stalled", {"late_ms": late_ms, "why": why})
 
@@ -237,7 +237,7 @@ class Runtime:
     def peer_up(self, node: str, boot_id: str, name: str, start: int, level: int = LEVEL) -> None:
         incarnation = Incarnation(NodeId(node), boot_id)
         self.incarnations[node] = incarnation
-        self._levels[node] = min(level, LEVEL)
+        self._peer_feature_levels[node] = min(level, LEVEL)
         self.feed(events.PeerUp(incarnation, name, start, level))
 
     def peer_down(self, node: str) -> None:
@@ -266,16 +266,16 @@ class Runtime:
         elif not self._is_silent():
             self.feed(events.Received(incarnation, message))  # type: ignore[arg-type]
 
-    def _send_direct(
+    def _send_bypassing_core(
         self, node: NodeId, message: Request | WhyReply | CallRequest | CallReply
     ) -> bool:
-        level = self._levels.get(node, 0)
+        level = self._peer_feature_levels.get(node, 0)
         if self._mesh is None or level < message.SINCE:
             return False
         return self._mesh.send(node, _codec(level).encode(message))
 
     def submit(
-        self, event: events.ChangeRequested | events.DryRunRequested, sink: AnswerSink
+        self, event: events.ChangeRequested | events.DryRunRequested, sink: ReplyCallback
     ) -> Callable[[], None]:
         """Submit a change or a dry run, and return a function that unsubscribes `sink`.
 
@@ -284,18 +284,21 @@ class Runtime:
         """
         _check_encodable(event)
         proposal = event.proposal
-        if len(self._answer_sinks) >= PENDING_PROPOSALS_MAX and proposal not in self._answer_sinks:
+        if (
+            len(self._reply_callbacks) >= PENDING_PROPOSALS_MAX
+            and proposal not in self._reply_callbacks
+        ):
             cause = f"{PENDING_PROPOSALS_MAX} requests are already queued on this node"
             raise MdclusterError(Reason(Code.BUSY, f"{cause}; try again later"))
-        self._answer_sinks.setdefault(proposal, []).append(sink)
+        self._reply_callbacks.setdefault(proposal, []).append(sink)
         self.feed(event)
 
         def forget() -> None:
-            sinks = self._answer_sinks.get(proposal, [])
+            sinks = self._reply_callbacks.get(proposal, [])
             if sink in sinks:
                 sinks.remove(sink)
             if not sinks:
-                self._answer_sinks.pop(proposal, None)
+                self._reply_callbacks.pop(proposal, None)
 
         return forget
 
@@ -305,7 +308,7 @@ class Runtime:
         """Start an effect that `EffectQueue` lets through, unless there was a fatal error."""
         if self.fault is not None:
             return
-        starter = self._starters.get(type(effect))
+        starter = self._effect_handlers.get(type(effect))
         try:
             if starter is not None:
                 starter(effect)
@@ -319,14 +322,14 @@ class Runtime:
         if effect.to == self.me.node:
             self.feed(events.Received(self.me, message))
             return
-        key = message, self._levels.get(effect.to, LEVEL)
-        if self._encoded[0] != key:  # A heartbeat or commit is encoded once for all peers.
+        key = message, self._peer_feature_levels.get(effect.to, LEVEL)
+        if self._last_encoded[0] != key:  # A heartbeat or commit is encoded once for all peers.
             try:
-                self._encoded = (key, _encode(*key))
+                self._last_encoded = (key, _encode(*key))
             except LevelError:
                 return  # The peer's release is too old to decode this message.
         if self._mesh is not None and not self._is_silent():
-            self._mesh.send(effect.to, self._encoded[1])
+            self._mesh.send(effect.to, self._last_encoded[1])
 
     def _apply(self, effect: effects.Apply) -> None:
         if self._executor is not None:
@@ -338,7 +341,7 @@ class Runtime:
         asyncio.get_running_loop().call_soon(self.on_commit, entry)
 
     def _answer(self, effect: effects.ClientReply) -> None:
-        for sink in list(self._answer_sinks.get(effect.proposal, ())):
+        for sink in list(self._reply_callbacks.get(effect.proposal, ())):
             sink(effect)
 
     def _on_stopped(self, effect: effects.ShutdownComplete) -> None:
@@ -364,7 +367,7 @@ class Runtime:
     def persist_failed(self, why: str) -> None:
         self.persist_problem = why
         # The core's replies are stuck behind the failed write, so tell the clients why they wait.
-        for proposal in list(self._answer_sinks):
+        for proposal in list(self._reply_callbacks):
             self._answer(effects.ClientReply(proposal, "waiting", why))
         self.feed(events.PersistFailed(why))
 
@@ -404,7 +407,7 @@ def _check_encodable(event: events.ChangeRequested | events.DryRunRequested) -> 
         ) from None
 
 
-def _if_unexpected(error: BaseException) -> BaseException | None:
+def _error_if_bug(error: BaseException) -> BaseException | None:
     """Return the error if it is a bug, whose traceback belongs in the log, or else None."""
     return None if isinstance(error, MdclusterError) else error
 

@@ -22,7 +22,7 @@ def names_by_boot_id(node: Node, runtime: Runtime) -> dict[str, str]:
     }
 
 
-def commit_names(node: Node, registry: DeviceRegistry) -> DisplayNames:
+def display_names(node: Node, registry: DeviceRegistry) -> DisplayNames:
     """Return node names and device paths for describing a commit. A dry run needs more names."""
     return DisplayNames("the writer", _node_names(node), registry.paths, ())
 

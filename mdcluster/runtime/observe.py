@@ -24,7 +24,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, NodeId
 from mdcluster.formatting import format_utc
 
 EventFields = dict[str, str | int]
-REPEAT_S = 10.0
+REPEAT_INTERVAL_S = 10.0
 RECENT_EVENTS_MAX = 256
 LINES_MAX = 4096
 """The most log lines that may wait to be written. Further lines are dropped."""
@@ -68,7 +68,7 @@ def notify(kind: str, facts: EventFields) -> None:
 class EventLogger:
     """Writes notifications to the log, with node names in place of UUIDs.
 
-    A repeated notification is logged once per `REPEAT_S`, with the number of omitted repetitions.
+    A repeated notification is logged once per `REPEAT_INTERVAL_S`, with the number of omitted repetitions.
     """
 
     def __init__(self) -> None:
@@ -96,9 +96,9 @@ class EventLogger:
     def _rate_limit(self, what: tuple[object, ...]) -> int | None:
         """Return None to skip a repeated event, or else the number of repeats skipped before it."""
         now_s = time.monotonic()
-        said_s, count = self._recent.pop(what, (-REPEAT_S, 0))
-        quiet = now_s - said_s < REPEAT_S
-        self._recent[what] = (said_s, count + 1) if quiet else (now_s, 0)
+        logged_s, count = self._recent.pop(what, (-REPEAT_INTERVAL_S, 0))
+        quiet = now_s - logged_s < REPEAT_INTERVAL_S
+        self._recent[what] = (logged_s, count + 1) if quiet else (now_s, 0)
         while len(self._recent) > RECENT_EVENTS_MAX:
             self._recent.popitem(last=False)
         return None if quiet else count
@@ -130,16 +130,16 @@ class EventStream:
     def receive(self, kind: str, facts: EventFields) -> None:
         if not self._sink.wanted(kind):
             return
-        told = {"time": format_utc(time.time()), "on": self._node_name, **facts}
-        if "key" in told:  # An entry's key is an array's UUID or `CLUSTER_KEY`.
-            told["array"] = told.pop("key")
-        if told.get("array") == CLUSTER_KEY:
-            del told["array"]
+        fields = {"time": format_utc(time.time()), "on": self._node_name, **facts}
+        if "key" in fields:  # An entry's key is an array's UUID or `CLUSTER_KEY`.
+            fields["array"] = fields.pop("key")
+        if fields.get("array") == CLUSTER_KEY:
+            del fields["array"]
         for fact in ("node", "array"):
-            uuid = told.get(fact)
+            uuid = fields.get(fact)
             if isinstance(uuid, str) and (name := self._name_of(uuid)) is not None:
-                told |= {fact: name, f"{fact}_uuid": uuid}
-        self._sink.publish(kind, **told)
+                fields |= {fact: name, f"{fact}_uuid": uuid}
+        self._sink.publish(kind, **fields)
 
 
 class _Formatter(logging.Formatter):
@@ -147,7 +147,7 @@ class _Formatter(logging.Formatter):
         super().__init__()
         self.node = node
 
-    def parts(self, record: logging.LogRecord) -> tuple[str, dict[str, Any]]:
+    def event_and_fields(self, record: logging.LogRecord) -> tuple[str, dict[str, Any]]:
         """Return a log record's event name and fields. A non-event is named after its logger."""
         facts = getattr(record, "facts", None)
         if facts is not None:
@@ -162,7 +162,7 @@ class TextFormatter(_Formatter):
     """Formats lines like `2026-01-31T12:00:00.000Z info alpha writer_changed writer=beta`."""
 
     def format(self, record: logging.LogRecord) -> str:
-        event, facts = self.parts(record)
+        event, facts = self.event_and_fields(record)
         head = f"{format_utc(record.created)} {record.levelname.lower()} {self.node} {event}"
         return " ".join([head, *(f"{key}={_format_value(value)}" for key, value in facts.items())])
 
@@ -171,7 +171,7 @@ class JsonFormatter(_Formatter):
     """Formats each line as a JSON object of time, level, logging node, event name and fields."""
 
     def format(self, record: logging.LogRecord) -> str:
-        event, facts = self.parts(record)
+        event, facts = self.event_and_fields(record)
         head = {
             "time": format_utc(record.created),
             "level": record.levelname.lower(),

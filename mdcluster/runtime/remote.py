@@ -16,7 +16,7 @@ from mdcluster.control.protocol import LINE_MAX_BYTES
 from mdcluster.core.model.ids import NodeId, Text
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.errors import MdclusterError
-from mdcluster.wire.schema import BYTES_MAX_BYTES
+from mdcluster.wire.schema import BINARY_MAX_BYTES
 
 log = logging.getLogger(__name__)
 
@@ -61,8 +61,8 @@ class RemoteCalls:
         request = CallRequest(secrets.randbits(62), method, argument)
         try:
             async with asyncio.timeout(deadline_s):
-                ask = self._reply_to if node == self._me else self._exchange
-                reply = await ask(node, request)
+                get_reply = self._reply_to if node == self._me else self._exchange
+                reply = await get_reply(node, request)
             if reply.refusal:
                 raise MdclusterError(reply.refusal)
             return json.loads(b"".join(reply.chunks))
@@ -113,5 +113,7 @@ class RemoteCalls:
         data = json.dumps(to_json(result)).encode()
         if len(data) > RESULT_MAX_BYTES:
             return CallReply(request.token, f"its answer exceeds {RESULT_MAX_BYTES} bytes", ())
-        starts = range(0, len(data), BYTES_MAX_BYTES)
-        return CallReply(request.token, "", tuple(data[at : at + BYTES_MAX_BYTES] for at in starts))
+        starts = range(0, len(data), BINARY_MAX_BYTES)
+        return CallReply(
+            request.token, "", tuple(data[at : at + BINARY_MAX_BYTES] for at in starts)
+        )

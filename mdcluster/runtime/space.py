@@ -16,12 +16,12 @@ from mdcluster.workers import IoTimeoutError, Workers
 log = logging.getLogger(__name__)
 
 RESERVE_BYTES: Final = 4 << 20
-CHECK_S: Final = 2.0
+CHECK_INTERVAL_S: Final = 2.0
 _FALLOC_FL_KEEP_SIZE: Final = 1
 _LIBC: Final = ctypes.CDLL(None)
 
 
-def reserve(fd: int, length_bytes: int) -> None:
+def preallocate(fd: int, length_bytes: int) -> None:
     """Preallocate `length_bytes` without changing the file's size. Errors are ignored."""
     _LIBC.fallocate64(fd, _FALLOC_FL_KEEP_SIZE, ctypes.c_int64(0), ctypes.c_int64(length_bytes))
 
@@ -36,19 +36,19 @@ class SpaceWatch:
         while True:
             with suppress(OSError, IoTimeoutError):  # Journal writes report a failing disk.
                 call = partial(os.statvfs, self._path)
-                found = await self._workers.run(str(self._path), int(CHECK_S * 1000), call)
+                found = await self._workers.run(str(self._path), int(CHECK_INTERVAL_S * 1000), call)
                 full = found.f_bavail * found.f_frsize < RESERVE_BYTES and found.f_blocks > 0
                 if full and not self._full:
-                    log.warning("%s", self._text)
+                    log.warning("%s", self._warning_text)
                 self._full = full
-            await asyncio.sleep(CHECK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
 
     @property
-    def _text(self) -> str:
+    def _warning_text(self) -> str:
         return f"the file system of {self._path} is full; the journal is using its reserve"
 
     def waiting(self, node: str) -> tuple[WaitInfo, ...]:
         if not self._full:
             return ()
         cause = WaitCause.STATE_DIRECTORY.value
-        return (WaitInfo(node, self._text, 0, cause, (node,), "you free space there"),)
+        return (WaitInfo(node, self._warning_text, 0, cause, (node,), "you free space there"),)

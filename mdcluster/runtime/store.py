@@ -38,7 +38,7 @@ from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion
 from mdcluster.core.quorum.stable_state import without_released
 from mdcluster.errors import MdclusterError
 from mdcluster.files import read_bounded, sync_dir
-from mdcluster.runtime.space import RESERVE_BYTES, reserve
+from mdcluster.runtime.space import RESERVE_BYTES, preallocate
 from mdcluster.version import VERSION
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import LevelError, WireError
@@ -49,11 +49,11 @@ FORMAT = LEVEL
 the previous release can read it until the cluster's feature level rises."""
 
 
-def _head(format_: int) -> bytes:
+def _file_header(format_: int) -> bytes:
     return f"mdcjrnl{format_} {VERSION}\n".encode()
 
 
-HEAD = _head(FIRST_LEVEL)
+HEAD = _file_header(FIRST_LEVEL)
 MAGIC = b"MDCF"
 COMPACT_BYTES = 1024 * 1024
 COMPACT_RECORDS = 4096
@@ -65,8 +65,10 @@ SECTOR = 512
 """The smallest unit that a disk writes atomically, in bytes."""
 FRAMES_MIN = 2
 """The fewest frames (checksummed writes) in a journal: one `StartRecord` and one for the vote."""
-_HEAD = re.compile(rb"mdcjrnl([0-9]{1,9})(?: ([!-~]{1,64})\n)?")  # Format 1 had no version.
-_FRAME = struct.Struct("<4sIQI")
+_FILE_HEADER_PATTERN = re.compile(
+    rb"mdcjrnl([0-9]{1,9})(?: ([!-~]{1,64})\n)?"
+)  # Format 1 had no version.
+_FRAME_HEADER = struct.Struct("<4sIQI")
 
 
 class StoreError(MdclusterError):
@@ -185,10 +187,10 @@ class Store:
         self.compactions = 0
         self._format = FIRST_LEVEL
         self._fd = -1
-        self._end = 0
+        self._end_offset = 0
         self._frame_number = 0
         self._appended_records = 0
-        self._compact_at = COMPACT_BYTES
+        self._compact_at_bytes = COMPACT_BYTES
         self._rewrite_due = True
 
     @classmethod
@@ -216,9 +218,9 @@ class Store:
                 (state_dir / f".{JOURNAL}.new").unlink(missing_ok=True)
                 if not torn:
                     store._fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
-                    store._end = end
+                    store._end_offset = end
                     store._rewrite_due = False
-                    store._reserve()
+                    store._preallocate()
             except OSError as error:
                 raise StoreError(
                     f"{error.filename} cannot be written: {error.strerror}; check its owner, its "
@@ -254,17 +256,17 @@ class Store:
             ) from error
 
     def _append(self, records: Sequence[Record], state: JournalState) -> None:
-        self._raise_format(records)
+        self._upgrade_format(records)
         if self._rewrite_due:
             self._rewrite(state)
         else:
             self._write(self._frame(records))
             self._appended_records += len(records)
         self.contents = state
-        if self._end > self._compact_at or self._appended_records > COMPACT_RECORDS:
+        if self._end_offset > self._compact_at_bytes or self._appended_records > COMPACT_RECORDS:
             self._compact()
 
-    def _raise_format(self, records: Sequence[Record]) -> None:
+    def _upgrade_format(self, records: Sequence[Record]) -> None:
         """Raise the file's format if the records or the cluster's feature level need a newer one.
 
         The header is rewritten with these records, so an older program refuses the journal.
@@ -294,7 +296,7 @@ class Store:
     def _write(self, data: bytes) -> None:
         """Append the data and sync it. After a failed write, cut off the partly written data."""
         try:
-            _write_all(self._fd, data, self._end)
+            _write_all(self._fd, data, self._end_offset)
         except OSError:
             self._truncate()
             raise
@@ -303,17 +305,17 @@ class Store:
         except OSError:
             self._rewrite_due = True
             raise
-        self._end += len(data)
+        self._end_offset += len(data)
 
     def _truncate(self) -> None:
         try:
-            os.ftruncate(self._fd, self._end)
+            os.ftruncate(self._fd, self._end_offset)
         except OSError:
             self._rewrite_due = True
-        self._reserve()
+        self._preallocate()
 
-    def _reserve(self) -> None:
-        reserve(self._fd, self._compact_at + RESERVE_BYTES)
+    def _preallocate(self) -> None:
+        preallocate(self._fd, self._compact_at_bytes + RESERVE_BYTES)
 
     def _compact(self) -> None:
         """Rewrite the journal without superseded records. A failure loses no data."""
@@ -323,14 +325,16 @@ class Store:
         except OSError:
             self._frame_number = number
             # The old journal has every record, and stays in use unless it was already replaced.
-            self._compact_at = max(self._compact_at, 2 * self._end)
+            self._compact_at_bytes = max(self._compact_at_bytes, 2 * self._end_offset)
             self._appended_records = 0
             # Force a rewrite long before the journal is too large to be loaded at the next start.
-            self._rewrite_due |= self._end > FILE_MAX_BYTES // 4
+            self._rewrite_due |= self._end_offset > FILE_MAX_BYTES // 4
 
     def _rewrite(self, state: JournalState) -> None:
         """Durably replace the journal with a new file that contains all of `state`."""
-        data = _head(self._format) + b"".join(self._frame([record]) for record in state.records())
+        data = _file_header(self._format) + b"".join(
+            self._frame([record]) for record in state.records()
+        )
         try:
             self._replace_file(data)
         except OSError as error:
@@ -339,7 +343,7 @@ class Store:
             os.truncate(self.path, os.stat(self.path).st_size)  # frees the preallocated blocks
             self._replace_file(data)
         finally:
-            self._reserve()
+            self._preallocate()
 
     def _replace_file(self, data: bytes) -> None:
         temp = self.path.with_name(f".{JOURNAL}.new")
@@ -355,8 +359,8 @@ class Store:
                 temp.unlink()
             raise
         self.close()
-        self._fd, self._end, self._appended_records = fd, len(data), 0
-        self._compact_at = max(COMPACT_BYTES, 2 * len(data))
+        self._fd, self._end_offset, self._appended_records = fd, len(data), 0
+        self._compact_at_bytes = max(COMPACT_BYTES, 2 * len(data))
         self._rewrite_due = True  # If `sync_dir` fails, the next append rewrites the journal.
         sync_dir(self.path.parent)
         self._rewrite_due = False
@@ -364,8 +368,11 @@ class Store:
 
 
 def _frame(number: int, payload: bytes) -> bytes:
-    head = _FRAME.pack(MAGIC, len(payload), number, 0)
-    return _FRAME.pack(MAGIC, len(payload), number, zlib.crc32(payload, zlib.crc32(head))) + payload
+    head = _FRAME_HEADER.pack(MAGIC, len(payload), number, 0)
+    return (
+        _FRAME_HEADER.pack(MAGIC, len(payload), number, zlib.crc32(payload, zlib.crc32(head)))
+        + payload
+    )
 
 
 def _write_all(fd: int, data: bytes, offset: int) -> None:
@@ -407,7 +414,7 @@ def _load(path: Path, data: bytes) -> tuple[JournalState, int, int, str]:
             break
         number, payload = found
         _apply_batch(path, state, payload, offset)
-        offset += _FRAME.size + len(payload)
+        offset += _FRAME_HEADER.size + len(payload)
         frames += 1
     if frames < FRAMES_MIN:
         raise StoreError(
@@ -419,15 +426,15 @@ def _load(path: Path, data: bytes) -> tuple[JournalState, int, int, str]:
 
 def _parse_head(path: Path, data: bytes) -> tuple[int, int]:
     """Return the journal's format number and the length of its header."""
-    head = _HEAD.match(data)
+    head = _FILE_HEADER_PATTERN.match(data)
     if head is None:
         raise StoreError(
             f"{path} is damaged: it is not an mdcluster journal. {_recovery_advice(path.parent)}"
         )
     if not FIRST_LEVEL <= int(head[1]) <= FORMAT:
-        maker = head[2].decode() if head[2] else "0.1.0"
+        written_by = head[2].decode() if head[2] else "0.1.0"
         raise StoreError(
-            f"{path} has format {int(head[1])} (mdcluster {maker}); this is mdcluster {VERSION}, "
+            f"{path} has format {int(head[1])} (mdcluster {written_by}); this is mdcluster {VERSION}, "
             f"which reads formats {FIRST_LEVEL} to {FORMAT}. Nothing was changed: install the "
             "version that wrote it"
         )
@@ -447,28 +454,28 @@ def _apply_batch(path: Path, state: JournalState, payload: bytes, offset: int) -
 
 def _frame_at(data: bytes, offset: int) -> tuple[int, bytes] | None:
     """Return the number and payload of the frame at `offset`, or None unless it is intact."""
-    if offset + _FRAME.size > len(data):
+    if offset + _FRAME_HEADER.size > len(data):
         return None
-    magic, length, number, crc = _FRAME.unpack_from(data, offset)
-    start = offset + _FRAME.size
+    magic, length, number, crc = _FRAME_HEADER.unpack_from(data, offset)
+    start = offset + _FRAME_HEADER.size
     payload = data[start : start + length]
     if magic != MAGIC or length > PAYLOAD_MAX_BYTES or len(payload) != length:
         return None
-    head = _FRAME.pack(MAGIC, length, number, 0)
+    head = _FRAME_HEADER.pack(MAGIC, length, number, 0)
     return (number, payload) if zlib.crc32(payload, zlib.crc32(head)) == crc else None
 
 
 def _refuse_corrupt_middle(path: Path, data: bytes, offset: int, number: int) -> None:
     """Raise `StoreError` if an intact frame follows `offset`, since a crash tears only the last."""
-    place = data.find(MAGIC, offset)
-    while place >= 0:
-        found = _frame_at(data, place)
+    position = data.find(MAGIC, offset)
+    while position >= 0:
+        found = _frame_at(data, position)
         if found is not None and found[0] > number:
             raise StoreError(
                 f"{path} is damaged at byte {offset}, before the intact record {found[0]} at byte "
-                f"{place}. {_recovery_advice(path.parent)}"
+                f"{position}. {_recovery_advice(path.parent)}"
             )
-        place = data.find(MAGIC, place + 1)
+        position = data.find(MAGIC, position + 1)
 
 
 def _refuse_corrupt_tail(path: Path, data: bytes, offset: int) -> None:
@@ -476,10 +483,10 @@ def _refuse_corrupt_tail(path: Path, data: bytes, offset: int) -> None:
 
     A write that a crash interrupted leaves either a short file or sectors of zeros.
     """
-    if offset + _FRAME.size > len(data):
+    if offset + _FRAME_HEADER.size > len(data):
         return
-    magic, length, _, _ = _FRAME.unpack_from(data, offset)
-    if magic == MAGIC and offset + _FRAME.size + length > len(data):
+    magic, length, _, _ = _FRAME_HEADER.unpack_from(data, offset)
+    if magic == MAGIC and offset + _FRAME_HEADER.size + length > len(data):
         return
     ends = [*range((offset // SECTOR + 1) * SECTOR, len(data), SECTOR), len(data)]
     if all(any(data[start:end]) for start, end in pairwise([offset, *ends])):

@@ -28,7 +28,7 @@ class TimedJournal:
         self._clock_s = clock_s
         self._began_s: float | None = None
         self._ended_s = 0.0
-        self._took_s = (0.0, 0.0)  # the durations of the last two writes
+        self._last_durations_s = (0.0, 0.0)  # the durations of the last two writes
 
     def append(self, records: list[Record]) -> None:
         began_s = self._began_s = self._clock_s()
@@ -36,12 +36,12 @@ class TimedJournal:
             self._journal.append(records)
         finally:
             self._ended_s = self._clock_s()
-            self._took_s = self._took_s[1], self._ended_s - began_s
+            self._last_durations_s = self._last_durations_s[1], self._ended_s - began_s
             self._began_s = None
-        self.on_written(self._took_s[1])
+        self.on_written(self._last_durations_s[1])
 
     def waiting(self, node: str) -> tuple[WaitInfo, ...]:
-        now_s, began_s, took_s = self._clock_s(), self._began_s, self._took_s
+        now_s, began_s, took_s = self._clock_s(), self._began_s, self._last_durations_s
         if began_s is not None and now_s - began_s >= STALLED_S:
             fact = f"has been running for {now_s - began_s:.1f} s"
         elif min(took_s) >= SLOW_S and now_s - self._ended_s < REPORT_EXPIRY_S:

@@ -20,7 +20,7 @@ from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import NodeId, Text
 
 DEADLINE_S = 1.0
-REPEAT_S = 1.5
+ANNOUNCE_INTERVAL_S = 1.5
 PEER_WAITS_EXPIRY_S = 10.0
 """A peer's waits expire after this time, in case the message that they have ended is lost."""
 ANNOUNCEMENT_TOKEN = 0
@@ -57,7 +57,7 @@ class WaitRecord:
     ends: Text
     cures: WireCures = added((), since=6, optional=True)
 
-    def waiting(self) -> WaitInfo:
+    def to_wait_info(self) -> WaitInfo:
         fields = self.subject, self.reason, self.since_ms, self.cause, self.by, self.ends
         return WaitInfo(*fields, from_wire(self.cures))
 
@@ -83,14 +83,14 @@ class WaitExchange:
         self.on_shutdown: Callable[[NodeId, ShutdownRequest], Awaitable[tuple[WaitInfo, ...]]]
         self._answering: set[asyncio.Task[None]] = set()
         self._peer_waits: dict[NodeId, tuple[float, list[WaitInfo]]] = {}
-        self._announced: tuple[float, list[object]] = (0.0, [])
+        self._last_announcement: tuple[float, list[object]] = (0.0, [])
 
     def announce(self, nodes: Iterable[NodeId], waits: tuple[WaitInfo, ...]) -> None:
         """Send this node's waits to `nodes` if they changed, and periodically if there are any."""
         now_s, keys = time.monotonic(), [wait.key for wait in waits]
-        then_s, before = self._announced
-        if keys != before or (keys and now_s - then_s >= REPEAT_S):
-            self._announced = now_s, [*keys]
+        then_s, before = self._last_announcement
+        if keys != before or (keys and now_s - then_s >= ANNOUNCE_INTERVAL_S):
+            self._last_announcement = now_s, [*keys]
             for node in nodes:
                 self._reply(node, ANNOUNCEMENT_TOKEN, waits)
 
@@ -101,32 +101,36 @@ class WaitExchange:
         }
         return {node: waits for node, (_, waits) in self._peer_waits.items()}
 
-    async def ask(self, nodes: Iterable[NodeId]) -> dict[NodeId, list[WaitInfo]]:
+    async def query_waits(self, nodes: Iterable[NodeId]) -> dict[NodeId, list[WaitInfo]]:
         """Ask the nodes for their waits. Nodes that miss the deadline are left out."""
-        answers = await self._ask(nodes, WhyRequest(_token()), DEADLINE_S)
+        answers = await self._request(nodes, WhyRequest(_new_request_token()), DEADLINE_S)
         self._peer_waits |= {node: (time.monotonic(), waits) for node, waits in answers.items()}
         return answers
 
-    async def ask_shutdown(
+    async def request_shutdown(
         self, nodes: Iterable[NodeId], confirmed: bool, deadline_s: float
     ) -> dict[NodeId, list[WaitInfo]]:
-        return await self._ask(nodes, ShutdownRequest(_token(), confirmed), deadline_s)
+        return await self._request(
+            nodes, ShutdownRequest(_new_request_token(), confirmed), deadline_s
+        )
 
-    async def _ask(
+    async def _request(
         self, nodes: Iterable[NodeId], request: Request, deadline_s: float
     ) -> dict[NodeId, list[WaitInfo]]:
         loop = asyncio.get_running_loop()
-        asked = {(n, request.token): loop.create_future() for n in nodes if self._send(n, request)}
-        self._pending |= asked
+        replies = {
+            (n, request.token): loop.create_future() for n in nodes if self._send(n, request)
+        }
+        self._pending |= replies
         try:
-            if asked:
-                await asyncio.wait(asked.values(), timeout=deadline_s)
+            if replies:
+                await asyncio.wait(replies.values(), timeout=deadline_s)
         finally:
-            for key in asked:
+            for key in replies:
                 self._pending.pop(key, None)
         return {
             node: [wait.waiting() for wait in reply.result().waits]
-            for (node, _), reply in asked.items()
+            for (node, _), reply in replies.items()
             if reply.done()
         }
 
@@ -138,7 +142,10 @@ class WaitExchange:
             self._answering.add(task)
             task.add_done_callback(self._answering.discard)
         elif message.token == ANNOUNCEMENT_TOKEN:
-            self._peer_waits[node] = time.monotonic(), [wait.waiting() for wait in message.waits]
+            self._peer_waits[node] = (
+                time.monotonic(),
+                [wait.to_wait_info() for wait in message.waits],
+            )
         elif reply := self._pending.pop((node, message.token), None):
             reply.set_result(message)
 
@@ -151,7 +158,7 @@ class WaitExchange:
         self._send(node, WhyReply(token, tuple(WaitRecord(*wait) for wait in plain)))
 
 
-def _token() -> int:
+def _new_request_token() -> int:
     return secrets.randbits(62) + 1
 
 

@@ -93,7 +93,7 @@ def differences(
         yield f"new array {after.name}: raid{after.level}, {after.raid_disks} raid devices"
     known = {m.device: m for m in before.members} if before else {}
     for member in after.members:
-        old_word, new_word = _member(known.pop(member.device, None)), _member(member)
+        old_word, new_word = _member_text(known.pop(member.device, None)), _member_text(member)
         if before is not None and before.is_split(member.device):
             old_word = "split off"
         if after.is_split(member.device):
@@ -102,11 +102,11 @@ def differences(
             yield f"{names.device(member.device)}: {old_word} -> {new_word}"
     yield from _site_differences(before, after, names)
     for gone in known.values():
-        yield f"{names.device(gone.device)}: {_member(gone)} -> not a member"
+        yield f"{names.device(gone.device)}: {_member_text(gone)} -> not a member"
     yield from _array_differences(before, after, names)
     if after.snapshot or (before and before.snapshot):
         yield from _property_difference(
-            "snapshot", lambda state: _snapshot(state, names), before, after
+            "snapshot", lambda state: _snapshot_text(state, names), before, after
         )
     if checkpoints:
         yield from _property_difference("in sync up to", _resync_position, before, after)
@@ -125,7 +125,7 @@ def _site_differences(
         yield f"{names.node(incarnation)} {now} to {names.device(device)}"
 
 
-def _snapshot(state: ArrayState, names: DisplayNames) -> str:
+def _snapshot_text(state: ArrayState, names: DisplayNames) -> str:
     if (snapshot := state.snapshot) is None:
         return "none"
     readers = ", ".join(sorted(names.nodes.get(node, node) for node in snapshot.readers))
@@ -133,14 +133,14 @@ def _snapshot(state: ArrayState, names: DisplayNames) -> str:
     return f"{snapshot.name} ({phase})"
 
 
-def _member(member: Member | None) -> str:
+def _member_text(member: Member | None) -> str:
     if member is None:
         return "not a member"
     word = member.state.label
     return f"{word}, role {member.role}" if member.role >= 0 else word
 
 
-def _crash_repair(state: ArrayState) -> str:
+def _crash_repair_text(state: ArrayState) -> str:
     if state.repair_sectors is None:
         return "none"
     return "running" if is_repairing(state) and not range_in_repair(state) else "pending"
@@ -157,7 +157,7 @@ def _run_state(state: ArrayState) -> str:
 def _array_differences(
     before: ArrayState | None, after: ArrayState, names: DisplayNames
 ) -> Iterator[str]:
-    figures: dict[str, StateProperty] = {
+    properties: dict[str, StateProperty] = {
         "raid devices": lambda s: s.raid_disks,
         "component size": lambda s: f"{s.size_sectors * SECTOR // 1024}K",
         "state": _run_state,
@@ -166,10 +166,10 @@ def _array_differences(
         "paused": lambda s: "yes" if s.paused_since_s else "no",
         "sync": lambda s: s.sync.kind.value if s.sync and not s.sync.background else "none",
     }
-    for what, figure in figures.items():
-        yield from _property_difference(what, figure, before, after)
+    for what, value_of in properties.items():
+        yield from _property_difference(what, value_of, before, after)
     if before is not None:
-        yield from _property_difference("crash repair", _crash_repair, before, after)
+        yield from _property_difference("crash repair", _crash_repair_text, before, after)
         yield from _property_difference(
             "sectors to repair", lambda s: format_ranges(s.suspect_ranges) or "none", before, after
         )
@@ -198,9 +198,9 @@ def _resync_position(state: ArrayState) -> object:
 
 
 def _property_difference(
-    what: str, figure: StateProperty, before: ArrayState | None, after: ArrayState
+    what: str, value_of: StateProperty, before: ArrayState | None, after: ArrayState
 ) -> Iterator[str]:
-    now = figure(after)
-    was = figure(before) if before else None
+    now = value_of(after)
+    was = value_of(before) if before else None
     if was != now:
         yield f"{what}: {now}" if was is None else f"{what}: {was} -> {now}"

@@ -34,29 +34,29 @@ from mdcluster.md import plan as md
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.status.differences import DisplayNames, differences
 
-NO_SLOT = 0
+DUMMY_SLOT_OFFSET = 0
 
 
 def describe_plan(changes: Sequence[Change], plan: DryRunPlan, names: DisplayNames) -> DryRunData:
     """Describe what `changes` would do, from the `plan` that the writer computed for them."""
-    told = []
+    plans = []
     for change, planned_change in zip(changes, plan.changes, strict=True):
         known = {new.device: new.path for new in _new_members(change)}
         here = replace(names, paths={**known, **names.paths})
-        told.append(_change(change, planned_change, here))
+        plans.append(_change_plan(change, planned_change, here))
     first, last = plan.changes[0].before, plan.changes[-1].after
     lost = (names.array(one.array) for one in changes if isinstance(one, ForgetArray))
     risks = tuple(f"the cluster forgets the array {name}" for name in lost)
     if risks or not isinstance(last, ArrayState):
-        return DryRunData(names.writer, tuple(told), plan.waits, risks=risks)
+        return DryRunData(names.writer, tuple(plans), plan.waits, risks=risks)
     before = first if isinstance(first, ArrayState) else None
-    sync = _sync(last) if before is None or _sync(before) != _sync(last) else ""
+    sync = _sync_text(last) if before is None or _sync_text(before) != _sync_text(last) else ""
     return DryRunData(
-        names.writer, tuple(told), plan.waits, sync, tuple(_shrink_risk(before, last))
+        names.writer, tuple(plans), plan.waits, sync, tuple(_shrink_risk(before, last))
     )
 
 
-def _sync(state: ArrayState) -> str:
+def _sync_text(state: ArrayState) -> str:
     size = f"{state.size_sectors * SECTOR / (1 << 20):.0f} MiB"
     if state.size_sectors * SECTOR >= 10 << 30:
         size = f"{state.size_sectors * SECTOR / (1 << 30):.0f} GiB"
@@ -81,7 +81,7 @@ def empty_plan(names: DisplayNames) -> DryRunData:
 
 def fence_ack_plan(node: str, names: DisplayNames) -> DryRunData:
     """Describe a dry run of `--fence-ack`, which declares `node` fenced and commits nothing."""
-    goes_on = f"{node} is dropped from every array, and operations waiting for its fencing continue"
+    outcome = f"{node} is dropped from every array, and operations waiting for its fencing continue"
     risk = "data may be corrupted if the node can still write"
     return DryRunData(
         names.writer,
@@ -89,7 +89,7 @@ def fence_ack_plan(node: str, names: DisplayNames) -> DryRunData:
             ChangePlan(
                 "FenceAck",
                 nodes=(NodePlan(names.writer, (f"declares {node} fenced, without checking",)),),
-                afterwards=(goes_on, risk),
+                afterwards=(outcome, risk),
             ),
         ),
         risks=(risk,),
@@ -116,7 +116,7 @@ def _new_members(change: Change) -> Sequence[NewMember]:
     return ()
 
 
-def _change(change: Change, planned_change: PlannedChange, names: DisplayNames) -> ChangePlan:
+def _change_plan(change: Change, planned_change: PlannedChange, names: DisplayNames) -> ChangePlan:
     kind = tag_of(type(change))
     if isinstance(change, TransferWriter):
         return _transfer_plan(kind, change, names)
@@ -140,10 +140,10 @@ def _transfer_plan(kind: str, change: TransferWriter, names: DisplayNames) -> Ch
     target = names.nodes.get(change.target, change.target)
     if target == names.writer:
         return ChangePlan(kind)
-    lets_go = "finishes the current resync window, closes its write gate and transfers the role"
+    handover = "finishes the current resync window, closes its write gate and transfers the role"
     return ChangePlan(
         kind,
-        (NodePlan(names.writer, (lets_go,)), NodePlan(target, ("starts an election",))),
+        (NodePlan(names.writer, (handover,)), NodePlan(target, ("starts an election",))),
         (f"writer: {names.writer} -> {target}",),
         f"{names.quorum} vote for {target}",
         (
@@ -162,10 +162,10 @@ def _prepare_steps(
     devices = [names.device(new.device) for new in _new_members(change)]
     if isinstance(change, ReAddMember | EraseDevice):
         devices = [names.device(change.device)]
-    told = ", ".join(devices)
+    device_list = ", ".join(devices)
     if planned_change.round_kind == RoundKind.CLAIM:
-        yield NodePlan(names.writer, (f"writes an identification mark (nonce) to {told}",))
-        steps: tuple[str, ...] = (f"must find {told} and read the nonce back",)
+        yield NodePlan(names.writer, (f"writes an identification mark (nonce) to {device_list}",))
+        steps: tuple[str, ...] = (f"must find {device_list} and read the nonce back",)
     elif planned_change.round_kind == RoundKind.STOP:
         steps = ("stops the array, or refuses if it is in use there",)
     elif planned_change.round_kind == RoundKind.READONLY:
@@ -173,7 +173,7 @@ def _prepare_steps(
     elif planned_change.round_kind == RoundKind.SPLIT:
         steps = ("must answer, with no write stuck on a member",)
     elif planned_change.round_kind == RoundKind.ERASE:
-        steps = (f"erases the superblock and cluster metadata on {told}",)
+        steps = (f"erases the superblock and cluster metadata on {device_list}",)
     elif planned_change.round_kind == RoundKind.OPEN and isinstance(change, ForgetArray):
         steps = ("must find none of the array's members",)
     elif planned_change.round_kind == RoundKind.OPEN:
@@ -203,11 +203,11 @@ def _md_steps(
 ) -> Iterator[str]:
     status = md.expected_status(before, incarnation) if before is not None else None
     paths = {m.device: names.paths.get(m.device, m.device) for m in after.members}
-    for step in md.plan(status, after, incarnation, paths, slot_offset_sectors=NO_SLOT):
-        yield f"md: {_step(step, names)}"
+    for step in md.plan(status, after, incarnation, paths, slot_offset_sectors=DUMMY_SLOT_OFFSET):
+        yield f"md: {_step_text(step, names)}"
 
 
-def _step(step: md.Step, names: DisplayNames) -> str:
+def _step_text(step: md.Step, names: DisplayNames) -> str:
     match step:
         case md.Start(state, paths):
             slot = "with its own bitmap slot; writes wait until all nodes have applied the change"

@@ -11,7 +11,7 @@ from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments
 from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules.hints import add_mirror, restore_mirror
+from mdcluster.core.rules.hints import add_mirror_command, restore_mirror_hint
 from mdcluster.core.rules.site_placement import indispensable_sites
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_in
 from mdcluster.core.rules.sync.unowned import is_unowned
@@ -21,20 +21,20 @@ from mdcluster.status.wait_ages import with_cures
 
 PROBLEMS_MAX: Final = 64
 """The most health problems in one reply. The least severe are dropped."""
-SHARED_AFTER_MS: Final = 500
+ANNOUNCE_AFTER_MS: Final = 500
 """A wait is sent to other nodes only after this time, since brief waits are normal."""
-SLOW_MS: Final = 5000
-MIGRATION_MS: Final = 900_000
+SLOW_WAIT_MS: Final = 5000
+MIGRATION_MAX_MS: Final = 900_000
 """After this time, an exclusive array that is still active on two nodes counts as a problem."""
 
-_NODE_WIDE: Final = frozenset({WaitCause.WRITER, WaitCause.LEASE, WaitCause.HUNG})
+_NODE_WIDE_CAUSES: Final = frozenset({WaitCause.WRITER, WaitCause.LEASE, WaitCause.HUNG})
 """The causes of waits that affect every array on the waiting node."""
-_BLOCKING: Final = _NODE_WIDE | {
+_BLOCKING_CAUSES: Final = _NODE_WIDE_CAUSES | {
     *(WaitCause.PATH, WaitCause.SUSPENDED, WaitCause.WRITES_BLOCKED, WaitCause.CATCHING_UP),
     *(WaitCause.LEAVING, WaitCause.LEFT, WaitCause.UNKNOWN, WaitCause.REQUESTS),
 }
 """The causes of waits during which I/O stalls or fails on the waiting node."""
-_DEGRADING: Final = frozenset(
+_DEGRADING_CAUSES: Final = frozenset(
     {
         WaitCause.FENCING,
         WaitCause.MEMBER,
@@ -55,7 +55,7 @@ _DEGRADING_IF_SLOW: Final = frozenset(
         WaitCause.RELEASE,
     }
 )
-_ORDER: Final = (Health.BLOCKED, Health.DEGRADED, Health.HEALTHY)
+_WORST_FIRST: Final = (Health.BLOCKED, Health.DEGRADED, Health.HEALTHY)
 
 _Finding = tuple[Health, WaitInfo]
 
@@ -69,14 +69,14 @@ class HealthReport(NamedTuple):
 
 
 def _is_problem(wait: WaitInfo) -> bool:
-    slow = wait.cause in _DEGRADING_IF_SLOW and wait.since_ms >= SLOW_MS
-    slow = slow or (wait.cause == WaitCause.TWO_OWNERS and wait.since_ms >= MIGRATION_MS)
-    return slow or wait.cause in _BLOCKING or wait.cause in _DEGRADING
+    slow = wait.cause in _DEGRADING_IF_SLOW and wait.since_ms >= SLOW_WAIT_MS
+    slow = slow or (wait.cause == WaitCause.TWO_OWNERS and wait.since_ms >= MIGRATION_MAX_MS)
+    return slow or wait.cause in _BLOCKING_CAUSES or wait.cause in _DEGRADING_CAUSES
 
 
 def waits_for_peers(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
     """Return the waits that other nodes need in order to rate the health of their arrays."""
-    lasting = (w for w in waits if w.since_ms >= SHARED_AFTER_MS and w.cause != WaitCause.WRITER)
+    lasting = (w for w in waits if w.since_ms >= ANNOUNCE_AFTER_MS and w.cause != WaitCause.WRITER)
     return tuple(w for w in lasting if _is_problem(w) or w.cause == WaitCause.SLOW)
 
 
@@ -90,31 +90,33 @@ class Assessment:
         self,
         view: NodeView,
         local: Iterable[WaitInfo],
-        shared: Mapping[str, Iterable[WaitInfo]],
-        absent: Container[DeviceId] = (),
+        peer_waits: Mapping[str, Iterable[WaitInfo]],
+        missing_disks: Container[DeviceId] = (),
     ) -> None:
-        self._absent = absent
+        self._missing_disks = missing_disks
         self._view = view
         self._names = names_of(view)
-        self._node_wide: list[WaitInfo] = []
+        self._node_wide_waits: list[WaitInfo] = []
         self._by_subject: defaultdict[str, list[_Finding]] = defaultdict(list)
         local = tuple(local)
-        self._slow = [wait for wait in local if wait.cause == WaitCause.SLOW]
+        self._slow_member_waits = [wait for wait in local if wait.cause == WaitCause.SLOW]
         for wait in filter(_is_problem, local):
             is_mine = wait.cause != WaitCause.LEASE or wait.subject == view.name
-            if wait.cause in _NODE_WIDE and is_mine:
-                self._node_wide.append(wait)
+            if wait.cause in _NODE_WIDE_CAUSES and is_mine:
+                self._node_wide_waits.append(wait)
             else:
-                blocks = wait.cause in _BLOCKING and (is_mine or view.role == "spectator")
+                blocks = wait.cause in _BLOCKING_CAUSES and (is_mine or view.role == "spectator")
                 self._add(Health.BLOCKED if blocks else Health.DEGRADED, wait)
-        for name, waits in sorted(shared.items()):
+        for name, waits in sorted(peer_waits.items()):
             for wait in waits:
                 if wait.cause == WaitCause.SLOW:
-                    self._slow.append(wait)
+                    self._slow_member_waits.append(wait)
                     continue
                 subject = name if wait.cause == WaitCause.HUNG else wait.subject
-                told = wait._replace(subject=subject, reason=f"{wait.reason} (reported by {name})")
-                self._add(Health.DEGRADED, told)
+                reported = wait._replace(
+                    subject=subject, reason=f"{wait.reason} (reported by {name})"
+                )
+                self._add(Health.DEGRADED, reported)
 
     def _add(self, health: Health, wait: WaitInfo) -> None:
         known = self._by_subject[wait.subject]
@@ -122,10 +124,10 @@ class Assessment:
             known.append((health, wait))
 
     def of_array(self, state: ArrayState) -> HealthReport:
-        serving = self._serving(state)
+        serving = self._serving_nodes(state)
         return _rate_findings(self._findings(state, serving), serving)
 
-    def _serving(self, state: ArrayState) -> tuple[str, ...]:
+    def _serving_nodes(self, state: ArrayState) -> tuple[str, ...]:
         live = (
             incarnation for incarnation in state.running if incarnation not in self._view.silent
         )
@@ -136,17 +138,19 @@ class Assessment:
     ) -> tuple[WaitInfo, ...]:
         """Return `waits`, with all nodes' reports of the same slow member merged into one wait."""
         found = [wait for wait in waits if wait.cause != WaitCause.SLOW]
-        for state in states if self._slow else ():
+        for state in states if self._slow_member_waits else ():
             for member in state.in_sync:
-                if reports := [wait for wait in self._slow if member.device in wait.by]:
-                    found.append(_slow_member(reports, self._serving(state)))
+                if reports := [
+                    wait for wait in self._slow_member_waits if member.device in wait.by
+                ]:
+                    found.append(_slow_member(reports, self._serving_nodes(state)))
         return tuple(found)
 
     def of_arrays(self, states: Iterable[ArrayState]) -> dict[ArrayId, HealthReport]:
         return {state.uuid: self.of_array(state) for state in states}
 
     def of_cluster(self, status: ClusterStatus, states: Sequence[ArrayState]) -> HealthReport:
-        found = [(Health.BLOCKED, wait) for wait in self._node_wide]
+        found = [(Health.BLOCKED, wait) for wait in self._node_wide_waits]
         found += [(Health.DEGRADED, wait) for wait in (*_peer_problems(status), *status.problems)]
         for state in states:
             report = self.of_array(state)
@@ -164,11 +168,11 @@ class Assessment:
         wanted_here = state.is_started_on(view.me.node) if is_voter else state.active
         if state.active or state.sync_only:
             health = Health.BLOCKED if wanted_here or state.sync_only else Health.DEGRADED
-            found += [(health, wait) for wait in self._node_wide]
+            found += [(health, wait) for wait in self._node_wide_waits]
         # A problem of any node that runs the array, such as a lost I/O lease, degrades the array.
         for name in serving:
             waits = (wait for _, wait in self._by_subject.get(name, ()))
-            found += [(Health.DEGRADED, wait) for wait in waits if wait.cause in _NODE_WIDE]
+            found += [(Health.DEGRADED, wait) for wait in waits if wait.cause in _NODE_WIDE_CAUSES]
         silences = (
             wait for _, wait in found if wait.cause in (WaitCause.FENCING, WaitCause.ANSWER)
         )
@@ -180,8 +184,8 @@ class Assessment:
                 found.append((Health.DEGRADED, wait))
         absent_here = is_voter and wanted_here and view.me not in state.running
         if state.active and (absent_here or not serving):
-            found.append((Health.BLOCKED, _not_served(state, view.name if serving else "")))
-        if weakness := _single_point_of_failure(state, view.cluster.level, self._absent):
+            found.append((Health.BLOCKED, _not_running_wait(state, view.name if serving else "")))
+        if weakness := _single_point_of_failure(state, view.cluster.level, self._missing_disks):
             found.append((Health.DEGRADED, weakness))
         if unreadable := unreadable_in(state):
             text = f"no member can supply these sectors, so reads fail: {format_ranges(unreadable)}"
@@ -198,12 +202,14 @@ class Assessment:
 
 def _rate_findings(findings: Iterable[_Finding], serving: tuple[str, ...] = ()) -> HealthReport:
     """Rate by the worst problem. List failing I/O after the problems that may have caused it."""
-    ranked = sorted(findings, key=lambda x: (_ORDER.index(x[0]), x[1].cause == WaitCause.REQUESTS))
+    ranked = sorted(
+        findings, key=lambda x: (_WORST_FIRST.index(x[0]), x[1].cause == WaitCause.REQUESTS)
+    )
     problems = tuple(dict.fromkeys(with_cures(wait) for _, wait in ranked))[:PROBLEMS_MAX]
     return HealthReport(ranked[0][0] if ranked else Health.HEALTHY, problems, serving)
 
 
-def _not_served(state: ArrayState, node: str) -> WaitInfo:
+def _not_running_wait(state: ArrayState, node: str) -> WaitInfo:
     text = (
         f"is started, but {node} does not serve it" if node else "is started, but no node serves it"
     )
@@ -221,7 +227,7 @@ def _single_point_of_failure(
         ends = _degraded_advice(state, level, absent)
     elif state.raid_disks == 1:
         text = "has no mirror"
-        ends = Hint("you run ", add_mirror(state))
+        ends = Hint("you run ", add_mirror_command(state))
     elif state.suspect_ranges:
         text = f"a member may lack these sectors: {format_ranges(state.suspect_ranges)}"
         ends = Hint("their repair has finished", _sync_prerequisite(state, level))
@@ -241,7 +247,7 @@ def _degraded_advice(state: ArrayState, level: int, absent: Container[DeviceId])
         return Hint("you run ", mdcadm("--rejoin", state.snapshot.name))
     if MemberState.RECOVERING in states or (state.sync_blocked and MemberState.SPARE in states):
         return Hint("the recovery has finished", _sync_prerequisite(state, level))
-    return Hint("you ", restore_mirror(state, absent))
+    return Hint("you ", restore_mirror_hint(state, absent))
 
 
 def _sync_prerequisite(state: ArrayState, level: int) -> str:
@@ -282,10 +288,10 @@ def _peer_problems(status: ClusterStatus) -> Iterator[WaitInfo]:
         yield WaitInfo("witness", status.witness.warning, 0, WaitCause.WITNESS, (), "that is fixed")
 
 
-def state_with_health(word: ArrayStateName, report: HealthReport) -> ArrayStateName:
+def state_with_health(state: ArrayStateName, report: HealthReport) -> ArrayStateName:
     """Return "active" instead of "clean" if the array has any problem besides being degraded."""
     troubled = any(wait.cause != WaitCause.DEGRADED for wait in report.problems)
-    return ArrayStateName.ACTIVE if troubled and word is ArrayStateName.CLEAN else word
+    return ArrayStateName.ACTIVE if troubled and state is ArrayStateName.CLEAN else state
 
 
 def detail_with_health(detail: ArrayDetail, report: HealthReport) -> ArrayDetail:
@@ -298,5 +304,5 @@ def mdstat_with_health(array: MdstatArray, report: HealthReport | None) -> Mdsta
     causes = tuple(dict.fromkeys(str(wait.cause) for wait in report.problems))
     if (array.health, array.causes) == (report.health, causes):
         return array
-    word = state_with_health(array.state, report)
-    return array._replace(state=word, health=report.health, causes=causes)
+    state = state_with_health(array.state, report)
+    return array._replace(state=state, health=report.health, causes=causes)

@@ -18,14 +18,14 @@ class MdstatRows:
         self._speeds = speeds
         self._rows: dict[ArrayId, tuple[ArrayState, MdstatArray | None]] = {}
         self._cluster: ClusterState | None = None
-        self._here = views.LocalState(0)
+        self._local_state = views.LocalState(0)
 
     def refresh(
         self,
         view: NodeView,
         local_state: views.LocalState,
         scope: Scope,
-        conditions: Mapping[ArrayId, HealthReport] | None = None,
+        health_reports: Mapping[ArrayId, HealthReport] | None = None,
     ) -> MdstatData:
         """Return all arrays' mdstat data. Only `local_state`'s time and device facts are used."""
         self._drop_outdated(view, local_state)
@@ -45,11 +45,11 @@ class MdstatRows:
         self._rows = rows
         shown = (array for _, array in rows.values() if array is not None)
         return MdstatData(
-            tuple(mdstat_with_health(x, (conditions or {}).get(ArrayId(x.uuid))) for x in shown)
+            tuple(mdstat_with_health(x, (health_reports or {}).get(ArrayId(x.uuid))) for x in shown)
         )
 
     def _drop_outdated(self, view: NodeView, state: views.LocalState) -> None:
-        old = self._here
+        old = self._local_state
         if view.cluster is not self._cluster:
             self._rows = {}
         elif (state.paths, state.device_numbers) != (old.paths, old.device_numbers):
@@ -62,4 +62,4 @@ class MdstatRows:
                 for array, row in self._rows.items()
                 if moved.isdisjoint(member.device for member in row[0].members)
             }
-        self._cluster, self._here = view.cluster, state
+        self._cluster, self._local_state = view.cluster, state

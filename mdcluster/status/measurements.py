@@ -32,32 +32,33 @@ class HeaderRead(NamedTuple):
 
 @dataclass(slots=True)
 class _RequestHealth:
-    last: RequestCounts = field(default_factory=RequestCounts)
+    last_counts: RequestCounts = field(default_factory=RequestCounts)
     # The time of the last progress of [reads, other requests], or None if none are in flight.
-    progressed_ms: list[int | None] = field(default_factory=lambda: [None, None])
-    failed_ms: int | None = None
-    has_succeeded: bool = False  # whether a request has succeeded since `failed_ms`
+    last_progress_ms: list[int | None] = field(default_factory=lambda: [None, None])
+    last_failure_ms: int | None = None
+    has_succeeded: bool = False  # whether a request has succeeded since `last_failure_ms`
     problem: str = ""
 
     def sample(self, activity: ActivitySample, now_ms: int) -> None:
-        counts, last = activity.requests, self.last
-        self.last = counts
+        counts, last = activity.requests, self.last_counts
+        self.last_counts = counts
         for kind, waiting in enumerate(counts.in_flight):
             moved = (
-                counts.completed[kind] != last.completed[kind] or self.progressed_ms[kind] is None
+                counts.completed[kind] != last.completed[kind]
+                or self.last_progress_ms[kind] is None
             )
-            self.progressed_ms[kind] = (
-                (now_ms if moved else self.progressed_ms[kind]) if waiting else None
+            self.last_progress_ms[kind] = (
+                (now_ms if moved else self.last_progress_ms[kind]) if waiting else None
             )
         if counts.failed > last.failed:
-            self.failed_ms, self.has_succeeded = now_ms, False
+            self.last_failure_ms, self.has_succeeded = now_ms, False
         elif counts.completed != last.completed:
             self.has_succeeded = True
-        counts_for_ms = RECOVERED_FAILURE_EXPIRY_MS if self.has_succeeded else FAILURE_EXPIRY_MS
-        if self.failed_ms is not None and now_ms - self.failed_ms >= counts_for_ms:
-            self.failed_ms = None
-        stalled = any(at is not None and now_ms - at >= STALL_MS for at in self.progressed_ms)
-        if activity.refusal_reason or self.failed_ms is not None:
+        expiry_ms = RECOVERED_FAILURE_EXPIRY_MS if self.has_succeeded else FAILURE_EXPIRY_MS
+        if self.last_failure_ms is not None and now_ms - self.last_failure_ms >= expiry_ms:
+            self.last_failure_ms = None
+        stalled = any(at is not None and now_ms - at >= STALL_MS for at in self.last_progress_ms)
+        if activity.refusal_reason or self.last_failure_ms is not None:
             self.problem = f"fail ({activity.refusal_reason or counts.error})"
         else:
             self.problem = "do not finish" * stalled
@@ -118,7 +119,7 @@ class ArrayMeasurements:
         return bool(self._failed_reads or self._requests.problem)
 
     @property
-    def has_waits(self) -> bool:
+    def has_problems(self) -> bool:
         return self.has_errors or bool(self._latencies.slow())
 
     @property
@@ -160,8 +161,8 @@ def merge_measured_waits(
     for a path failure: only the measured wait knows whether the lost disk has returned."""
     paths = {wait.key for wait in measured if wait.cause == WaitCause.PATH}
     kept = [wait for wait in waits if wait.key not in paths]
-    told = {wait.key for wait in kept}
-    return (*kept, *(wait for wait in measured if wait.key not in told))
+    kept_keys = {wait.key for wait in kept}
+    return (*kept, *(wait for wait in measured if wait.key not in kept_keys))
 
 
 def _last_copy_advice(state: ArrayState, *, is_back: bool) -> str:

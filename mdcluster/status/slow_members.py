@@ -23,16 +23,18 @@ class _LatencyHistory:
     usual_ms: float = 0
     samples: int = 0
     recent_ms: float = 0
-    score: int = 0  # +1 per slow sample, -1 per normal sample; from 0 to `CONFIRM_SAMPLES`
+    slow_score: int = 0  # +1 per slow sample, -1 per normal sample; from 0 to `CONFIRM_SAMPLES`
     is_slow: bool = False
 
     @property
-    def growth(self) -> float:
+    def slowdown(self) -> float:
         return self.recent_ms / max(self.usual_ms, USUAL_MIN_MS) if self.samples else 1
 
-    def note(self, *, suspicious: bool) -> None:
-        self.score = min(self.score + 1, CONFIRM_SAMPLES) if suspicious else max(self.score - 1, 0)
-        self.is_slow = self.score == CONFIRM_SAMPLES or (self.is_slow and self.score > 0)
+    def record(self, *, suspicious: bool) -> None:
+        self.slow_score = (
+            min(self.slow_score + 1, CONFIRM_SAMPLES) if suspicious else max(self.slow_score - 1, 0)
+        )
+        self.is_slow = self.slow_score == CONFIRM_SAMPLES or (self.is_slow and self.slow_score > 0)
         if not suspicious:
             self.samples = min(self.samples + 1, HISTORY_SAMPLES)
             self.usual_ms += (self.recent_ms - self.usual_ms) / self.samples
@@ -47,13 +49,13 @@ class MemberLatencies:
         self._members = {x: self._members.get(x) or _LatencyHistory() for x in latencies_ms}
         for device, history in self._members.items():
             history.recent_ms = latencies_ms[device]
-        growths = {device: history.growth for device, history in self._members.items()}
+        growths = {device: history.slowdown for device, history in self._members.items()}
         least = max(min(growths.values(), default=1), 1)
         for device, history in self._members.items():
             stands_out = (
                 history.recent_ms >= SLOW_MIN_MS and growths[device] >= SLOWDOWN_FACTOR * least
             )
-            history.note(suspicious=stands_out and device not in exempt)
+            history.record(suspicious=stands_out and device not in exempt)
 
     def slow(self) -> dict[DeviceId, str]:
         """Return the slow members, each with a description of its current and usual latency."""

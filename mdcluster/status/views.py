@@ -36,7 +36,7 @@ from mdcluster.control.status import (
     WitnessInfo,
 )
 from mdcluster.control.verbs import Scope
-from mdcluster.core.liveness.failure_detector import WRITABLE
+from mdcluster.core.liveness.failure_detector import WRITABLE_AGAIN_TEXT
 from mdcluster.core.model.array import ActiveSync, ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, NODE, Cure, Hint, mdcadm
 from mdcluster.core.model.features import FIRST_LEVEL
@@ -57,19 +57,19 @@ from mdcluster.core.rules.geometry import (
     visible_array_sectors,
 )
 from mdcluster.core.rules.hints import forget_command
-from mdcluster.core.rules.site_placement import sites_of, without_full_copy
+from mdcluster.core.rules.site_placement import sites_of, sites_without_full_copy
 from mdcluster.core.rules.snapshots import snapshot_array
 from mdcluster.core.rules.sync.bad_sectors import unreadable_in
 from mdcluster.core.rules.sync.unowned import is_sync_due, is_unowned, reported_state
 from mdcluster.core.view import NodeView
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayStatus
-from mdcluster.members.discovery.registry import OwnedMember
+from mdcluster.members.discovery.registry import ClusterMember
 from mdcluster.mesh.roster import LinkStatus
 from mdcluster.metadata import bitmap
 from mdcluster.status.speed import SyncSpeeds
 
-WRITER = "writer"
+WRITER_ROLE = "writer"
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ class LocalState:
 
     `now_ms` is on the core's clock. `former_paths` has the last paths of missing members. `links`
     and `spectators` use node names. `connected_since_s` and `updated_s` (each entry's last commit)
-    are Unix times. `left_idle` has the nodes that ran no array when they disconnected.
+    are Unix times. `idle_at_disconnect` has the nodes that ran no array when they disconnected.
     """
 
     now_ms: int
@@ -90,7 +90,7 @@ class LocalState:
     spectators: frozenset[str] = frozenset()
     connected_since_s: Mapping[NodeId, int] = field(default_factory=dict)
     updated_s: Mapping[str, int] = field(default_factory=dict)
-    left_idle: frozenset[NodeId] = frozenset()
+    idle_at_disconnect: frozenset[NodeId] = frozenset()
 
 
 def states_of(view: NodeView) -> tuple[ArrayState, ...]:
@@ -116,7 +116,7 @@ def is_stopped_here(view: NodeView, state: ArrayState, default: Scope) -> bool:
     return per_node and view.cluster.voter(me) is not None and not state.is_started_on(me)
 
 
-def listed_incarnations(view: NodeView) -> set[Incarnation]:
+def writing_incarnations(view: NodeView) -> set[Incarnation]:
     """Return the incarnations that may still write to a member, according to any local entry."""
     stored = (entry.state for entry in view.entries if isinstance(entry.state, ArrayState))
     listed = set(view.cluster.writers)
@@ -129,7 +129,7 @@ def listed_incarnations(view: NodeView) -> set[Incarnation]:
 
 
 def status(view: NodeView, state: LocalState, version: str = "") -> ClusterStatus:
-    writing = view.role == WRITER
+    writing = view.role == WRITER_ROLE
     io_lease_ms = max(view.io_lease_until_ms - state.now_ms, 0)
     return ClusterStatus(
         name=view.cluster.name,
@@ -160,7 +160,7 @@ def _witness(view: NodeView) -> WitnessInfo | None:
 
 
 def _writer(view: NodeView) -> str:
-    writer = view.me.node if view.role == WRITER else view.writer
+    writer = view.me.node if view.role == WRITER_ROLE else view.writer
     return "" if writer is None else names_of(view).get(writer, writer)
 
 
@@ -205,11 +205,16 @@ def _with_fenced(
     view: NodeView, state: LocalState, nodes: tuple[NodeInfo, ...]
 ) -> tuple[NodeInfo, ...]:
     """Set `fenced` on each absent voter that runs no array, unless this node may be out of date."""
-    absent = {voter.node for voter in view.cluster.voters} - alive(view) - state.left_idle - {None}
+    absent = (
+        {voter.node for voter in view.cluster.voters}
+        - alive(view)
+        - state.idle_at_disconnect
+        - {None}
+    )
     is_current = _writer(view) and (view.role == "spectator" or not view.all_suspended)
     if not (absent and is_current):
         return nodes
-    fenced = absent - {incarnation.node for incarnation in listed_incarnations(view)}
+    fenced = absent - {incarnation.node for incarnation in writing_incarnations(view)}
     return tuple(node._replace(fenced=node.uuid in fenced) for node in nodes)
 
 
@@ -231,7 +236,7 @@ def _node(view: NodeView, state: LocalState, node: NodeId | None, name: str) -> 
 
 
 def _role(view: NodeView, state: LocalState, node: NodeId | None, name: str) -> NodeRole:
-    if node == view.me.node and view.role in (WRITER, "spectator"):
+    if node == view.me.node and view.role in (WRITER_ROLE, "spectator"):
         return NodeRole(view.role)
     if node is not None and node == view.writer:
         return NodeRole.WRITER
@@ -253,11 +258,11 @@ def waiting(view: NodeView, array: ArrayId | None = None) -> tuple[WaitInfo, ...
         if array is None or w.key == array
     ]
     for state in (one for one in states if array is None or one.uuid == array):
-        found += [*_paused_or_readonly_waits(state), *_two_owners(state, names)]
+        found += [*_paused_or_readonly_waits(state), *_migration_waits(state, names)]
     return tuple(found)
 
 
-def _two_owners(state: ArrayState, names: dict[str, str]) -> Iterator[WaitInfo]:
+def _migration_waits(state: ArrayState, names: dict[str, str]) -> Iterator[WaitInfo]:
     if state.exclusive and len(nodes := {incarnation.node for incarnation in state.running}) > 1:
         owners = tuple(sorted(names.get(node, node) for node in nodes))
         text = f"is exclusive, but active on {' and '.join(owners)} for a migration"
@@ -282,7 +287,7 @@ def _paused_or_readonly_waits(state: ArrayState) -> Iterator[WaitInfo]:
 def why(
     view: NodeView,
     persist_problem: str = "",
-    owned: Sequence[OwnedMember] = (),
+    owned: Sequence[ClusterMember] = (),
     unknown_arrays: Sequence[str] = (),
     refused_links: Sequence[LinkStatus] = (),
 ) -> WhyData:
@@ -309,12 +314,12 @@ def why(
         ends = Hint("you restore this node's state directory, or run ", stop)
         found = (*found, WaitInfo(name, text, 0, WaitCause.UNKNOWN.value, (view.name,), ends))
     if persist_problem:
-        cause, ends = WaitCause.STATE_DIRECTORY.value, WRITABLE
+        cause, ends = WaitCause.STATE_DIRECTORY.value, WRITABLE_AGAIN_TEXT
         found = (*found, WaitInfo(view.name, persist_problem, 0, cause, (view.name,), ends))
     return WhyData(found, view.name, _writer(view))
 
 
-def _adopted_member_waits(view: NodeView, owned: Sequence[OwnedMember]) -> Iterator[WaitInfo]:
+def _adopted_member_waits(view: NodeView, owned: Sequence[ClusterMember]) -> Iterator[WaitInfo]:
     taken = {one.device: one.other_cluster for one in owned if one.other_cluster}
     for state in states_of(view) if taken else ():
         for member in (m for m in state.members if m.device in taken):
@@ -330,13 +335,13 @@ def _adopted_member_waits(view: NodeView, owned: Sequence[OwnedMember]) -> Itera
             yield WaitInfo(state.name, text, 0, WaitCause.MEMBER.value, (member.device,), ends)
 
 
-def _unknown_array_waits(view: NodeView, owned: Sequence[OwnedMember]) -> Iterator[WaitInfo]:
+def _unknown_array_waits(view: NodeView, owned: Sequence[ClusterMember]) -> Iterator[WaitInfo]:
     """Yield a wait for each unknown array whose members carry this cluster's name. Either this
     node has lost its state directory, or all nodes have and then formed a new cluster."""
     known = {state.uuid for state in states_of(view)} | {
         tombstone.array for tombstone in view.cluster.tombstones
     }
-    found: dict[ArrayId, list[OwnedMember]] = {}
+    found: dict[ArrayId, list[ClusterMember]] = {}
     for member in owned:
         if member.cluster == view.cluster.name and member.array not in known:
             found.setdefault(member.array, []).append(member)
@@ -441,7 +446,7 @@ def _sites(state: ArrayState) -> tuple[SiteInfo, ...]:
         SiteInfo(
             site,
             tuple(m.device for m in state.members if m.site == site),
-            site not in without_full_copy(state),
+            site not in sites_without_full_copy(state),
         )
         for site in sorted(sites_of(state.members))
     )
@@ -539,14 +544,14 @@ def start_reply(view: NodeView, state: ArrayState, local: ArrayStatus | None = N
 def members(state: ArrayState, local_state: LocalState) -> tuple[MemberInfo, ...]:
     """List the members in mdadm's order: by role, then spares and faulty members by number."""
 
-    def place(member: Member) -> tuple[int, bool, int]:
+    def sort_key(member: Member) -> tuple[int, bool, int]:
         role = member.role if member.role >= 0 else state.raid_disks
         return (role, member.replacement, member.number)
 
     split = {state.snapshot.device: state.snapshot.name} if state.snapshot else {}
     return tuple(
         _member(member, local_state, split.get(member.device, ""))
-        for member in sorted(state.members, key=place)
+        for member in sorted(state.members, key=sort_key)
     )
 
 
@@ -636,8 +641,8 @@ def _running_sync_info(
 def awaited_sync(view: NodeView, state: ArrayState, speeds: SyncSpeeds) -> SyncInfo | None:
     """Return the sync that `--wait` waits for, or None if the array is stopped, paused or
     read-only. A sync that was interrupted because no node runs the array still counts."""
-    goes_on = state.active or state.sync_only or is_sync_due(state, view.cluster.level)
-    return sync_info(view, state, speeds) if goes_on and not state.sync_blocked else None
+    can_progress = state.active or state.sync_only or is_sync_due(state, view.cluster.level)
+    return sync_info(view, state, speeds) if can_progress and not state.sync_blocked else None
 
 
 def _start_position(state: ArrayState, kind: SyncKind) -> int:

@@ -6,14 +6,14 @@ import os
 from mdcluster.blockdev import attribute, sysfs_dir
 from mdcluster.control.arrays import ArrayDetail, MemberInfo
 
-READ_S = 1.0
+READ_TIMEOUT_S = 1.0
 """The timeout for sysfs reads, which block while the kernel freezes a hanging disk's queue."""
 
 
-async def with_caches(detail: ArrayDetail) -> ArrayDetail:
+async def with_write_caches(detail: ArrayDetail) -> ArrayDetail:
     read = asyncio.to_thread(lambda: tuple(map(_with_cache, detail.members)))
     try:
-        return detail._replace(members=await asyncio.wait_for(read, READ_S))
+        return detail._replace(members=await asyncio.wait_for(read, READ_TIMEOUT_S))
     except TimeoutError:
         return detail
 

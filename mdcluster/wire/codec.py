@@ -45,14 +45,14 @@ class Codec:
             raise SchemaError("a codec needs at least one class")
         compiler = schema.Compiler(level)
         records = [compiler.record(cls) for cls in classes]
-        self._shape = compiler.union(records, "codec")
-        self._names = frozenset(record.name for record in records)
+        self._union_codec = compiler.union(records, "codec")
+        self._tags = frozenset(record.name for record in records)
         self._size_max_bytes = size_max_bytes
 
     def encode(self, obj: object) -> bytes:
         """Return the canonical bytes of `obj`. Raise `WireError` if it violates its type hints."""
         try:
-            data: bytes = msgpack.packb(self._shape.encode(obj))
+            data: bytes = msgpack.packb(self._union_codec.encode(obj))
         except schema.Mismatch as bad:
             error = LevelError if isinstance(bad, schema.TooNew) else WireError
             raise error(f"{type(obj).__name__}{bad}") from None
@@ -69,10 +69,10 @@ class Codec:
             raise WireError(f"message: {len(data)} bytes, at most {self._size_max_bytes} accepted")
         raw = _unpack(data)
         try:
-            return self._shape.decode(raw)
+            return self._union_codec.decode(raw)
         except schema.Mismatch as bad:
             named = isinstance(raw, list) and raw and isinstance(raw[0], str)
-            name = raw[0] if named and raw[0] in self._names else "message"
+            name = raw[0] if named and raw[0] in self._tags else "message"
             raise WireError(f"{name}{bad}") from None
 
     def decode_as(self, cls: type[T], data: bytes) -> T:
@@ -94,7 +94,7 @@ def _unpack(data: bytes) -> Any:
             raw=False,
             strict_map_key=True,
             max_str_len=schema.STR_MAX_BYTES,
-            max_bin_len=schema.BYTES_MAX_BYTES,
+            max_bin_len=schema.BINARY_MAX_BYTES,
             max_array_len=schema.ITEMS_MAX,
             max_map_len=0,
             max_ext_len=0,

@@ -44,22 +44,22 @@ from mdcluster.wire.errors import SchemaError
 INT_MIN = -(2**63)
 INT_MAX = 2**64 - 1
 STR_MAX_BYTES = 1024
-BYTES_MAX_BYTES = 64 * 1024
+BINARY_MAX_BYTES = 64 * 1024
 ITEMS_MAX = 4096
 
 Convert = Callable[[Any], Any]
 
 
 class Mismatch(Exception):
-    """A value does not match its type. `steps` gathers the field names and indexes above it."""
+    """A value does not match its type. `reversed_path` gathers the field names and indexes above it."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
         self.text = text
-        self.steps: list[str] = []
+        self.reversed_path: list[str] = []
 
     def __str__(self) -> str:
-        return f"{''.join(reversed(self.steps))}: {self.text}"
+        return f"{''.join(reversed(self.reversed_path))}: {self.text}"
 
 
 class TooNew(Mismatch):
@@ -144,8 +144,8 @@ def _truncate_text(value: Any) -> Any:
 def _check_bytes(value: Any) -> Any:
     if type(value) is not bytes:
         raise Mismatch(f"expected bytes, got {describe(value)}")
-    if len(value) > BYTES_MAX_BYTES:
-        raise Mismatch(f"expected at most {BYTES_MAX_BYTES} bytes, got {len(value)}")
+    if len(value) > BINARY_MAX_BYTES:
+        raise Mismatch(f"expected at most {BINARY_MAX_BYTES} bytes, got {len(value)}")
     return value
 
 
@@ -164,7 +164,7 @@ def _describe_choices(values: Sequence[Any]) -> str:
     return "one of " + ", ".join(repr(v) for v in values)
 
 
-def _enum_shape(cls: type[enum.Enum], where: str) -> TypeCodec:
+def _enum_codec(cls: type[enum.Enum], where: str) -> TypeCodec:
     members = {(type(m.value), m.value): m for m in cls}
     # Only int and str values, as in `IntEnum` and `StrEnum`, have a canonical encoding.
     if not members or any(kind not in {int, str} for kind, _ in members):
@@ -187,7 +187,7 @@ def _enum_shape(cls: type[enum.Enum], where: str) -> TypeCodec:
     return TypeCodec(encode, decode)
 
 
-def _literal_shape(values: tuple[Any, ...], where: str) -> TypeCodec:
+def _literal_codec(values: tuple[Any, ...], where: str) -> TypeCodec:
     if any(type(v) not in {int, str, bool, type(None)} for v in values):
         raise SchemaError(f"{where}: only str, int, bool and None are possible in a Literal")
     allowed = frozenset((type(v), v) for v in values)
@@ -201,7 +201,7 @@ def _literal_shape(values: tuple[Any, ...], where: str) -> TypeCodec:
     return _validate_only(check)
 
 
-def _optional_shape(inner: TypeCodec) -> TypeCodec:
+def _optional_codec(inner: TypeCodec) -> TypeCodec:
     inner_encode, inner_decode = inner
 
     def encode(value: Any) -> Any:
@@ -225,7 +225,7 @@ def _sequence_converter(convert: Convert, source: type[Any], target: type[Any]) 
             for value in values:
                 out.append(convert(value))
         except Mismatch as bad:
-            bad.steps.append(f"[{len(out)}]")
+            bad.reversed_path.append(f"[{len(out)}]")
             raise
         return target(out)
 
@@ -244,7 +244,7 @@ def _tuple_converter(
             for convert, value in zip(converts, values, strict=True):
                 out.append(convert(value))
         except Mismatch as bad:
-            bad.steps.append(f"[{len(out)}]")
+            bad.reversed_path.append(f"[{len(out)}]")
             raise
         return target(out)
 
@@ -261,14 +261,14 @@ class CompiledRecord(NamedTuple):
     unpack: Callable[[list[Any], int], Any]  # Takes a list and the index at which the fields start.
 
 
-def _record(
-    cls: type, shapes: dict[str, TypeCodec], keyword: bool, required_fields: int
+def _compile_record(
+    cls: type, codecs: dict[str, TypeCodec], keyword: bool, required_fields: int
 ) -> CompiledRecord:
     """Build a dataclass's converters. Input must have at least `required_fields` fields."""
-    names = tuple(shapes)
+    names = tuple(codecs)
     width = len(names)
-    encodes = tuple((name, codec.encode) for name, codec in shapes.items())
-    decodes = tuple(codec.decode for codec in shapes.values())
+    encodes = tuple((name, codec.encode) for name, codec in codecs.items())
+    decodes = tuple(codec.decode for codec in codecs.values())
 
     def pack(value: Any) -> list[Any]:
         out: list[Any] = []
@@ -276,7 +276,7 @@ def _record(
             for name, encode in encodes:
                 out.append(encode(getattr(value, name)))
         except Mismatch as bad:
-            bad.steps.append(f".{names[len(out)]}")
+            bad.reversed_path.append(f".{names[len(out)]}")
             raise
         return out
 
@@ -289,7 +289,7 @@ def _record(
             for decode in decodes[:count]:
                 out.append(decode(values[start + len(out)]))
         except Mismatch as bad:
-            bad.steps.append(f".{names[len(out)]}")
+            bad.reversed_path.append(f".{names[len(out)]}")
             raise
         try:
             return cls(**dict(zip(names, out, strict=False))) if keyword else cls(*out)
@@ -300,14 +300,17 @@ def _record(
     return CompiledRecord(cls, tag_of(cls), width, pack, unpack)
 
 
-def _at_feature_level(record: CompiledRecord, least: int, level: int) -> CompiledRecord:
-    """Restrict `record` to feature level `level`. The first `least` fields exist at every level."""
+def _at_feature_level(record: CompiledRecord, base_fields: int, level: int) -> CompiledRecord:
+    """Restrict `record` to feature level `level`. The first `base_fields` fields exist at every level."""
     fields = dataclasses.fields(record.cls)
     since = getattr(record.cls, "SINCE", 0)
     required = [f for f in fields[record.field_count :] if not f.metadata["optional"]]
 
     def ends_in_default(value: Any, count: int) -> bool:
-        return count > least and getattr(value, fields[count - 1].name) == fields[count - 1].default
+        return (
+            count > base_fields
+            and getattr(value, fields[count - 1].name) == fields[count - 1].default
+        )
 
     def pack(value: Any) -> list[Any]:
         if since > level or any(getattr(value, f.name) != f.default for f in required):
@@ -328,7 +331,7 @@ def _at_feature_level(record: CompiledRecord, least: int, level: int) -> Compile
     return record._replace(pack=pack, unpack=unpack)
 
 
-def _record_shape(record: CompiledRecord) -> TypeCodec:
+def _record_codec(record: CompiledRecord) -> TypeCodec:
     cls, _, _, pack, unpack = record
 
     def encode(value: Any) -> Any:
@@ -344,7 +347,7 @@ def _record_shape(record: CompiledRecord) -> TypeCodec:
     return TypeCodec(encode, decode)
 
 
-def union_shape(records: Sequence[CompiledRecord]) -> TypeCodec:
+def union_codec(records: Sequence[CompiledRecord]) -> TypeCodec:
     """Return the codec for any of these dataclasses, as an array of class name and fields."""
     by_cls = {record.cls: (record.name, record.pack) for record in records}
     by_name = {record.name: record.unpack for record in records}
@@ -398,17 +401,19 @@ class Compiler:
         levels = [f.metadata.get("since", 0) for f in fields]
         if levels != sorted(levels):
             raise SchemaError(f"{where}: added fields must come last, in the order of their levels")
-        least, known = levels.count(0), fields[: sum(x <= self._level for x in levels)]
+        base_fields, known = levels.count(0), fields[: sum(x <= self._level for x in levels)]
         self._in_progress.append(cls)
-        shapes = {f.name: self.shape(hints[f.name], f"{where}.{f.name}") for f in known}
+        codecs = {f.name: self.codec_for(hints[f.name], f"{where}.{f.name}") for f in known}
         self._in_progress.pop()
-        done = _record(cls, shapes, keyword=any(f.kw_only for f in fields), required_fields=least)
-        if least < len(fields) or hasattr(cls, "SINCE"):
-            done = _at_feature_level(done, least, self._level)
+        done = _compile_record(
+            cls, codecs, keyword=any(f.kw_only for f in fields), required_fields=base_fields
+        )
+        if base_fields < len(fields) or hasattr(cls, "SINCE"):
+            done = _at_feature_level(done, base_fields, self._level)
         self._records[cls] = done
         return done
 
-    def shape(self, hint: Any, where: str) -> TypeCodec:
+    def codec_for(self, hint: Any, where: str) -> TypeCodec:
         """Return the encoder and decoder for a type hint. `where` names the field in errors."""
         while isinstance(hint, NewType):
             hint = hint.__supertype__
@@ -416,43 +421,43 @@ class Compiler:
             return _SCALARS[hint]
         origin = get_origin(hint)
         if origin is Literal:
-            return _literal_shape(get_args(hint), where)
+            return _literal_codec(get_args(hint), where)
         if origin in {Union, types.UnionType}:
             return self._union(get_args(hint), where)
         if origin is tuple:
             return self._tuple(get_args(hint), where)
         if isinstance(hint, type) and issubclass(hint, enum.Enum):
-            return _enum_shape(hint, where)
+            return _enum_codec(hint, where)
         if isinstance(hint, type) and dataclasses.is_dataclass(hint):
-            return _record_shape(self.record(hint))
+            return _record_codec(self.record(hint))
         raise SchemaError(f"{where}: type {hint!r} has no form on the wire")
 
     def _union(self, hints: tuple[Any, ...], where: str) -> TypeCodec:
         rest = [hint for hint in hints if hint is not type(None)]
         if len(rest) == 1:
-            inner = self.shape(rest[0], where)
+            inner = self.codec_for(rest[0], where)
         elif all(isinstance(h, type) and dataclasses.is_dataclass(h) for h in rest):
             inner = self.union([self.record(hint) for hint in rest], where)
         else:
             raise SchemaError(f"{where}: only dataclasses can be alternatives, besides None")
-        return inner if len(rest) == len(hints) else _optional_shape(inner)
+        return inner if len(rest) == len(hints) else _optional_codec(inner)
 
     def union(self, records: Sequence[CompiledRecord], where: str) -> TypeCodec:
-        """Like `union_shape`, but raise `SchemaError` if two classes have the same name."""
+        """Like `union_codec`, but raise `SchemaError` if two classes have the same name."""
         names = [record.name for record in records]
         twice = sorted({name for name in names if names.count(name) > 1})
         if twice:
             raise SchemaError(f"{where}: class name {twice[0]} twice in one union")
-        return union_shape(records)
+        return union_codec(records)
 
     def _tuple(self, hints: tuple[Any, ...], where: str) -> TypeCodec:
         if len(hints) == 2 and hints[1] is Ellipsis:
-            inner = self.shape(hints[0], f"{where}[]")
+            inner = self.codec_for(hints[0], f"{where}[]")
             return TypeCodec(
                 _sequence_converter(inner.encode, tuple, list),
                 _sequence_converter(inner.decode, list, tuple),
             )
-        inners = [self.shape(hint, f"{where}[{i}]") for i, hint in enumerate(hints)]
+        inners = [self.codec_for(hint, f"{where}[{i}]") for i, hint in enumerate(hints)]
         return TypeCodec(
             _tuple_converter(tuple(s.encode for s in inners), tuple, list),
             _tuple_converter(tuple(s.decode for s in inners), list, tuple),

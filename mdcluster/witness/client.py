@@ -14,7 +14,7 @@ from typing import Protocol
 from mdcluster.core.effects import AccessWitness
 from mdcluster.core.events import WitnessAccessed
 from mdcluster.core.model.ids import U32, NodeId
-from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
+from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 from mdcluster.errors import MdclusterError
 from mdcluster.wire.codec import Codec
 
@@ -89,7 +89,7 @@ class WitnessClient:
         self.id: NodeId | None = None
         self._cluster = cluster
         self._min_serials: dict[NodeId, int] = {}
-        self._encoded: tuple[WitnessSnapshot, bytes, bytes] | None = None
+        self._snapshot_cache: tuple[WitnessSnapshot, bytes, bytes] | None = None
 
     def read(self) -> WitnessContents:
         contents, where = self.backend.read(), self.backend.location
@@ -114,10 +114,10 @@ class WitnessClient:
         return contents
 
     def access(self, effect: AccessWitness) -> WitnessAccessed:
-        registers = self._registers(effect.witness)
+        registers = self._read_registers(effect.witness)
         if effect.record is not None:
             self._write(registers.get(effect.record.node), effect.record, effect.snapshot)
-            registers = self._registers(effect.witness)
+            registers = self._read_registers(effect.witness)
         newest = max(registers.values(), key=lambda one: one.snapshot_term, default=None)
         snapshot = None
         if effect.fetch and newest is not None and newest.snapshot_term:
@@ -125,7 +125,7 @@ class WitnessClient:
         records = tuple(register.record for register in registers.values())
         return WitnessAccessed(effect.witness, "", records, snapshot)
 
-    def _registers(self, expected: NodeId) -> dict[NodeId, Register]:
+    def _read_registers(self, expected: NodeId) -> dict[NodeId, Register]:
         contents = self.read()
         if contents.id != expected:
             raise WitnessError(
@@ -151,7 +151,7 @@ class WitnessClient:
         self._min_serials[record.node] = new.serial
 
     def _encode(self, snapshot: WitnessSnapshot) -> tuple[bytes, bytes]:
-        if self._encoded is None or self._encoded[0] != snapshot:
+        if self._snapshot_cache is None or self._snapshot_cache[0] != snapshot:
             data = zlib.compress(CODEC.encode(snapshot), 1)
-            self._encoded = snapshot, data, hashlib.sha256(data).digest()
-        return self._encoded[1:]
+            self._snapshot_cache = snapshot, data, hashlib.sha256(data).digest()
+        return self._snapshot_cache[1:]

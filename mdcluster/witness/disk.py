@@ -23,24 +23,30 @@ VERSION: Final = 1
 MIB: Final = 1 << 20
 SLOTS: Final = 60
 SLOT_BYTES: Final = 4 * BLOCK
-TABLE_OFFSET_BYTES: Final = 2 * BLOCK  # This skips the block where an md superblock would be.
+SLOTS_OFFSET_BYTES: Final = 2 * BLOCK  # This skips the block where an md superblock would be.
 SNAPSHOT_BYTES: Final = 2 * MIB
 SIZE_BYTES: Final = MIB + SLOTS * 2 * SNAPSHOT_BYTES
 
-_BID, _TAKEN, _COPIES = 0, BLOCK, (2 * BLOCK, 3 * BLOCK)  # byte offsets within one node's slot
+_CLAIM_ID_AT, _TAKEN_FLAG_AT, _REGISTER_COPIES_AT = (
+    0,
+    BLOCK,
+    (2 * BLOCK, 3 * BLOCK),
+)  # byte offsets within one node's slot
 _SLOTS_PER_READ: Final = 4
-_FRAME: Final = struct.Struct("<8sII32s")  # magic, version, payload length, payload's SHA-256
+_BLOCK_HEADER: Final = struct.Struct(
+    "<8sII32s"
+)  # magic, version, payload length, payload's SHA-256
 _BLANK: Final = bytes(BLOCK)
 
 
 def _encode_block(payload: bytes) -> bytes:
-    frame = _FRAME.pack(MAGIC, VERSION, len(payload), hashlib.sha256(payload).digest())
+    frame = _BLOCK_HEADER.pack(MAGIC, VERSION, len(payload), hashlib.sha256(payload).digest())
     return (frame + payload).ljust(BLOCK, b"\0")
 
 
 def _decode_block(block: bytes) -> bytes | None:
-    magic, version, length, digest = _FRAME.unpack_from(block)
-    payload = block[_FRAME.size : _FRAME.size + length]
+    magic, version, length, digest = _BLOCK_HEADER.unpack_from(block)
+    payload = block[_BLOCK_HEADER.size : _BLOCK_HEADER.size + length]
     valid = (magic, version, digest) == (MAGIC, VERSION, hashlib.sha256(payload).digest())
     return payload if valid else None
 
@@ -53,7 +59,7 @@ def _decode_register(block: bytes) -> Register | None:
 
 
 def _slot_offset(slot: int) -> int:
-    return TABLE_OFFSET_BYTES + slot * SLOT_BYTES
+    return SLOTS_OFFSET_BYTES + slot * SLOT_BYTES
 
 
 def _snapshot_offset(slot: int, register: Register) -> int:
@@ -90,7 +96,7 @@ class QuorumDisk:
         self._id, self.slots_taken = found, len(taken)
         registers = {}
         for slot, raw in enumerate(taken):
-            if (register := self._register(slot, raw)) is not None:
+            if (register := self._newest_register(slot, raw)) is not None:
                 # A node whose first write failed may own two slots on the disk. Use the later slot.
                 self.slots[register.record.node] = slot
                 registers[register.record.node] = register
@@ -99,14 +105,14 @@ class QuorumDisk:
     def _read_id(self, device: DeviceReader) -> NodeId:
         path = self.location
         block = device.read(0, BLOCK) if device.size_bytes >= BLOCK else _BLANK
-        magic, version, _, _ = _FRAME.unpack_from(block)
+        magic, version, _, _ = _BLOCK_HEADER.unpack_from(block)
         if magic != MAGIC:
             raise WitnessError(f"{path} is not a quorum disk; see mdcadm --init-quorum-disk")
         if version != VERSION:
             raise WitnessError(f"{path} has quorum disk format {version}; upgrade mdcluster")
         payload = _decode_block(block)
         if payload is None or len(payload) != 16:
-            raise self._damaged("the header")
+            raise self._damage_error("the header")
         if device.size_bytes < SIZE_BYTES:
             raise WitnessError(f"{path} is truncated; a quorum disk needs {SIZE_BYTES // MIB} MiB")
         return NodeId(str(UUID(bytes=payload)))
@@ -117,20 +123,20 @@ class QuorumDisk:
         for first in range(0, SLOTS, _SLOTS_PER_READ):
             raw = device.read(_slot_offset(first), _SLOTS_PER_READ * SLOT_BYTES)
             for at in range(0, len(raw), SLOT_BYTES):
-                if raw[at + _TAKEN : at + SLOT_BYTES] == 3 * _BLANK:
+                if raw[at + _TAKEN_FLAG_AT : at + SLOT_BYTES] == 3 * _BLANK:
                     return
                 yield raw[at : at + SLOT_BYTES]
 
-    def _register(self, slot: int, raw: bytes) -> Register | None:
-        blocks = [raw[at : at + BLOCK] for at in _COPIES]
+    def _newest_register(self, slot: int, raw: bytes) -> Register | None:
+        blocks = [raw[at : at + BLOCK] for at in _REGISTER_COPIES_AT]
         copies = list(filter(None, map(_decode_register, blocks)))
         if not copies and blocks[1] == _BLANK:
             return None  # The node that claimed this slot has never completed a write.
         if len({copy.record.node for copy in copies}) != 1:
-            raise self._damaged(f"slot {slot}")
+            raise self._damage_error(f"slot {slot}")
         return max(copies, key=lambda copy: copy.serial)
 
-    def _damaged(self, what: str) -> WitnessError:
+    def _damage_error(self, what: str) -> WitnessError:
         return WitnessError(
             f"{self.location}: {what} of the quorum disk is damaged; with all nodes up, run "
             "mdcadm --init-quorum-disk --force on it"
@@ -151,7 +157,7 @@ class QuorumDisk:
                 raise WitnessError(f"{self.location}: {len(snapshot)} bytes of commits do not fit")
             self._write(_snapshot_offset(slot, register), snapshot + bytes(-len(snapshot) % BLOCK))
         block = _encode_block(CODEC.encode(register))
-        for at in _COPIES:
+        for at in _REGISTER_COPIES_AT:
             self._write(_slot_offset(slot) + at, block)
 
     def _take_slot(self) -> int:
@@ -164,10 +170,10 @@ class QuorumDisk:
         with DeviceReader(self.location) as device:
             for slot in range(self.slots_taken, SLOTS):
                 at = _slot_offset(slot)
-                self._write(at + _BID, bid)
-                if device.read(at + _TAKEN, BLOCK) == _BLANK:
-                    self._write(at + _TAKEN, bid)
-                    if device.read(at + _BID, BLOCK) == bid:
+                self._write(at + _CLAIM_ID_AT, bid)
+                if device.read(at + _TAKEN_FLAG_AT, BLOCK) == _BLANK:
+                    self._write(at + _TAKEN_FLAG_AT, bid)
+                    if device.read(at + _CLAIM_ID_AT, BLOCK) == bid:
                         return slot
         raise WitnessError(
             f"{self.location}: all {SLOTS} slots are used; with all nodes up, run "

@@ -14,8 +14,8 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.witness.client import CODEC, Register, WitnessContents, WitnessError
 from mdcluster.witness.etcd_gateway import EtcdGateway, Json
 
-_ID: Final = "state/id"
-_NODES: Final = "state/nodes/"
+_ID_KEY: Final = "state/id"
+_NODES_PREFIX: Final = "state/nodes/"
 
 
 class EtcdWitness:
@@ -24,7 +24,7 @@ class EtcdWitness:
     def __init__(self, settings: QuorumSettings, cluster: str) -> None:
         self.location = settings.location
         self._settings = settings
-        self._root = f"{settings.etcd_prefix.rstrip('/')}/{cluster}/v1/"
+        self._key_prefix = f"{settings.etcd_prefix.rstrip('/')}/{cluster}/v1/"
         self._gateway = EtcdGateway(settings)
         self._revisions: dict[str, str] = {}
 
@@ -48,25 +48,25 @@ class EtcdWitness:
 
     def read(self) -> WitnessContents:
         etcd_id, values = self._range("state/")
-        if _ID not in values:
+        if _ID_KEY not in values:
             self.renew()
             etcd_id, values = self._range("state/")
         try:
             # Mix in etcd's cluster ID, so that an etcd restored as a new cluster is a new witness.
-            found = uuid5(UUID(values.pop(_ID, b"").decode()), etcd_id)
+            found = uuid5(UUID(values.pop(_ID_KEY, b"").decode()), etcd_id)
         except ValueError:
             raise WitnessError(
-                f"{self.location}: {self._root}{_ID} is no UUID; delete it"
+                f"{self.location}: {self._key_prefix}{_ID_KEY} is no UUID; delete it"
             ) from None
         registers = (CODEC.decode_as(Register, value) for value in values.values())
         return WitnessContents(NodeId(str(found)), {one.record.node: one for one in registers})
 
     def write(self, register: Register, snapshot: bytes | None) -> None:
         node = register.record.node
-        values = {_NODES + node: CODEC.encode(register)}
+        values = {_NODES_PREFIX + node: CODEC.encode(register)}
         if snapshot is not None:
             values[f"snapshots/{node}"] = snapshot
-        if not self._put(values, unchanged=(_ID, _NODES + node)):
+        if not self._put(values, unchanged=(_ID_KEY, _NODES_PREFIX + node)):
             raise WitnessError(f"{self.location}: an earlier write arrived late; trying again")
 
     def read_snapshot(self, register: Register) -> bytes:
@@ -75,17 +75,17 @@ class EtcdWitness:
 
     def renew(self) -> None:
         # This fails only if another node has just given the witness a new ID, which is as good.
-        self._put({_ID: str(uuid4()).encode()}, unchanged=(_ID,))
+        self._put({_ID_KEY: str(uuid4()).encode()}, unchanged=(_ID_KEY,))
 
     def _key(self, name: str) -> str:
-        return b64encode((self._root + name).encode()).decode()
+        return b64encode((self._key_prefix + name).encode()).decode()
 
     def _range(self, prefix: str) -> tuple[str, dict[str, bytes]]:
         """Return etcd's cluster ID and the values under `prefix`, and record their revisions."""
         request = {"key": self._key(prefix), "range_end": self._key(prefix + "\x7f")}
         reply = self._post("kv/range", request, attempts=len(self._settings.etcd) + 1)
         found = {
-            b64decode(item["key"]).decode(errors="replace").removeprefix(self._root): item
+            b64decode(item["key"]).decode(errors="replace").removeprefix(self._key_prefix): item
             for item in reply.get("kvs", ())
         }
         self._revisions = {name: item["mod_revision"] for name, item in found.items()}

@@ -30,7 +30,7 @@ class EtcdGateway:
 
     def __init__(self, settings: QuorumSettings) -> None:
         self._settings = settings
-        self._endpoint = 0
+        self._endpoint_index = 0
         self._token = ""
         self._login_timeout_s = LOGIN_TIMEOUT_S
         self._timeout_s = settings.etcd_timeout_ms / 1000
@@ -52,14 +52,14 @@ class EtcdGateway:
             ):
                 self._log_in()
                 response = self._send(path, request, self._timeout_s)
-            return _reply(response)
+            return _parse_reply(response)
         except requests.Timeout:
             why = "no answer in time"
         except (OSError, ValueError) as error:
             why = str(error)
         except (KeyError, TypeError, AttributeError):
             why = "the answer is not etcd's"
-        url = self._settings.etcd[self._endpoint]
+        url = self._settings.etcd[self._endpoint_index]
         self._next_endpoint()
         raise WitnessError(f"etcd at {url}: {' '.join(why.split())[:400]}")
 
@@ -77,10 +77,10 @@ class EtcdGateway:
 
     def _next_endpoint(self) -> None:
         self.close()
-        self._endpoint = (self._endpoint + 1) % len(self._settings.etcd)
+        self._endpoint_index = (self._endpoint_index + 1) % len(self._settings.etcd)
 
     def _url(self, path: str) -> str:
-        parts = urlsplit(self._settings.etcd[self._endpoint])
+        parts = urlsplit(self._settings.etcd[self._endpoint_index])
         host = parts.netloc if parts.port else f"{parts.netloc.removesuffix(':')}:{DEFAULT_PORT}"
         return f"{parts.scheme}://{host}/{path}"
 
@@ -104,14 +104,14 @@ class EtcdGateway:
         login = {"name": self._settings.etcd_user, "password": password.decode().rstrip("\r\n")}
         began_s, timeout_s = time.monotonic(), self._login_timeout_s
         try:
-            self._token = _reply(self._send("auth/authenticate", login, timeout_s))["token"]
+            self._token = _parse_reply(self._send("auth/authenticate", login, timeout_s))["token"]
         except requests.Timeout:
             self._login_timeout_s = min(1.25 * timeout_s, LOGIN_TIMEOUT_S)
             raise
         self._login_timeout_s = min(self._timeout_s + time.monotonic() - began_s, timeout_s)
 
 
-def _reply(response: requests.Response) -> Json:
+def _parse_reply(response: requests.Response) -> Json:
     if not response.ok:
         raise ValueError(response.text or f"HTTP status {response.status_code}")
     reply: Json = response.json()

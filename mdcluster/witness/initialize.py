@@ -38,7 +38,7 @@ def check_device(path: str, *, force: bool) -> None:
 def initialize(path: str, *, force: bool = False) -> NodeId:
     """Format `path` as a quorum disk, and return the new witness's ID."""
     check_device(path, force=force)
-    held = lock_exclusive(path)
+    lock = lock_exclusive(path)
     try:
         with DeviceReader(path) as reader, DeviceWriter(path, lambda: None) as writer:
             if reader.read(0, len(MAGIC)) == MAGIC:
@@ -49,4 +49,4 @@ def initialize(path: str, *, force: bool = False) -> NodeId:
             disk.renew()
             return disk.read().id
     finally:
-        held.release()
+        lock.release()

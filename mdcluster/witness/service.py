@@ -19,7 +19,7 @@ from mdcluster.workers import Workers
 
 IDENTIFY_INTERVAL_S: Final = 0.5
 QUOTA_CHECK_S: Final = 3600
-_WAIT_MS: Final = 60_000
+_WORKER_TIMEOUT_MS: Final = 60_000
 T = TypeVar("T")
 log = logging.getLogger("mdcluster.witness")
 
@@ -30,28 +30,28 @@ class WitnessService:
     def __init__(
         self,
         cluster: Callable[[], ClusterState],
-        feed: Callable[[Event], None],
+        post_event: Callable[[Event], None],
         on_fatal_error: Callable[[BaseException], None],
     ) -> None:
         self._cluster = cluster
-        self._feed = feed
+        self._post_event = post_event
         self._on_fatal_error = on_fatal_error
         self._workers = Workers()
         self._settings: QuorumSettings | None = None
         self._clients: dict[QuorumSettings, WitnessClient] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._watching: asyncio.Task[None] | None = None
+        self._watch_task: asyncio.Task[None] | None = None
         self._closed = False
 
     def configure(self, settings: QuorumSettings) -> None:
         if settings == self._settings:
             return
         self._settings = settings
-        if self._watching is not None:
-            self._watching.cancel()
+        if self._watch_task is not None:
+            self._watch_task.cancel()
         pending = f"{settings.location} has not been read yet" if settings.location else ""
-        self._feed(WitnessConfigured(None, pending))
-        self._watching = self._spawn(self._watch(settings))
+        self._post_event(WitnessConfigured(None, pending))
+        self._watch_task = self._spawn(self._watch(settings))
 
     def start(self, effect: AccessWitness) -> None:
         if not self._closed:
@@ -76,7 +76,7 @@ class WitnessService:
     async def _run(self, location: str, call: Callable[[], T]) -> T:
         """Run `call` in a thread without a deadline, so that no write overtakes a hanging write."""
         try:
-            return await self._workers.run(location, _WAIT_MS, call, lambda: True)
+            return await self._workers.run(location, _WORKER_TIMEOUT_MS, call, lambda: True)
         except OSError as error:
             raise WitnessError(f"{location}: {error.strerror}") from None
 
@@ -89,12 +89,12 @@ class WitnessService:
         return self._clients[key]
 
     async def _watch(self, settings: QuorumSettings) -> None:
-        quota_due_s, told = 0.0, None
+        quota_due_s, reported = 0.0, None
         while settings.location or self._clients:
             if settings.location and self._cluster().uuid:
                 found = await self._identify(settings)
-                if found != told:
-                    self._feed(told := found)
+                if found != reported:
+                    self._post_event(reported := found)
             if settings.etcd and time.monotonic() >= quota_due_s:
                 quota_due_s = time.monotonic() + QUOTA_CHECK_S
                 self._spawn(self._check_quota(settings))
@@ -134,7 +134,7 @@ class WitnessService:
             event = await self._run(client.backend.location, partial(client.access, effect))
         except MdclusterError as error:
             event = WitnessAccessed(effect.witness, str(error))
-        self._feed(event)
+        self._post_event(event)
 
 
 def _client_key(settings: QuorumSettings) -> QuorumSettings:

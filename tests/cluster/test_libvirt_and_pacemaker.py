@@ -16,7 +16,7 @@ from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.errors import ControlError
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import NoArgs, Verb
-from mdcluster.hostfiles import SHARE
+from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.status import health
 from mdcluster.tools import ocf
 from tests.cluster.arrays import noisy_images, serving
@@ -27,7 +27,7 @@ from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster
 
-HOOK = SHARE / "examples/libvirt-qemu-hook"
+HOOK = SHARE_DIR / "examples/libvirt-qemu-hook"
 UUID = uuid.uuid4()
 
 

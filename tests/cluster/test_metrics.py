@@ -11,14 +11,14 @@ from urllib.parse import urlencode
 import pytest
 
 from mdcluster.control.verbs import Verb
-from mdcluster.hostfiles import SHARE
+from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.tools.mdcadm import main
 from tests.cluster.harness import free_ports
 from tests.cluster.traced import TracedCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
-RULES = SHARE / "monitoring/alerts.yml"
+RULES = SHARE_DIR / "monitoring/alerts.yml"
 
 
 def get(port, path):
@@ -91,7 +91,7 @@ def test_prometheus_alerts_on_a_failed_member(tmp_path):
         cluster.change_member(Verb.FAIL, "r", member.path)
         (alert,) = query("ALERTS{alertname='MdclusterMemberFailed', alertstate='firing'}")
         assert (alert["array"], alert["member"]) == ("r", member.uuid)
-        for panel in json.loads((SHARE / "monitoring/dashboard.json").read_text())["panels"]:
+        for panel in json.loads((SHARE_DIR / "monitoring/dashboard.json").read_text())["panels"]:
             for target in panel["targets"]:
                 query(target["expr"].replace("$job", "mdcluster"))
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.hostfiles import SHARE
+from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.tools import ocf
 from tests.cluster.arrays import noisy_images, serving
 from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
@@ -73,7 +73,7 @@ def test_an_exclusive_array_fails_over_without_a_member(tmp_path, monkeypatch, b
             monkeypatch.setenv("MDCLUSTER_SOCKET", str(cluster["a"].socket))
             monkeypatch.setenv("MDCLUSTER_HOOK_DIR", str(tmp_path / "hook"))
             disks = "<devices><disk><source dev='/dev/md/r'/></disk></devices>"
-            hook = [sys.executable, SHARE / "examples/libvirt-qemu-hook", "vm", "prepare"]
+            hook = [sys.executable, SHARE_DIR / "examples/libvirt-qemu-hook", "vm", "prepare"]
             domain = f"<domain><uuid>{uuid.uuid4()}</uuid>{disks}</domain>"
             subprocess.run(hook, input=domain, text=True, check=True)
         assert serving(cluster) == "a"

@@ -147,7 +147,7 @@ def parse_area(data):
 
 
 def area_seeds():
-    area = layout.area_for_slots(layout.AREA_PROFILES[0][1], 4096)
+    area = layout.area_for_slots(layout.RING_AND_SLOT_COUNTS[0][1], 4096)
     header = dataclasses.replace(example(cluster_area.AreaHeader), area=area)
     return [
         cluster_area.encode_header(header)[:400],

@@ -14,7 +14,7 @@ from mdcluster.core.events import (
     Preempted,
     TimingChanged,
 )
-from mdcluster.core.joint_timing import values_of
+from mdcluster.core.joint_timing import committed_values
 from mdcluster.core.liveness.reservations import to_preempt
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import SyncLimits
@@ -272,7 +272,9 @@ class FaultCommands:
 
     def do_timings(self, factor: str, *names: str) -> None:
         """`timings 4 a b` reloads the settings of a and b with all timings four times as long."""
-        values = {k: v * int(factor) for k, v in values_of(self.world.timing) if k.endswith("_ms")}
+        values = {
+            k: v * int(factor) for k, v in committed_values(self.world.timing) if k.endswith("_ms")
+        }
         for name in names:
             self._live(name).event(TimingChanged(replace(self.world.timing, **values)))
 

@@ -24,7 +24,7 @@ from mdcluster.md.kernel.error_gates.state import (
     GateState,
     Reachability,
 )
-from mdcluster.md.kernel.parts.member_failures import EARLY_RELEASE_S
+from mdcluster.md.kernel.parts.member_failures import GATE_RELEASE_DELAY_S
 from tests.sim.disks import BLOCKS
 from tests.sim.mdmodel import MdArray
 from tests.sim.shell import ArrayShell
@@ -155,12 +155,12 @@ class GatedArray(MdArray):
         groups = [roles for roles in self.layout.mirror_groups if leg.role in roles]
         mirrors = [[seen[x] for x in others if x.role in roles] for roles in groups]
         if gate.should_propose_failure(now_ms, seen[leg], mirrors) and not self._is_preempted():
-            gate.reported = True
+            gate.failure_reported = True
             self.host.world.event_counts["outages reported"] += 1
             self.host.step_core(
                 MemberFailed(self.uuid, leg.device, "no path", FailureKind.UNREACHABLE)
             )
-        event = gate.after_probe(now_ms, seen[leg], is_last=not all(mirrors))
+        event = gate.event_after_probe(now_ms, seen[leg], is_last=not all(mirrors))
         if event is not None and gate.apply(event, now_ms):
             self.host.world.event_counts["gates retried"] += 1
             self._retry()
@@ -194,7 +194,7 @@ class GatedArray(MdArray):
     def release(self, leg):
         """Fail the member, and let its error gate return errors for all I/O that it holds."""
         self.set_faulty(leg)
-        for event in (GateEvent.COMMITTED_FAULTY, GateEvent.DROPPED_EVERYWHERE):
+        for event in (GateEvent.COMMITTED_FAULTY, GateEvent.FAULTY_ON_ALL_NODES):
             self.gates[leg].apply(event, self.host.clock_ms())
         self._retry()
 
@@ -261,7 +261,7 @@ class GatedShell(ArrayShell):
             gate = array.gates[leg]
             due = (
                 effect.applied_everywhere
-                or self.host.clock_ms() - gate.phase_start_ms >= EARLY_RELEASE_S * 1000
+                or self.host.clock_ms() - gate.phase_start_ms >= GATE_RELEASE_DELAY_S * 1000
             )
             if leg.device in effect.failed and gate.phase is GatePhase.ISOLATED and due:
                 self.world.event_counts["gates released early"] += 1

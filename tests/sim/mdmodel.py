@@ -472,7 +472,7 @@ class MdArray:
         self._apply_chunk_size(state.bitmap_chunk_sectors // BLOCK_SECTORS)
         self._apply_bitmap_mode(state.writes_bitmap)
         self.size_blocks = self.layout.size_blocks(state.used_sectors)
-        self.visible_blocks = self.layout.size_blocks(state.exposed_sectors)
+        self.visible_blocks = self.layout.size_blocks(state.block_device_sectors)
         equal = state.resync_sectors
         self.resync_start_block = (
             self.size_blocks if equal is None else self.layout.blocks_below(equal)

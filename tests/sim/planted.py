@@ -159,7 +159,7 @@ def _announce_and_complete(self: SyncJob, copying: tuple[int, int]) -> None:
 
 
 def _forgets_the_lead(self: SyncJob, copying: tuple[int, int]) -> None:
-    self._lead_to = 0
+    self._copy_ahead_to = 0
     _announce_ahead(self, copying)
 
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from mdcluster.core.events import TimingChanged
-from mdcluster.core.joint_timing import values_of
+from mdcluster.core.joint_timing import committed_values
 
 
 def with_longer_leases(timing):
@@ -32,7 +32,7 @@ def change_settings(run):
 
 def unsettled_reasons(world):
     clusters = {host.name: host.core.stable_state.cluster for host in world.hosts if host.up}
-    settled = (values_of(world.timing), ())
+    settled = (committed_values(world.timing), ())
     return [
         f"the timings of {name} have not settled"
         for name, cluster in clusters.items()

@@ -18,7 +18,7 @@ from mdcluster.core.events import Fenced, FencePending
 from mdcluster.core.liveness.reservations import to_preempt
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.changes import AddMember, ReAddMember, RemoveMember
-from mdcluster.fence.provider import reason_to_spare
+from mdcluster.fence.provider import reason_to_postpone
 from tests.sim.faults import SECOND_US
 from tests.sim.gate_worlds import install_gates
 from tests.sim.network import NetworkQuality
@@ -55,7 +55,7 @@ class Reservations:
         waits = partial(FencePending, ask.incarnation, last_request_ms=ask.last_request_ms)
         if ask.successor_seen_ms != NEVER:
             return Fenced(ask.incarnation, "it has rebooted", ask.last_request_ms, ask.deferred)
-        if said := reason_to_spare(replace(ask, daemon_exited=False), host.clock_ms()):
+        if said := reason_to_postpone(replace(ask, daemon_exited=False), host.clock_ms()):
             return waits(said.why, retry_ms=said.retry_ms)
         targets = to_preempt(host.core, ask.incarnation)
         if targets.obstacle:

@@ -97,9 +97,9 @@ class San:
             [f"{self.root}/d?"],
             Timing(),
             self.root / name,
-            in_use=lambda: in_use,
+            members_in_use=lambda: in_use,
             knows_writer=lambda: admitted,
-            lun=lambda path: FakeLun(self.disks[path], initiator or name, path),
+            make_lun=lambda path: FakeLun(self.disks[path], initiator or name, path),
         )
 
     def fence(self, name="a", clock=boottime_ms, host_up=False, targets=None, abort=None):

@@ -14,7 +14,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.rules.sync.bad_sectors import SUSPECT_MAX, UNREADABLE_MAX
+from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX, UNREADABLE_MAX
 
 VERSION = CommitVersion(1 << 31, 1 << 31)
 SECTORS = 1 << 40
@@ -66,6 +66,6 @@ def array(number: int) -> ArrayState:
         next_dev_number=SLOTS,
         removed=members(MemberState.FAULTY),
         set_name="n" * 32,
-        suspect_ranges=spans(SUSPECT_MAX),
+        suspect_ranges=spans(SUSPECT_RANGES_MAX),
         unreadable=spans(UNREADABLE_MAX),
     )

@@ -119,7 +119,7 @@ class SingleNode:
     async def __aexit__(self, *_: object) -> None:
         await self.runtime.close()
         await self.driver.close()
-        await self.members.workers.idle()
+        await self.members.workers.wait_idle()
         self.store.close()
         assert self.runtime.fault is None
 

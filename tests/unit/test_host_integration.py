@@ -15,7 +15,7 @@ def test_a_wait_duration_resets_when_a_poll_misses_it():
 
 
 def test_mdadms_monitor_keeps_its_arguments_and_gets_no_sharing(tmp_path):
-    generator = (hostfiles.SHARE / "generators/mdcluster-mdmonitor").read_text()
+    generator = (hostfiles.SHARE_DIR / "generators/mdcluster-mdmonitor").read_text()
     (tmp_path / "mdmonitor.service").write_text("ExecStart=/sbin/mdadm --monitor --scan $MORE\n")
     script = generator.replace("/etc/systemd/system", str(tmp_path))
     subprocess.run(["sh", "-c", script, "generator", tmp_path / "out"], check=True)

@@ -14,7 +14,7 @@ from mdcluster.config.errors import SettingsError
 from mdcluster.config.settings import parse_settings
 from mdcluster.core.effects import SetSuspendedRange
 from mdcluster.core.messages import SuspendedRangeReport
-from mdcluster.hostfiles import SHARE
+from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.metrics import server
 from mdcluster.metrics.recorder import Recorder
 from tests.cluster.harness import free_ports
@@ -24,7 +24,7 @@ from tests.cluster.harness import free_ports
 def test_every_alert_rule_fires():
     cases = Path(__file__).with_name("alerts_test.yml")
     subprocess.run(["promtool", "test", "rules", cases], check=True)
-    rules = (SHARE / "monitoring/alerts.yml").read_text()
+    rules = (SHARE_DIR / "monitoring/alerts.yml").read_text()
     assert re.findall(r"alert: (\w+)", rules) == re.findall(r'alertname="(\w+)', cases.read_text())
 
 

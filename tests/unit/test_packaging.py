@@ -15,10 +15,10 @@ def test_the_package_has_the_projects_version():
 
 
 def test_every_shared_file_has_a_target(tmp_path):
-    assert set(dict(hostfiles.files(tmp_path))) == set(hostfiles.SHARE.glob("*/*"))
+    assert set(dict(hostfiles.files(tmp_path))) == set(hostfiles.SHARE_DIR.glob("*/*"))
 
 
 def test_the_example_settings_work_with_and_without_comments():
-    text = (hostfiles.SHARE / "examples/mdcluster.toml").read_text()
+    text = (hostfiles.SHARE_DIR / "examples/mdcluster.toml").read_text()
     assert parse_settings(text).driver.kind == "kernel"
     assert parse_settings(re.sub(r"(?m)^#(?=\w)", "", text)).metrics.listen.port == 17947

@@ -16,7 +16,7 @@ from mdcluster.core.model.cluster import Entry, HardState
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
 from mdcluster.core.timing import digest
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.device.takeover_file import TakeoverNotes, read_notes
+from mdcluster.md.kernel.device.takeover_file import TakeoverFile, read_takeover_file
 from mdcluster.md.salvage import has_poison
 from mdcluster.members.leave_records import encode_record
 from mdcluster.members.nonce_format import Nonce, decode_nonce
@@ -69,7 +69,7 @@ def test_everything_that_a_release_stored_opens(release, tmp_path):
     nonce = decode_nonce((tmp_path / "nonce").read_bytes())
     assert nonce == Nonce(UUID(int=1), UUID(int=2), b"n" * 16)
     members = {"sdb": ((8, 16), "d", "/dev/sdb")}
-    assert read_notes(tmp_path / "notes") == TakeoverNotes("array", 24, False, members)
+    assert read_takeover_file(tmp_path / "notes") == TakeoverFile("array", 24, False, members)
 
 
 @pytest.mark.parametrize("level", [3, 4, 5, 6])
@@ -101,8 +101,10 @@ def test_timings_that_fit_only_the_old_defaults_stay_valid():
 
 def test_the_notes_of_an_array_with_error_gates_open():
     members = {"dm-3": ((8, 16), "d", "/dev/sdb"), "sdc": ((8, 32), "e", "/dev/sdc")}
-    expected = TakeoverNotes("array", 24, False, members, False, ("dm-3",), ("e",), ("d",))
-    assert read_notes(Path(__file__).parents[1] / "fixtures/notes-2/md_data.json") == expected
+    expected = TakeoverFile("array", 24, False, members, False, ("dm-3",), ("e",), ("d",))
+    assert (
+        read_takeover_file(Path(__file__).parents[1] / "fixtures/notes-2/md_data.json") == expected
+    )
 
 
 def test_a_newer_identity_and_newer_notes_are_refused(tmp_path):
@@ -112,7 +114,7 @@ def test_a_newer_identity_and_newer_notes_are_refused(tmp_path):
     assert (tmp_path / "node").read_text() == "mdcluster-node 2 something new\n"
     (tmp_path / "notes").write_text('{"format": 3}')
     with pytest.raises(DriverError, match="newer version"):
-        read_notes(tmp_path / "notes")
+        read_takeover_file(tmp_path / "notes")
 
 
 @pytest.mark.parametrize("module", [cluster_area, rings])

@@ -19,7 +19,7 @@ from mdcluster.core.timing import (
     proof,
     suggest_fixes,
     violations,
-    withhold_after,
+    vote_delay_ms,
 )
 from tests.timings import short_timing
 
@@ -81,8 +81,8 @@ def test_a_longer_lease_of_the_previous_incarnation_is_waited_for(
     before_ms: int, lease_ms: int
 ) -> None:
     timing = short_timing(lease_ms=lease_ms)
-    assert withhold_after(timing, before_ms) >= timing.withhold_ms
-    assert withhold_after(timing, before_ms) >= replace(timing, lease_ms=before_ms).withhold_ms
+    assert vote_delay_ms(timing, before_ms) >= timing.withhold_ms
+    assert vote_delay_ms(timing, before_ms) >= replace(timing, lease_ms=before_ms).withhold_ms
 
 
 BROKEN = [

@@ -13,7 +13,7 @@ from packaging.version import Version
 from mdcluster.config import keystore
 from mdcluster.config.identity import render_identity
 from mdcluster.core.model.features import LEVEL
-from mdcluster.md.kernel.device.takeover_file import TakeoverNotes, write_notes
+from mdcluster.md.kernel.device.takeover_file import TakeoverFile, write_takeover_file
 from mdcluster.members import leave_records, nonce_format
 from mdcluster.metadata import cluster_area
 from mdcluster.witness import disk
@@ -48,7 +48,7 @@ def formats_of_this_build(folder):
     for path in (ROOT / "tests/fixtures").iterdir():
         if named := re.fullmatch(r"(?!level)([a-z-]+)-(\d+)(\..*)?", path.name):
             found[named[1]] = max(found.get(named[1], 0), int(named[2]))
-    write_notes(folder / "notes", TakeoverNotes("array", 24, False, {}, gated=("dm-3",)))
+    write_takeover_file(folder / "notes", TakeoverFile("array", 24, False, {}, gated=("dm-3",)))
     return found | {
         "feature level": LEVEL,
         "records": fingerprint([root for roots in ROOTS.values() for root in roots], LEVEL),
@@ -58,7 +58,7 @@ def formats_of_this_build(folder):
         "nonce": nonce_format._VERSION,
         "notes": json.loads((folder / "notes").read_text())["format"],
         "quorum-disk": disk.VERSION,
-        "secret-key": int(keystore._HEADER.split()[1]),
+        "secret-key": int(keystore._KEY_FILE_PREFIX.split()[1]),
     }
 
 

@@ -50,7 +50,7 @@ async def test_a_late_access_keeps_its_device_until_it_returns() -> None:
         await workers.run("a", 10_000, lambda: None)
     assert await workers.run("b", 1000, lambda: 1) == 1
     go.set()
-    await workers.idle()
+    await workers.wait_idle()
     assert await workers.run("a", 1000, lambda: 2) == 2
 
 
@@ -80,7 +80,7 @@ async def test_hung_threads_are_bounded() -> None:
     with pytest.raises(IoTimeoutError, match="2 device I/O requests are hung"):
         await workers.run("c", 1000, lambda: None)
     go.set()
-    await workers.idle()
+    await workers.wait_idle()
     assert await workers.run("c", 1000, lambda: 4) == 4
 
 

@@ -118,7 +118,7 @@ def test_another_thread_sees_a_grant_whole_or_not_at_all(clock: Clock) -> None:
 
     def look() -> None:
         while not done.is_set():
-            seen.add(gate._grant)
+            seen.add(gate._term_and_deadline)
 
     thread = threading.Thread(target=look)
     thread.start()

@@ -6,7 +6,7 @@ from importlib import import_module
 from typing import Any, Final, NamedTuple
 
 
-class Needs(Enum):
+class CallStyle(Enum):
     """The parameters of the function that implements an `mdcadm` action."""
 
     NOTHING = "command, output"
@@ -20,7 +20,7 @@ class Action(NamedTuple):
     """How an `mdcadm` action runs: its function and, for a change, its request and messages."""
 
     function: str  # "module:function", relative to `mdcluster.tools`
-    needs: Needs
+    call_style: CallStyle
     verb: str = ""  # the type of request that is sent to the daemon, a value of `Verb`
     subject: str = ""  # the kind of operand: "array", "node", "device", or "" for none
     flags: tuple[str, ...] = ()  # options that become boolean arguments of the request
@@ -33,7 +33,7 @@ class Action(NamedTuple):
         return function
 
 
-def _change(
+def _step_action(
     verb: str,
     subject: str,
     done: str = "",
@@ -41,103 +41,103 @@ def _change(
     *flags: str,
     by: str = "changes:request",
 ) -> Action:
-    return Action(f"commands.{by}", Needs.STEP, verb, subject, flags, done, plan)
+    return Action(f"commands.{by}", CallStyle.STEP, verb, subject, flags, done, plan)
 
 
-def _whole(function: str, verb: str = "", done: str = "", plan: str = "") -> Action:
-    return Action(f"commands.{function}", Needs.RUNNER, verb, done_text=done, plan_text=plan)
+def _runner_action(function: str, verb: str = "", done: str = "", plan: str = "") -> Action:
+    return Action(f"commands.{function}", CallStyle.RUNNER, verb, done_text=done, plan_text=plan)
 
 
 # fmt: off
 ACTIONS: Final = {
-    "examine": Action("mdadm.examine:run", Needs.NOTHING),
-    "examine-bitmap": Action("mdadm.examine_bitmap:run", Needs.NOTHING),
-    "examine-badblocks": Action("mdadm.query:badblocks", Needs.NOTHING),
-    "query": Action("mdadm.query:query", Needs.NOTHING),
-    "check-timing": Action("commands.reports:check_timing", Needs.NOTHING),
-    "init-quorum-disk": Action("commands.quorum_disk:run", Needs.NOTHING),
-    "setup": Action("setup.command:run", Needs.NOTHING),
-    "add-node": Action("setup.command:run", Needs.NOTHING),
-    "remove-node": Action("setup.command:run", Needs.NOTHING),
+    "examine": Action("mdadm.examine:run", CallStyle.NOTHING),
+    "examine-bitmap": Action("mdadm.examine_bitmap:run", CallStyle.NOTHING),
+    "examine-badblocks": Action("mdadm.query:badblocks", CallStyle.NOTHING),
+    "query": Action("mdadm.query:query", CallStyle.NOTHING),
+    "check-timing": Action("commands.reports:check_timing", CallStyle.NOTHING),
+    "init-quorum-disk": Action("commands.quorum_disk:run", CallStyle.NOTHING),
+    "setup": Action("setup.command:run", CallStyle.NOTHING),
+    "add-node": Action("setup.command:run", CallStyle.NOTHING),
+    "remove-node": Action("setup.command:run", CallStyle.NOTHING),
 
-    "events": Action("live.events:run", Needs.SOCKET),
-    "monitor": Action("live.monitor:run", Needs.SOCKET),
-    "watch": Action("live.watch:run", Needs.SOCKET),
-    "wait-ready": Action("commands.readiness:run", Needs.SOCKET),
-    "serve": Action("serve.command:run", Needs.SOCKET),
+    "events": Action("live.events:run", CallStyle.SOCKET),
+    "monitor": Action("live.monitor:run", CallStyle.SOCKET),
+    "watch": Action("live.watch:run", CallStyle.SOCKET),
+    "wait-ready": Action("commands.readiness:run", CallStyle.SOCKET),
+    "serve": Action("serve.command:run", CallStyle.SOCKET),
 
-    "detail": Action("commands.reports:detail", Needs.CLIENT),
-    "mdstat": Action("commands.reports:mdstat", Needs.CLIENT),
-    "cluster": Action("commands.reports:cluster", Needs.CLIENT),
-    "why": Action("commands.reports:why", Needs.CLIENT),
-    "history": Action("commands.reports:history", Needs.CLIENT),
-    "wait": Action("commands.reports:wait", Needs.CLIENT),
-    "wait-clean": Action("commands.reports:wait_clean", Needs.CLIENT),
-    "doctor": Action("commands.doctor:run", Needs.CLIENT),
-    "report": Action("commands.support_bundle:run", Needs.CLIENT),
-    "test-fencing": Action("commands.fence_test:run", Needs.CLIENT),
-    "scheduled-check": Action("commands.scheduled_check:run", Needs.CLIENT),
+    "detail": Action("commands.reports:detail", CallStyle.CLIENT),
+    "mdstat": Action("commands.reports:mdstat", CallStyle.CLIENT),
+    "cluster": Action("commands.reports:cluster", CallStyle.CLIENT),
+    "why": Action("commands.reports:why", CallStyle.CLIENT),
+    "history": Action("commands.reports:history", CallStyle.CLIENT),
+    "wait": Action("commands.reports:wait", CallStyle.CLIENT),
+    "wait-clean": Action("commands.reports:wait_clean", CallStyle.CLIENT),
+    "doctor": Action("commands.doctor:run", CallStyle.CLIENT),
+    "report": Action("commands.support_bundle:run", CallStyle.CLIENT),
+    "test-fencing": Action("commands.fence_test:run", CallStyle.CLIENT),
+    "scheduled-check": Action("commands.scheduled_check:run", CallStyle.CLIENT),
 
-    "create": _whole("create:create", "create", plan="create {array}"),
-    "adopt": _whole("create:adopt", "adopt", plan="adopt {devices}"),
-    "assemble": _whole("assembly:assemble", "assemble", plan="start {array}"),
-    "grow": _whole("grow:grow", "grow"),
-    "split": _whole("array_changes:split", "split"),
+    "create": _runner_action("create:create", "create", plan="create {array}"),
+    "adopt": _runner_action("create:adopt", "adopt", plan="adopt {devices}"),
+    "assemble": _runner_action("assembly:assemble", "assemble", plan="start {array}"),
+    "grow": _runner_action("grow:grow", "grow"),
+    "split": _runner_action("array_changes:split", "split"),
 
-    "manage": _whole("manage:manage", "manage"),
-    "fail": _whole("manage:manage", "fail", "set {device} faulty in {array}"),
-    "remove": _whole("manage:manage", "remove", "hot removed {device} from {array}"),
-    "add": _whole("manage:manage", "attach", "added {device}"),
-    "add-spare": _whole("manage:manage", "add", "added {device}"),
-    "re-add": _whole("manage:manage", "readd", "re-added {device}"),
-    "replace": _whole("manage:manage", "replace", "marked {device} in {array} for replacement"),
-    "with": _whole("manage:manage"),
+    "manage": _runner_action("manage:manage", "manage"),
+    "fail": _runner_action("manage:manage", "fail", "set {device} faulty in {array}"),
+    "remove": _runner_action("manage:manage", "remove", "hot removed {device} from {array}"),
+    "add": _runner_action("manage:manage", "attach", "added {device}"),
+    "add-spare": _runner_action("manage:manage", "add", "added {device}"),
+    "re-add": _runner_action("manage:manage", "readd", "re-added {device}"),
+    "replace": _runner_action("manage:manage", "replace", "marked {device} in {array} for replacement"),
+    "with": _runner_action("manage:manage"),
 
-    "run": _change("assemble", "array", plan="start {array}", by="assembly:start_degraded"),
-    "stop": _change("stop", "array", by="assembly:stop"),
-    "readonly": _change("readonly", "array", "{array} is read-only on all nodes.",
+    "run": _step_action("assemble", "array", plan="start {array}", by="assembly:start_degraded"),
+    "stop": _step_action("stop", "array", by="assembly:stop"),
+    "readonly": _step_action("readonly", "array", "{array} is read-only on all nodes.",
         "make {array} read-only"),
-    "readwrite": _change("readwrite", "array", "{array} is writable.", "make {array} writable"),
-    "pause": _change("pause", "array",
+    "readwrite": _step_action("readwrite", "array", "{array} is writable.", "make {array} writable"),
+    "pause": _step_action("pause", "array",
         "{array} is paused: no resync, recovery or spare activation."),
-    "resume": _change("resume", "array", "{array} is resumed."),
-    "action": _change("action", "array", by="array_changes:sync_action"),
-    "exclusive": _change("exclusive", "array", "{array} is exclusive.", "make {array} exclusive",
+    "resume": _step_action("resume", "array", "{array} is resumed."),
+    "action": _step_action("action", "array", by="array_changes:sync_action"),
+    "exclusive": _step_action("exclusive", "array", "{array} is exclusive.", "make {array} exclusive",
         by="array_changes:change_activation"),
-    "shared": _change("shared", "array",
+    "shared": _step_action("shared", "array",
         "{array} is shared; --assemble starts it on the other nodes.", "make {array} shared",
         by="array_changes:change_activation"),
-    "activate": _change("activate", "array", "activated {array} on this node",
+    "activate": _step_action("activate", "array", "activated {array} on this node",
         "activate {array} on this node", "migrate", "run-after-wait",
         by="array_changes:change_activation"),
-    "deactivate": _change("deactivate", "array", "deactivated {array} on this node",
+    "deactivate": _step_action("deactivate", "array", "deactivated {array} on this node",
         "deactivate {array} on this node", by="array_changes:change_activation"),
-    "rejoin": _change("rejoin", "array",
+    "rejoin": _step_action("rejoin", "array",
         "snapshot {name} has rejoined its array; its member is recovering.", "", "force"),
-    "resolve-fork": _change("resolve_fork", "array", by="array_changes:resolve_fork"),
-    "release": _change("release", "array", "released {array}: it is a plain md array now.",
+    "resolve-fork": _step_action("resolve_fork", "array", by="array_changes:resolve_fork"),
+    "release": _step_action("release", "array", "released {array}: it is a plain md array now.",
         "turn {array} into a plain md array", "force"),
-    "forget": _change("forget", "array", "{array} was removed from the cluster.",
+    "forget": _step_action("forget", "array", "{array} was removed from the cluster.",
         by="array_changes:forget"),
-    "zero-superblock": _change("erase", "device", "erased the superblock on {name}",
+    "zero-superblock": _step_action("erase", "device", "erased the superblock on {name}",
         "erase the superblock on {device}", "force", by="array_changes:erase"),
 
-    "transfer": _change("transfer", "node", "{name} is the writer now.", "make {node} the writer"),
-    "admit": _change("admit", "node", "{name} is admitted."),
-    "continue-without": _change("continue_without", "node",
+    "transfer": _step_action("transfer", "node", "{name} is the writer now.", "make {node} the writer"),
+    "admit": _step_action("admit", "node", "{name} is admitted."),
+    "continue-without": _step_action("continue_without", "node",
         "continuing without {name} until it rejoins or this daemon restarts.",
         "continue without {node}", "force"),
-    "fence-ack": _change("fence_ack", "node", "{name} is declared fenced.",
+    "fence-ack": _step_action("fence_ack", "node", "{name} is declared fenced.",
         "declare {node} fenced", by="cluster_changes:fence_ack"),
-    "fence-drill": _change("fence_drill", "node", "", "fence {node}",
+    "fence-drill": _step_action("fence_drill", "node", "", "fence {node}",
         by="cluster_changes:fence_drill"),
-    "reload": _change("reload", "", "", "reload the configuration", "force",
+    "reload": _step_action("reload", "", "", "reload the configuration", "force",
         by="cluster_changes:reload"),
-    "shutdown": _change("shutdown", "", "", "stop the daemons of all nodes",
+    "shutdown": _step_action("shutdown", "", "", "stop the daemons of all nodes",
         by="cluster_changes:shut_down"),
-    "sync-speed": _change("sync_speed", "", by="cluster_changes:sync_speed"),
+    "sync-speed": _step_action("sync_speed", "", by="cluster_changes:sync_speed"),
 }
 # fmt: on
 """How to run each mode and action option (see `table.py`) that works on cluster arrays."""
-ACTIVATE_WITH_TIMEOUT: Final = Action("commands.readiness:activate", Needs.SOCKET)
+ACTIVATE_WITH_TIMEOUT: Final = Action("commands.readiness:activate", CallStyle.SOCKET)
 BY_VERB: Final = {action.verb: action for action in ACTIONS.values() if action.verb}

@@ -43,7 +43,7 @@ _ALL_ARRAYS_BY_DEFAULT: Final = ("pause", "resume")
 
 def check(command: Command) -> None:
     """Normalize the command's array names. Raise UsageError if it is invalid or unsupported."""
-    _check_refused(command)
+    _check_supported(command)
     _check_formats(command)
     _check_scope(command)
     if command.array:
@@ -51,7 +51,7 @@ def check(command: Command) -> None:
     _CHECK_BY_MODE[command.mode](command)
 
 
-def _check_refused(command: Command) -> None:
+def _check_supported(command: Command) -> None:
     mode = command.mode
     actions = dict.fromkeys(step.action for step in command.steps)
     for name in (mode, *actions, *command.options):
@@ -313,7 +313,7 @@ def _check_grow_bitmap(command: Command) -> None:
 
 
 def _check_bitmap(given: dict[str, str]) -> None:
-    if values.bitmap_of(given) == "none" and "bitmap-chunk" in given:
+    if values.bitmap_kind(given) == "none" and "bitmap-chunk" in given:
         raise UsageError("--bitmap=none and --bitmap-chunk contradict each other: give one of them")
     if "bitmap-chunk" in given:
         values.bitmap_chunk_sectors(given["bitmap-chunk"])

@@ -125,19 +125,22 @@ def help_text(mode: Mode | None) -> str:
     if why := option.refusal(mode):
         text += _PASS_THROUGH_TEXT.format(why=why, mode=mode)
     else:
-        text += f"\nOptions of {mode} mode:\n{_lines(mode)}"
+        text += f"\nOptions of {mode} mode:\n{_option_lines(mode)}"
     return f"{text}\nExample:\n{example}"
 
 
 def options_text() -> str:
     return "\n".join(
-        f"{title}:\n" + "".join(_line(option, None) for option in group if _is_listed(option, None))
+        f"{title}:\n"
+        + "".join(_option_line(option, None) for option in group if _is_listed(option, None))
         for title, group in GROUPS.items()
     )
 
 
-def _lines(mode: Mode) -> str:
-    return "".join(_line(option, mode) for option in OPTIONS.values() if _is_listed(option, mode))
+def _option_lines(mode: Mode) -> str:
+    return "".join(
+        _option_line(option, mode) for option in OPTIONS.values() if _is_listed(option, mode)
+    )
 
 
 def _is_listed(option: Option, mode: Mode | None) -> bool:
@@ -160,7 +163,7 @@ def version_text() -> str:
     return f"{NAME} - {own} (with the command line of mdadm - v4.2)\n"
 
 
-def _line(option: Option, mode: Mode | None) -> str:
+def _option_line(option: Option, mode: Mode | None) -> str:
     modes = option.modes if mode is None else (mode,)
     has_letter = any(by_letter(option.letter, one) is option for one in modes)
     short = f"-{option.letter}" if option.letter and has_letter else ""

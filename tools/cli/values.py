@@ -164,7 +164,7 @@ def bitmap(text: str) -> str:
 
 NO_HOMEHOST_VALUES: Final = ("any", "<none>", "<ignore>", "")
 NODES_MAX: Final = 32
-"""The most bitmap slots that a member can have, one per node (`metadata.layout.AREA_PROFILES`)."""
+"""The most bitmap slots that a member can have, one per node (`metadata.layout.RING_AND_SLOT_COUNTS`)."""
 
 
 def superblock_name(name: str, homehost: str | None, array: str) -> str:
@@ -206,7 +206,7 @@ def consistency_policy(text: str) -> None:
         raise UsageError(f"Invalid consistency policy: {text}; expected bitmap or resync")
 
 
-def bitmap_of(given: dict[str, str]) -> str:
+def bitmap_kind(given: dict[str, str]) -> str:
     policy = given.get("consistency-policy")
     implied = "none" if policy == "resync" else "internal"
     kind = bitmap(given.get("bitmap", implied))

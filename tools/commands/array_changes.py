@@ -7,7 +7,7 @@ from mdcluster.core.model.reasons import Code, prefixed
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Step
 from mdcluster.tools.commands.changes import ChangeRunner, done_text, new_proposal_id, request
-from mdcluster.tools.output import device_of
+from mdcluster.tools.output import array_path
 
 
 def change_activation(runner: ChangeRunner, step: Step) -> None:
@@ -18,7 +18,7 @@ def change_activation(runner: ChangeRunner, step: Step) -> None:
 
 
 def sync_action(runner: ChangeRunner, step: Step) -> None:
-    word, device = values.action(runner.command.options["action"]), device_of(step.device)
+    word, device = values.action(runner.command.options["action"]), array_path(step.device)
     reply = runner.send_step(step, action=SyncActionName(word))
     plan = f"{'cancel the check or repair of' if word == 'idle' else word} {device}"
     runner.report_step(step, reply, f"{word} of {device}", plan)
@@ -31,7 +31,7 @@ def split(runner: ChangeRunner) -> None:
     args = SplitArgs(new_proposal_id(), array, name, member, command.has("force"))
     with runner.reporting_refusals(array=array):
         reply = runner.send(Verb.SPLIT, args)
-        text = f"split snapshot {name} off {device_of(array)}"
+        text = f"split snapshot {name} off {array_path(array)}"
         if runner.dry_run:
             runner.report_done(Verb.SPLIT, reply, text, text, array=array)
             return
@@ -55,7 +55,7 @@ def resolve_fork(runner: ChangeRunner, step: Step) -> None:
             raise
         runner.output.info(loss := error.refusal.cause)
         reply = runner.send_step(step, keep=path, force=True)
-    device = device_of(step.device)
+    device = array_path(step.device)
     plan = f"keep the half of {device} on {keep}"
     runner.report_step(step, reply, f"{device} keeps the half on {keep}", plan)
     runner.results[-1]["text"] = loss

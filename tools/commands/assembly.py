@@ -24,7 +24,7 @@ from mdcluster.tools.cli.options import Mode
 from mdcluster.tools.commands.changes import ChangeRunner, new_proposal_id, started_text
 from mdcluster.tools.mdadm import mdadmconf
 from mdcluster.tools.mdadm.mdadmconf import ArrayLine
-from mdcluster.tools.output import Output, device_of
+from mdcluster.tools.output import Output, array_path
 
 
 def assemble(runner: ChangeRunner) -> None:
@@ -32,7 +32,7 @@ def assemble(runner: ChangeRunner) -> None:
     if not runner.command.has("scan"):
         _check_name_matches_device(runner)
     selector = AssemblySelector(runner.command, runner.client, runner.output)
-    for name in selector.names():
+    for name in selector.arrays_to_start():
         with runner.reporting_refusals(array=name):
             _start(runner, *selector.resolve(name))
 
@@ -55,12 +55,12 @@ def _start(runner: ChangeRunner, array: str, devices: tuple[str, ...], run: bool
         run_after_wait=command.has("run-after-wait"),
     )
     reply = runner.send(Verb.ASSEMBLE, args)
-    text = f"{device_of(array)} started" if runner.dry_run else started_text(array, reply)
+    text = f"{array_path(array)} started" if runner.dry_run else started_text(array, reply)
     runner.report_done(Verb.ASSEMBLE, reply, text, array=array)
 
 
 def stop(runner: ChangeRunner, step: Step) -> None:
-    target = device_of(step.device) + " on this node" * runner.command.has("local")
+    target = array_path(step.device) + " on this node" * runner.command.has("local")
     reply = runner.send_step(step, scope=scope_of(runner.command))
     runner.report_step(step, reply, f"stopped {target}", f"stop {target}")
 
@@ -73,7 +73,7 @@ def _check_name_matches_device(runner: ChangeRunner) -> None:
     found = queries.detail(runner.client, name).name
     if found != device:
         raise values.UsageError(
-            f"--name={wanted} is {device_of(found)} in this cluster, not {device_of(device)}", 1
+            f"--name={wanted} is {array_path(found)} in this cluster, not {array_path(device)}", 1
         )
 
 
@@ -86,18 +86,18 @@ class AssemblySelector:
         self._config_is_binding = self._config not in (None, *mdadmconf.CONFIG_KEYWORDS)
 
     @cached_property
-    def _listing(self) -> ArrayList:
+    def _array_list(self) -> ArrayList:
         return self._client.query(Verb.ARRAYS, NoArgs(), ArrayList)
 
     @property
     def _arrays(self) -> Sequence[ArraySummary]:
-        return self._listing.arrays
+        return self._array_list.arrays
 
     @cached_property
     def _array_lines(self) -> list[ArrayLine]:
         return mdadmconf.read_arrays(self._config)
 
-    def names(self) -> list[str]:
+    def arrays_to_start(self) -> list[str]:
         """Return the arrays to start. A bare `--scan` selects all stopped, non-exclusive arrays."""
         command, given = self._command, self._command.options
         if not command.has("scan"):
@@ -115,7 +115,7 @@ class AssemblySelector:
         if not found:
             raise values.UsageError(none, 1)
         found = [array for array in found if not array.exclusive]
-        local = (scope_of(command) or self._listing.default_scope) == Scope.NODE
+        local = (scope_of(command) or self._array_list.default_scope) == Scope.NODE
         return [a.name for a in found if not a.active or (local and a.stopped_here)]
 
     def resolve(self, name: str) -> tuple[str, tuple[str, ...]]:
@@ -132,7 +132,7 @@ class AssemblySelector:
         return name, ()
 
     def _resolve_by_device(self, name: str) -> tuple[str, tuple[str, ...]]:
-        device, file = device_of(name), self._config or "mdadm.conf"
+        device, file = array_path(name), self._config or "mdadm.conf"
         line = next((line for line in self._array_lines if line.matches_device(name)), None)
         if line is None:
             if self._config_is_binding:
@@ -149,7 +149,7 @@ class AssemblySelector:
             )
         array = found[0]
         if array.name != name:
-            text = f"{line.device} in {file} is {device_of(array.name)} in the cluster"
+            text = f"{line.device} in {file} is {array_path(array.name)} in the cluster"
             if any(other.name == name for other in self._arrays):
                 raise _refused(f"{text}, and {device} is another array; correct the ARRAY line")
             self._output.error(f"{text}; use that name from here on")
@@ -165,7 +165,7 @@ class AssemblySelector:
         paths = set.intersection(*(_members_matching(patterns, array) for patterns in limits))
         if not paths:
             raise _refused(
-                f"no member of {device_of(array.name)} is among the devices that "
+                f"no member of {array_path(array.name)} is among the devices that "
                 f"{self._config or 'mdadm.conf'} allows; check DEVICE and devices="
             )
         return tuple(sorted(paths))

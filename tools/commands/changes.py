@@ -18,9 +18,9 @@ from mdcluster.control.protocol import Reply
 from mdcluster.control.verbs import ARGS, Args, Verb
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
-from mdcluster.tools.cli.actions import ACTIONS, Needs
+from mdcluster.tools.cli.actions import ACTIONS, CallStyle
 from mdcluster.tools.cli.command import Command, Step
-from mdcluster.tools.output import Output, device_of
+from mdcluster.tools.output import Output, array_path
 
 if TYPE_CHECKING:
     from mdcluster.control.arrays import StartResult
@@ -50,11 +50,11 @@ class ChangeRunner:
         return self.exit_code
 
     def _run_action(self, name: str) -> None:
-        if ACTIONS[name].needs is Needs.RUNNER:
+        if ACTIONS[name].call_style is CallStyle.RUNNER:
             ACTIONS[name].load()(self)
             return
         for step in self._steps():
-            with self.reporting_refusals(**_subject(step) if step.device else {}):
+            with self.reporting_refusals(**_subject_fields(step) if step.device else {}):
                 ACTIONS[step.action].load()(self, step)
 
     def _steps(self) -> Iterator[Step]:
@@ -80,7 +80,9 @@ class ChangeRunner:
         return self.client.call(verb, args, self.report_waiting, dry_run=self.dry_run)
 
     def report_step(self, step: Step, reply: Reply, text: str, *actions: str) -> None:
-        self.report_done(Verb(ACTIONS[step.action].verb), reply, text, *actions, **_subject(step))
+        self.report_done(
+            Verb(ACTIONS[step.action].verb), reply, text, *actions, **_subject_fields(step)
+        )
 
     def report_done(
         self, verb: Verb, reply: Reply, text: str, *actions: str, **subject: str
@@ -96,7 +98,7 @@ class ChangeRunner:
             result |= {"state": "planned", "plan": reply.data}
             if self.command.has("json"):
                 return
-            actions = actions or (dry_run.action(verb, **subject),)
+            actions = actions or (dry_run.describe_request(verb, **subject),)
             self.output.print(dry_run.summary(reply.data, actions))
             if self.command.verbosity > 0:
                 self.output.print(dry_run.verbose_text(reply.data, text))
@@ -109,7 +111,7 @@ class ChangeRunner:
             started = _parse_started(reply, verb)
             if started.pending:
                 result["pending"], nodes = started.pending, ", ".join(started.pending)
-                device = device_of(started.name)
+                device = array_path(started.name)
                 self.output.info(f"{device} is not running on {nodes} yet; see --why")
             if verb is Verb.CREATE and started.nbd_uri:
                 result["nbd_uri"] = started.nbd_uri
@@ -149,10 +151,10 @@ def request(runner: ChangeRunner, step: Step, **fields: object) -> None:
 
 
 def done_text(step: Step) -> str:
-    return ACTIONS[step.action].done_text.format(array=device_of(step.device), name=step.device)
+    return ACTIONS[step.action].done_text.format(array=array_path(step.device), name=step.device)
 
 
-def _subject(step: Step) -> dict[str, str]:
+def _subject_fields(step: Step) -> dict[str, str]:
     kind = ACTIONS[step.action].subject
     return {kind: step.device} if kind else {}
 
@@ -167,9 +169,11 @@ def new_proposal_id() -> str:
 def started_text(array: str, reply: Reply) -> str:
     """Format mdadm's message "/dev/md/x has been started with 2 drives." (Assemble.c)."""
     if reply.data is None:
-        return f"{device_of(array)} has been started."
+        return f"{array_path(array)} has been started."
     result = _parse_started(reply, Verb.ASSEMBLE)
-    text = f"{device_of(result.name)} has been started with {_plural(result.active_disks, 'drive')}"
+    text = (
+        f"{array_path(result.name)} has been started with {_plural(result.active_disks, 'drive')}"
+    )
     if result.active_disks < result.raid_disks:
         text += f" (out of {result.raid_disks})"
     if result.rebuilding_disks:

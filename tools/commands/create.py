@@ -6,13 +6,13 @@ from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.changes import ChangeRunner, new_proposal_id, started_text
-from mdcluster.tools.output import device_of
+from mdcluster.tools.output import array_path
 
 
 def create(runner: ChangeRunner) -> None:
     runner.check_home_cluster()
     args = create_args(runner.command)
-    text = f"array {device_of(args.name)} started."
+    text = f"array {array_path(args.name)} started."
     try:
         reply = runner.send(Verb.CREATE, args)
     except RefusedError as error:
@@ -47,7 +47,7 @@ def create_args(command: Command) -> CreateArgs:
         layout=layout,
         chunk_sectors=values.chunk_sectors(given["chunk"]) if "chunk" in given else None,
         size_sectors=values.device_sectors(given["size"]) if "size" in given else None,
-        bitmap=values.bitmap_of(given),
+        bitmap=values.bitmap_kind(given),
         bitmap_chunk_sectors=values.bitmap_chunk_sectors(bitmap_chunk) if bitmap_chunk else None,
         uuid=values.uuid(given["uuid"]) if "uuid" in given else None,
         assume_clean=command.has("assume-clean"),

@@ -7,7 +7,15 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from mdcluster.control.arrays import Health
-from mdcluster.control.checkup import Checkup, Finding, Severity, Topic, errors, verdict, warnings
+from mdcluster.control.checkup import (
+    Checkup,
+    Finding,
+    Severity,
+    Topic,
+    errors,
+    summarize_findings,
+    warnings,
+)
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
@@ -86,10 +94,14 @@ def compare(status: ClusterStatus, results: Mapping[str, NodeCheckup | ControlEr
     examined = {name: one for name, one in results.items() if isinstance(one, NodeCheckup)}
     checkups = {name: one.checkup for name, one in examined.items()}
     found = [*_unexamined(status, results), *_health_findings(status), *_merge_findings(checkups)]
-    found += [*_different_settings(checkups), *_fewer_paths(checkups), *_clock_skew(examined)]
+    found += [
+        *_different_settings(checkups),
+        *_missing_path_findings(checkups),
+        *_clock_skew(examined),
+    ]
     found += _different_versions(status)
     findings = tuple(sorted(found, key=lambda one: one.severity != Severity.ERROR))
-    return Diagnosis(verdict(findings), tuple(examined), findings)
+    return Diagnosis(summarize_findings(findings), tuple(examined), findings)
 
 
 def _unexamined(status: ClusterStatus, results: Mapping[str, object]) -> Iterator[Finding]:
@@ -131,7 +143,7 @@ def _different_settings(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
             yield from warnings(Topic.SETTINGS, text)
 
 
-def _fewer_paths(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
+def _missing_path_findings(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
     """Warn if a node has fewer multipath paths than its peers, which no local check can detect."""
     most: defaultdict[str, int] = defaultdict(int)
     for member in (member for checkup in checkups.values() for member in checkup.members):

@@ -19,7 +19,7 @@ from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.doctor import NodeCheckup, examine_all
 from mdcluster.tools.output import Output
 
-_UNTESTABLE_CODES = (Code.PERMISSION_DENIED, Code.NEEDS_UPGRADE, Code.BAD_REQUEST, Code.FAILED)
+_SKIP_DAEMON_CODES = (Code.PERMISSION_DENIED, Code.NEEDS_UPGRADE, Code.BAD_REQUEST, Code.FAILED)
 
 
 class PowerTestResult(NamedTuple):
@@ -44,7 +44,7 @@ def run(command: Command, client: Client, output: Output) -> int:
             output.error(f"the daemon on {name} was not tested: {found}")
     # A daemon that is too old, or denies this user, is skipped and does not fail the command.
     failed = any(
-        isinstance(found, ControlError) and found.refusal.code not in _UNTESTABLE_CODES
+        isinstance(found, ControlError) and found.refusal.code not in _SKIP_DAEMON_CODES
         for found in daemons.values()
     )
     results = []

@@ -7,7 +7,7 @@ from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.changes import ChangeRunner, new_proposal_id
-from mdcluster.tools.output import device_of
+from mdcluster.tools.output import array_path
 
 
 def grow(runner: ChangeRunner) -> None:
@@ -18,7 +18,7 @@ def grow(runner: ChangeRunner) -> None:
     args = grow_args(runner.command)
     before = _component_sectors(runner, args) if args.size_max else None
     reply = runner.send(Verb.GROW, args)
-    device = device_of(args.array)
+    device = array_path(args.array)
     text = f"raid_disks for {device} set to {args.raid_disks}"
     action = f"give {device} {args.raid_disks} raid devices"
     if args.raid_disks is None:
@@ -58,7 +58,7 @@ def _component_sectors(runner: ChangeRunner, args: GrowArgs) -> int | None:
 def _set_bitmap(runner: ChangeRunner, given: dict[str, str]) -> None:
     """Run `--grow --bitmap`. As in mdadm, requesting the current setting is an error."""
     array = queries.detail(runner.client, runner.command.array)
-    device = device_of(array.name)
+    device = array_path(array.name)
     kind = values.bitmap(given["bitmap"]) if "bitmap" in given else None
     size = given.get("bitmap-chunk")
     chunk = values.bitmap_chunk_sectors(size) if size else None
@@ -75,5 +75,5 @@ def _check_level(runner: ChangeRunner) -> None:
     if wanted := runner.command.options.get("level"):
         array = queries.detail(runner.client, runner.command.array)
         if array.level != values.level(wanted):
-            text = f"{device_of(array.name)} is raid{array.level}; its level cannot be changed"
+            text = f"{array_path(array.name)} is raid{array.level}; its level cannot be changed"
             raise values.UsageError(text, 1)

@@ -11,7 +11,7 @@ from mdcluster.tools.cli import values
 from mdcluster.tools.cli.actions import ACTIONS, BY_VERB
 from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.commands.changes import ChangeRunner, new_proposal_id
-from mdcluster.tools.output import device_of
+from mdcluster.tools.output import array_path
 
 
 def manage(runner: ChangeRunner) -> None:
@@ -52,7 +52,7 @@ def _change_members(runner: ChangeRunner, array: str) -> None:
 
     def message(step: MemberStep) -> str:
         template = BY_VERB[step.verb].done_text
-        text = template.format(device=as_typed(step.device), array=device_of(array))
+        text = template.format(device=as_typed(step.device), array=array_path(array))
         return f"{text} by {as_typed(step.by)}" if step.by else text
 
     def report(reply: Reply) -> None:

@@ -20,7 +20,7 @@ from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.changes import new_proposal_id
-from mdcluster.tools.output import Output, link_of, one_line
+from mdcluster.tools.output import Output, array_link, one_line
 from mdcluster.tools.render.health import describe
 
 DEFAULT_TIMEOUT = "90"
@@ -125,7 +125,7 @@ def activate(command: Command, path: str, output: Output) -> int:
         result = {"action": "activate", "array": name, "state": "done", "text": ""}
         try:
             _activate(name, command, path, waiting)
-            output.info(f"activated {link_of(name)} on this node")
+            output.info(f"activated {array_link(name)} on this node")
         except (RefusedError, TimeoutError) as error:
             late = isinstance(error, TimeoutError)
             text = f"timed out: {error}; --deactivate cancels the request" if late else str(error)
@@ -142,14 +142,14 @@ def _activate(name: str, command: Command, path: str, waiting: Callable[[str], N
     while True:
         migrate, after_wait = command.has("migrate"), command.has("run-after-wait")
         args = ActivateArgs(new_proposal_id(), name, migrate, run_after_wait=after_wait)
-        synced = False
+        has_lease = False
         try:
             with Client(path, reconnect_timeout_s=0) as client:
-                synced = bool(queries.status(client).io_lease_ms_left)
+                has_lease = bool(queries.status(client).io_lease_ms_left)
                 client.call(Verb.ACTIVATE, args, lambda reply: waiting(reply.text))
             return
         except ControlError as error:
-            if isinstance(error, RefusedError) and synced and error.code not in _TRANSIENT_CODES:
+            if isinstance(error, RefusedError) and has_lease and error.code not in _TRANSIENT_CODES:
                 raise
             waiting(str(error))
         time.sleep(RETRY_S)
@@ -179,6 +179,6 @@ def _why_not_ready(name: str, status: ClusterStatus, client: Client) -> WaitInfo
         return WaitInfo(array.name, "this node has no I/O lease", cause=WaitCause.LEASE)
     if array.stopped_here or not local_device(array):
         return WaitInfo(array.name, "is not running on this node", cause=WaitCause.NOT_RUNNING)
-    if not array.nbd_uri and not os.path.exists(link := link_of(array.name)):
+    if not array.nbd_uri and not os.path.exists(link := array_link(array.name)):
         return WaitInfo(array.name, f"{link} does not exist yet", cause=WaitCause.NOT_RUNNING)
     return next((wait for wait in array.waiting if wait.cause in _NOT_READY_CAUSES), None)

@@ -13,11 +13,11 @@ from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command, Step
-from mdcluster.tools.output import Output, device_of
+from mdcluster.tools.output import Output, array_path
 
-TEST_ERROR = 4
+EXIT_TEST_ERROR = 4
 """Exit code of `--test` and `--doctor` when the query itself fails."""
-WAIT_ERROR = 2
+EXIT_WAIT_ERROR = 2
 """Exit code of `--wait` and `--wait-clean` when the array cannot be queried."""
 
 
@@ -32,7 +32,7 @@ def detail(command: Command, client: Client, output: Output) -> int:
             array = client.query(Verb.DETAIL, ArrayArgs(name, command.has("test")), ArrayDetail)
         except RefusedError as error:
             output.error(str(error))
-            code |= TEST_ERROR if command.has("test") else 1
+            code |= EXIT_TEST_ERROR if command.has("test") else 1
             continue
         found.append(array)
         if command.has("test"):
@@ -128,7 +128,7 @@ def wait(command: Command, client: Client, output: Output) -> int:
             waited = wait_for_sync(name, client, output)
         except RefusedError as error:
             output.error(str(error))
-            code |= WAIT_ERROR
+            code |= EXIT_WAIT_ERROR
             continue
         results.append({"array": name, "waited": waited})
         code |= 0 if waited else 1
@@ -145,7 +145,7 @@ def wait_for_sync(name: str, client: Client, output: Output) -> bool:
     def show(reply: Reply) -> None:
         nonlocal progress
         if progress is None:
-            progress = make_progress(device_of(name), output)
+            progress = make_progress(array_path(name), output)
         sync = from_json(SyncInfo, reply.data, "wait", strict=False) if reply.data else None
         progress.show(sync, reply.text)
 
@@ -167,7 +167,7 @@ def wait_clean(command: Command, client: Client, output: Output) -> int:
             output.error(Reason(Code.NOT_FOUND, f"no array {name} in this cluster"))
     if command.has("json"):
         output.print_json({"results": [{"array": n, "clean": True} for n in names if n in known]})
-    return 0 if known.issuperset(names) else WAIT_ERROR
+    return 0 if known.issuperset(names) else EXIT_WAIT_ERROR
 
 
 def check_timing(command: Command, output: Output) -> int:
@@ -210,5 +210,5 @@ def failure_exit_code(command: Command) -> int:
     """Return the exit code for a command that failed as a whole, for example without a daemon."""
     actions = {step.action for step in command.steps}
     if "doctor" in actions or (command.has("test") and actions & {"detail", "cluster"}):
-        return TEST_ERROR
-    return WAIT_ERROR if actions and actions <= {"wait", "wait-clean"} else 1
+        return EXIT_TEST_ERROR
+    return EXIT_WAIT_ERROR if actions and actions <= {"wait", "wait-clean"} else 1

@@ -15,7 +15,7 @@ from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.changes import new_proposal_id
 from mdcluster.tools.commands.reports import wait_for_sync
-from mdcluster.tools.output import Output, device_of
+from mdcluster.tools.output import Output, array_path
 
 DEFAULT_DAYS = "25"
 """Days between checks. A weekly timer then checks every fourth week, even if run 3 days late."""
@@ -42,7 +42,7 @@ def run(command: Command, client: Client, output: Output) -> int:
             except RefusedError as error:
                 state, text = "failed", f"not checked: {error}"
             report = output.error if state in ("failed", "mismatches") else output.info
-            report(f"{device_of(name)}: {text}")
+            report(f"{array_path(name)}: {text}")
             results.append({"array": name, "state": state, "text": text})
     if command.has("json"):
         output.print_json({"writer": status.writer, "results": results})
@@ -64,7 +64,7 @@ def _check(
         wait_for_sync(busy, client, output)
     started_s = int(time.time())
     client.call(Verb.ACTION, ActionArgs(new_proposal_id(), name, SyncActionName.CHECK))
-    output.info(f"{device_of(name)}: check started")
+    output.info(f"{array_path(name)}: check started")
     wait_for_sync(name, client, output)
     last = _detail(name, client).last_check
     if last is None or last.started_s < started_s:

@@ -39,7 +39,7 @@ class SlotBits:
 def bitmaps(found: ScanResult) -> Report:
     report = Report(problems=problems_of(found))
     for array in found.arrays:
-        _array_bitmaps(array, report)
+        _report_array(array, report)
     return report
 
 
@@ -62,13 +62,13 @@ def describe_possible_mismatch(
         if device.header is not None and judged.verdicts[device.path].in_sync:
             slots = read_slots(device, device.header, problems, owners.is_in_use)
             merged = bitmap.union((merged, *(slot.bits for slot in slots)))
-    dirty, complete = bitmap.count(merged, _chunks(owners.header)), len(problems) == found
+    dirty, complete = bitmap.count(merged, _chunk_count(owners.header)), len(problems) == found
     if complete and not dirty:
         return ""
     return _note_if_incomplete(f"if no host runs it, {dirty} chunks may differ", complete=complete)
 
 
-def _array_bitmaps(array: ArrayMembers, report: Report) -> None:
+def _report_array(array: ArrayMembers, report: Report) -> None:
     judged = judge_members(array)
     rows: list[tuple[str, ...]] = []
     data: list[dict[str, object]] = []
@@ -84,8 +84,8 @@ def _array_bitmaps(array: ArrayMembers, report: Report) -> None:
         for slot in read_slots(device, header, report.problems):
             if counts and owners.is_in_use(slot.index):
                 merged = bitmap.union((merged, slot.bits))
-            rows.append(_row(device.path, slot, header, owners))
-            data.append(_data(device.path, slot, header, owners))
+            rows.append(_slot_row(device.path, slot, header, owners))
+            data.append(_slot_json(device.path, slot, header, owners))
         complete = complete and not (counts and len(report.problems) > found)
     if owners is None:
         return
@@ -93,13 +93,13 @@ def _array_bitmaps(array: ArrayMembers, report: Report) -> None:
     columns = ("MEMBER", "SLOT", "NODE", "DIRTY CHUNKS", "DIRTY SECTORS [LO, HI)")
     lines = (_union_line(merged, header, complete=complete),)
     report.sections.append(Section(array_title(array), lines, columns, tuple(rows)))
-    report.data.append(
+    report.json_items.append(
         {
             "array_uuid": md_uuid(array.set_uuid),
             "chunk_sectors": header.bitmap_chunk_sectors,
-            "covered_sectors": header.covered_sectors,
+            "covered_sectors": header.bitmap_covered_sectors,
             "slots": data,
-            "union": _dirty(merged, header) | {"complete": complete},
+            "union": _dirty_json(merged, header) | {"complete": complete},
         }
     )
 
@@ -166,43 +166,47 @@ def _read_slot(
         return None
 
 
-def _chunks(header: AreaHeader) -> int:
-    return bitmap.chunk_count(header.covered_sectors, header.bitmap_chunk_sectors)
+def _chunk_count(header: AreaHeader) -> int:
+    return bitmap.chunk_count(header.bitmap_covered_sectors, header.bitmap_chunk_sectors)
 
 
 def _extents(bits: bytes, header: AreaHeader, limit: int) -> list[tuple[int, int]]:
-    found = bitmap.sector_extents(bits, header.covered_sectors, header.bitmap_chunk_sectors)
+    found = bitmap.sector_extents(bits, header.bitmap_covered_sectors, header.bitmap_chunk_sectors)
     return list(islice(found, limit))
 
 
-def _dirty(bits: bytes, header: AreaHeader) -> dict[str, object]:
+def _dirty_json(bits: bytes, header: AreaHeader) -> dict[str, object]:
     return {
-        "dirty_chunks": bitmap.count(bits, _chunks(header)),
-        "extents": bitmap.extent_count(bits, _chunks(header)),
+        "dirty_chunks": bitmap.count(bits, _chunk_count(header)),
+        "extents": bitmap.extent_count(bits, _chunk_count(header)),
         "extents_sectors": [list(one) for one in _extents(bits, header, EXTENTS_MAX)],
     }
 
 
-def _row(path: str, slot: SlotBits, header: AreaHeader, owners: _SlotOwners) -> tuple[str, ...]:
+def _slot_row(
+    path: str, slot: SlotBits, header: AreaHeader, owners: _SlotOwners
+) -> tuple[str, ...]:
     shown = _extents(slot.bits, header, EXTENTS_PRINTED)
     text = " ".join(f"[{lo}, {hi})" for lo, hi in shown)
-    if more := bitmap.extent_count(slot.bits, _chunks(header)) - len(shown):
+    if more := bitmap.extent_count(slot.bits, _chunk_count(header)) - len(shown):
         text += f" and {more} more"
-    dirty = f"{bitmap.count(slot.bits, _chunks(header))} of {_chunks(header)}"
+    dirty = f"{bitmap.count(slot.bits, _chunk_count(header))} of {_chunk_count(header)}"
     if not slot.stable:
         dirty += ", changing"
     return path, str(slot.index), owners.owner_name(slot.index), dirty, text or "-"
 
 
-def _data(path: str, slot: SlotBits, header: AreaHeader, owners: _SlotOwners) -> dict[str, object]:
+def _slot_json(
+    path: str, slot: SlotBits, header: AreaHeader, owners: _SlotOwners
+) -> dict[str, object]:
     owner = {"device": path, "slot": slot.index, "node": owners.owner_name(slot.index)}
-    return owner | {"steady": slot.stable} | _dirty(slot.bits, header)
+    return owner | {"steady": slot.stable} | _dirty_json(slot.bits, header)
 
 
 def _union_line(merged: bytes, header: AreaHeader, *, complete: bool) -> str:
-    dirty = bitmap.count(merged, _chunks(header))
+    dirty = bitmap.count(merged, _chunk_count(header))
     size_kib = header.bitmap_chunk_sectors // 2
-    text = f"  {dirty} of {_chunks(header)} chunks of {size_kib} KiB dirty on members in sync"
+    text = f"  {dirty} of {_chunk_count(header)} chunks of {size_kib} KiB dirty on members in sync"
     return _note_if_incomplete(text, complete=complete)
 
 

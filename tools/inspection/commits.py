@@ -53,24 +53,24 @@ class RingCommit:
 def commits_of(device: scan.ScannedDevice) -> list[RingCommit]:
     if device.header is None:
         return []
-    return [_commit(device, record) for ring in device.rings for record in ring.records]
+    return [_decode_commit(device, record) for ring in device.rings for record in ring.records]
 
 
-def _commit(device: scan.ScannedDevice, record: RingRecord) -> RingCommit:
-    entry = _entry(record)
+def _decode_commit(device: scan.ScannedDevice, record: RingRecord) -> RingCommit:
+    entry = _decode_entry(record)
     state = entry.state if entry is not None else None
     problems = validate(state) if isinstance(state, ArrayState) else []
-    return RingCommit(_where(device, record), record, entry, "".join(problems[:1]))
+    return RingCommit(_record_location(device, record), record, entry, "".join(problems[:1]))
 
 
-def _where(device: scan.ScannedDevice, record: RingRecord) -> DeviceLocation:
+def _record_location(device: scan.ScannedDevice, record: RingRecord) -> DeviceLocation:
     assert device.header is not None
     area = device.header.area
     at = record_offset_bytes(area, record.voter_index, record.lane, record.index)
     return DeviceLocation(device.path, at)
 
 
-def _entry(record: RingRecord) -> Entry | None:
+def _decode_entry(record: RingRecord) -> Entry | None:
     try:
         return ENTRY_CODEC.decode_as(Entry, record.payload)
     except MdclusterError:
@@ -109,7 +109,7 @@ def check_conflicts(commits: Sequence[RingCommit]) -> Iterator[MetadataError]:
     first: dict[tuple[str, tuple[int, int]], RingCommit] = {}
     for commit in commits:
         other = first.setdefault((commit.record.entry_key, commit.record.version), commit)
-        if _state(commit) != _state(other):
+        if _comparable_state(commit) != _comparable_state(other):
             yield ForkedError(
                 commit.where,
                 f"commit {commit.record.version} of {commit.record.entry_key} differs from the "
@@ -119,7 +119,7 @@ def check_conflicts(commits: Sequence[RingCommit]) -> Iterator[MetadataError]:
             )
 
 
-def _state(commit: RingCommit) -> object:
+def _comparable_state(commit: RingCommit) -> object:
     """Return the state to compare. The entry's other fields may be trimmed to fit on disk."""
     return commit.record.payload if commit.entry is None else commit.entry.state
 

@@ -9,8 +9,8 @@ from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES, md_uuid
 from mdcluster.tools.inspection.report import (
     Report,
     Section,
-    absent_data,
     absent_lines,
+    absent_members_json,
     array_title,
 )
 from mdcluster.tools.inspection.verdicts import ArrayVerdicts, Verdict, judge_members, problems_of
@@ -28,7 +28,7 @@ def compare(found: ScanResult) -> Report:
         judged, differing = judge_members(array), differences(array)
         report.sections.append(_verdict_section(array, judged))
         report.sections.append(_difference_section(array, differing))
-        report.data.append(_data(array, judged, differing))
+        report.json_items.append(_array_json(array, judged, differing))
     for array in found.arrays[1:]:
         first = found.arrays[0]
         location = DeviceLocation(array.freshest.path, SUPER_OFFSET_BYTES)
@@ -60,7 +60,7 @@ def _comparable_fields(device: ScannedDevice) -> dict[str, object]:
             "area.generation": header.generation,
             "area.size_bytes": header.area.size_bytes,
             "area.bitmap_chunk_sectors": header.bitmap_chunk_sectors,
-            "area.covered_sectors": header.covered_sectors,
+            "area.covered_sectors": header.bitmap_covered_sectors,
             "area.nodes": [node.name.encode("utf-8", "replace").decode() for node in header.nodes],
         }
     if device.superblock.has_guard_bit:
@@ -93,15 +93,15 @@ def _difference_section(array: ArrayMembers, differing: dict[str, list[object]])
     return Section("  differences:", (), columns, rows)
 
 
-def _data(
+def _array_json(
     array: ArrayMembers, judged: ArrayVerdicts, differing: dict[str, list[object]]
 ) -> dict[str, object]:
     return {
         "array_uuid": md_uuid(array.set_uuid),
         "rule": "events" if judged.newest is None else "commits",
         "rule_text": judged.rule,
-        "members": [_member_data(one, judged.verdicts[one.path]) for one in array.all_members],
-        "absent": absent_data(judged.absent),
+        "members": [_member_json(one, judged.verdicts[one.path]) for one in array.all_members],
+        "absent": absent_members_json(judged.absent),
         "differences": [
             {
                 "field": name,
@@ -115,7 +115,7 @@ def _data(
     }
 
 
-def _member_data(scanned_device: ScannedDevice, verdict: Verdict) -> dict[str, object]:
+def _member_json(scanned_device: ScannedDevice, verdict: Verdict) -> dict[str, object]:
     one, device = scanned_device.display_superblock, scanned_device.device_uuid
     assert device is not None
     term, seq = scanned_device.newest_version

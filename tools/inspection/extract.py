@@ -17,7 +17,7 @@ from mdcluster.metadata.superblock import SECTOR
 from mdcluster.tools.inspection.report import Report, Section
 from mdcluster.tools.inspection.verdicts import judge_members
 
-STEP_SECTORS: Final = 8192
+COPY_STEP_SECTORS: Final = 8192
 
 
 class ExtractError(MdclusterError):
@@ -32,7 +32,7 @@ class UnreadableSectorsError(MetadataError):
 
 def extract(found: ScanResult, output: str) -> Report:
     """Copy the array's data to the new file `output`. On failure, remove the file and raise."""
-    state, paths = _sources(found)
+    state, paths = _state_and_member_paths(found)
     size_bytes = visible_array_sectors(state) * SECTOR
     try:
         image = os.fdopen(os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
@@ -40,7 +40,7 @@ def extract(found: ScanResult, output: str) -> Report:
         raise ExtractError(f"cannot create {output}: {error.strerror}; name a new file") from None
     try:
         with image:
-            for offset_bytes, data in _data(state, paths):
+            for offset_bytes, data in _read_array(state, paths):
                 if data != bytes(len(data)):  # Skip zeros to keep the image sparse.
                     image.seek(offset_bytes)
                     image.write(data)
@@ -55,7 +55,7 @@ def extract(found: ScanResult, output: str) -> Report:
     members = sorted(paths.values())
     text = f"copied {size_bytes} bytes of {state.name} from {', '.join(members)} to {output}"
     entry = {"name": state.name, "members": members, "output": output, "size_bytes": size_bytes}
-    report = Report(sections=[Section(text)], data=[entry])
+    report = Report(sections=[Section(text)], json_items=[entry])
     if unreadable := unreadable_in(state):
         what = f"sectors {format_ranges(unreadable)} were unreadable in the array"
         advice = "they hold filler, not data: restore the files that use them from a backup"
@@ -63,9 +63,9 @@ def extract(found: ScanResult, output: str) -> Report:
     return report
 
 
-def _sources(found: ScanResult) -> tuple[ArrayState, dict[str, str]]:
+def _state_and_member_paths(found: ScanResult) -> tuple[ArrayState, dict[str, str]]:
     """Return the newest committed state, and the paths of its in-sync members by device UUID."""
-    for device in found.others:
+    for device in found.ungrouped:
         raise ExtractError(str(device.problems[0]) if device.problems else device.path)
     if len(found.arrays) != 1:
         raise ExtractError("these are members of several arrays; name those of one")
@@ -83,7 +83,7 @@ def _sources(found: ScanResult) -> tuple[ArrayState, dict[str, str]]:
     return state, paths
 
 
-def _data(state: ArrayState, paths: Mapping[str, str]) -> Iterator[tuple[int, bytes]]:
+def _read_array(state: ArrayState, paths: Mapping[str, str]) -> Iterator[tuple[int, bytes]]:
     """Yield (byte offset, data) from the first available copy, as md reads during a resync."""
     geometry, end = geometry_of(state), visible_array_sectors(state)
     with ExitStack() as stack:
@@ -92,8 +92,8 @@ def _data(state: ArrayState, paths: Mapping[str, str]) -> Iterator[tuple[int, by
             for m in state.in_sync
             if m.device in paths
         }
-        for lo in range(0, end, STEP_SECTORS):
-            for piece in geometry.pieces(lo, min(lo + STEP_SECTORS, end)):
+        for lo in range(0, end, COPY_STEP_SECTORS):
+            for piece in geometry.pieces(lo, min(lo + COPY_STEP_SECTORS, end)):
                 copy = next(copy for copy in piece.copies if copy.role in sources)
                 reader, start = sources[copy.role]
                 at_bytes = (start + copy.offset_sectors) * SECTOR

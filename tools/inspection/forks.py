@@ -10,7 +10,7 @@ from mdcluster.metadata.errors import DeviceLocation, ForkedError
 from mdcluster.metadata.scan import ScannedDevice, read_member
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
 
-ADVICE: Final = (
+FORK_ADVICE: Final = (
     "keep both, and choose one with mdcadm --resolve-fork (a disk that left the array before a "
     "--release can also look like this; then mdcadm --why reports no fork)"
 )
@@ -31,7 +31,7 @@ def forks_in_array(members: Sequence[ScannedDevice]) -> dict[str, ForkedError]:
             DeviceLocation(path, SUPER_OFFSET_BYTES),
             f"the array is forked: this member and {', '.join(other)} went separate ways, and "
             "each may hold writes that the other lacks",
-            ADVICE,
+            FORK_ADVICE,
         )
         for half, other in ((ours, theirs), (theirs, ours))
         for path in half

@@ -61,7 +61,7 @@ def _to_json_value(value: object, depth: int, keys: Mapping[str, str]) -> JsonVa
         return [_to_json_value(item, depth - 1, keys) for item in value]
     if isinstance(value, dict):
         return {
-            _key(keys.get(key, key)): _to_json_value(item, depth - 1, keys)
+            _key_text(keys.get(key, key)): _to_json_value(item, depth - 1, keys)
             for key, item in value.items()
         }
     if isinstance(value, float):
@@ -71,28 +71,28 @@ def _to_json_value(value: object, depth: int, keys: Mapping[str, str]) -> JsonVa
     raise ValueError(f"unexpected {type(value).__name__}")
 
 
-def _key(key: object) -> str:
+def _key_text(key: object) -> str:
     return key.hex() if isinstance(key, bytes) else str(key)
 
 
-def outline(value: JsonValue, indent: str = "") -> list[str]:
+def indented_lines(value: JsonValue, indent: str = "") -> list[str]:
     if isinstance(value, dict):
         pairs = [(f"{key}:", item) for key, item in value.items()]
     elif isinstance(value, list):
         pairs = [("-", item) for item in value]
     else:
-        return [f"{indent}{_scalar(value)}"]
+        return [f"{indent}{_format_scalar(value)}"]
     lines: list[str] = []
     for label, item in pairs:
         if isinstance(item, (dict, list)) and item:
-            lines.append(f"{indent}{_scalar(label)}")
-            lines += outline(item, indent + "  ")
+            lines.append(f"{indent}{_format_scalar(label)}")
+            lines += indented_lines(item, indent + "  ")
         else:
-            lines.append(f"{indent}{_scalar(label)} {_scalar(item)}")
+            lines.append(f"{indent}{_format_scalar(label)} {_format_scalar(item)}")
     return lines
 
 
-def _scalar(value: JsonValue) -> str:
+def _format_scalar(value: JsonValue) -> str:
     if isinstance(value, bool) or value is None:
         return {True: "yes", False: "no", None: "-"}[value]
     text = str(value)

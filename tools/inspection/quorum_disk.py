@@ -20,7 +20,7 @@ def is_quorum_disk(path: str) -> bool:
 
 def add_quorum_disk(report: Report, path: str) -> None:
     try:
-        _add(report, QuorumDisk(path))
+        _report_disk(report, QuorumDisk(path))
     except MetadataError as error:
         report.problems.append(error)
     except MdclusterError as error:
@@ -29,7 +29,7 @@ def add_quorum_disk(report: Report, path: str) -> None:
         )
 
 
-def _add(report: Report, disk: QuorumDisk) -> None:
+def _report_disk(report: Report, disk: QuorumDisk) -> None:
     contents = disk.read()
     newest = max(contents.registers.values(), key=lambda one: one.snapshot_term, default=None)
     entries = load_snapshot(disk, newest).entries if newest and newest.snapshot_term else ()

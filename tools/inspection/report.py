@@ -21,10 +21,10 @@ class Section:
 
 @dataclass(slots=True)
 class Report:
-    """A subcommand's result: `sections` for text, `data` for JSON, `problems` for the exit code."""
+    """A subcommand's result: `sections` for text, `json_items` for JSON, `problems` for the exit code."""
 
     sections: list[Section] = field(default_factory=list)
-    data: list[dict[str, object]] = field(default_factory=list)
+    json_items: list[dict[str, object]] = field(default_factory=list)
     problems: list[MetadataError] = field(default_factory=list)
     witnesses: list[dict[str, object]] = field(default_factory=list)
 
@@ -60,7 +60,7 @@ def absent_lines(members: Iterable[AbsentMember]) -> Iterator[str]:
             )
 
 
-def absent_data(members: Iterable[AbsentMember]) -> list[dict[str, object]]:
+def absent_members_json(members: Iterable[AbsentMember]) -> list[dict[str, object]]:
     return [{"device_uuid": m.device, "role": m.role, "state": m.state} for m in members]
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from mdcluster.core.model.array import Member, MemberState
-from mdcluster.core.rules.geometry import copy_orders
+from mdcluster.core.rules.geometry import ordered_mirror_sets
 from mdcluster.metadata import errors
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.scan import EVENT_MARGIN, ArrayMembers, ScannedDevice, ScanResult
@@ -67,9 +67,9 @@ def judge_members(array: ArrayMembers) -> ArrayVerdicts:
         f"judged by the newest commit {at}, on {newest.where}; a quorum of voters may have stored "
         "a newer one, which the cluster would use"
     )
-    firsts = _read_roles_by_commit(newest)
+    read_roles = _read_roles_by_commit(newest)
     verdicts = {
-        one.path: _judge_by_commit(one, newest, firsts, array.required_version)
+        one.path: _judge_by_commit(one, newest, read_roles, array.required_version)
         for one in array.all_members
     }
     forks = forks_in_array(array.all_members)
@@ -77,7 +77,7 @@ def judge_members(array: ArrayMembers) -> ArrayVerdicts:
     absent = [
         AbsentMember(m.device, m.role, m.state) for m in commits.missing_members(array, newest)
     ]
-    problems = (*forks.values(), *_outdated(array.all_members, verdicts))
+    problems = (*forks.values(), *_outdated_errors(array.all_members, verdicts))
     return ArrayVerdicts(rule, newest, verdicts, tuple(absent), problems)
 
 
@@ -114,7 +114,7 @@ def _first_role_per_set(
     """Return the first role in `roles` from each group of roles that mirror the same data."""
     if level not in _MIRROR_LEVELS or not 0 < raid_disks <= sb.MAX_DEVS:
         return roles
-    orders = copy_orders(level, layout, raid_disks)
+    orders = ordered_mirror_sets(level, layout, raid_disks)
     found = ([role for role in order if role in roles] for order in orders)
     return frozenset(one[0] for one in found if one)
 
@@ -123,14 +123,14 @@ def _judge_by_commit(
     device: ScannedDevice,
     newest: commits.RingCommit,
     read_roles: frozenset[int] | None,
-    least_at: tuple[int, int],
+    min_version: tuple[int, int],
 ) -> Verdict:
     known, at = commits.committed_member(device, newest), newest.record.version
     if known is None:
         return Verdict(False, "removed", f"commit {at} does not list this device: it was removed")
     if known.state is MemberState.FAULTY:
         return Verdict(False, "faulty", f"commit {at} lists it as failed; its data is not used")
-    if device.newest_version < least_at:
+    if device.newest_version < min_version:
         return Verdict(
             False,
             "behind",
@@ -173,7 +173,7 @@ def _judge_in_sync(
     return Verdict(True, "wins", text)
 
 
-def _outdated(
+def _outdated_errors(
     members: Iterable[ScannedDevice], verdicts: dict[str, Verdict]
 ) -> Iterator[errors.MetadataError]:
     """Report outdated members. Do not advise a re-add while an in-sync member is damaged."""
@@ -205,7 +205,9 @@ def _judge_by_events(array: ArrayMembers) -> ArrayVerdicts:
     verdicts = {one.path: _judge_by_superblock(array, one, top) for one in array.members}
     for one in array.damaged:
         verdicts[one.path] = _judge_without_superblock(one, top)
-    return ArrayVerdicts(rule, None, verdicts, tuple(_absent_roles(array, top)), array.outdated)
+    return ArrayVerdicts(
+        rule, None, verdicts, tuple(_absent_roles(array, top)), array.outdated_errors
+    )
 
 
 def _absent_roles(array: ArrayMembers, top: sb.Superblock) -> Iterator[AbsentMember]:
@@ -229,10 +231,12 @@ def _judge_without_superblock(device: ScannedDevice, top: sb.Superblock) -> Verd
 def _judge_by_superblock(array: ArrayMembers, device: ScannedDevice, top: sb.Superblock) -> Verdict:
     one = device.superblock
     assert one is not None
-    forks = [problem for problem in array.outdated if isinstance(problem, errors.ForkedError)]
-    mine = [problem for problem in array.outdated if problem.where.path == device.path]
+    forks = [
+        problem for problem in array.outdated_errors if isinstance(problem, errors.ForkedError)
+    ]
+    mine = [problem for problem in array.outdated_errors if problem.location.path == device.path]
     if forks and (device is array.freshest or (mine and mine[0] in forks)):
-        other = forks[0].where.path if device is array.freshest else array.freshest.path
+        other = forks[0].location.path if device is array.freshest else array.freshest.path
         text = f"this member and {other} mark each other as failed"
         return Verdict(False, "forked", f"{text}; {forks[0].advice}")
     if mine:

@@ -20,21 +20,21 @@ from mdcluster.tools.inspection.bitmaps import read_slots
 from mdcluster.tools.inspection.report import (
     Report,
     Section,
-    absent_data,
     absent_lines,
+    absent_members_json,
     array_title,
     describe_unassigned,
 )
 from mdcluster.tools.inspection.verdicts import AbsentMember, ArrayVerdicts, judge_members
 from mdcluster.tools.inspection.voters import read_nonce
 
-PARTS: Final = ("device", "superblock", "area", "rings", "bitmaps", "places", "array")
+METADATA_PARTS: Final = ("device", "superblock", "area", "rings", "bitmaps", "places", "array")
 _AREA_HEADER_END: Final = AREA_OFFSET_BYTES + HEADER_COPIES * HEADER_BYTES
 
 
 @dataclass(slots=True)
 class Findings:
-    """One member's problems, grouped by the part of its metadata (a name in `PARTS`)."""
+    """One member's problems, grouped by the part of its metadata (a name in `METADATA_PARTS`)."""
 
     path: str
     checked_parts: set[str] = field(default_factory=set)
@@ -50,16 +50,16 @@ class Findings:
 
     @property
     def problems(self) -> list[MetadataError]:
-        return [problem for part in PARTS for problem in self.by_part.get(part, ())]
+        return [problem for part in METADATA_PARTS for problem in self.by_part.get(part, ())]
 
 
 def verify(found: ScanResult) -> Report:
     report = Report()
-    for device in found.others:
+    for device in found.ungrouped:
         findings = _scan_findings(device)
         report.problems += findings.problems
         report.sections.append(Section(f"{device.path}: {describe_unassigned(device)}"))
-        report.data.append(_data(None, [findings]))
+        report.json_items.append(_array_json(None, [findings]))
     for array in found.arrays:
         _verify_array(array, report)
     report.problems += _duplicate_names(found)
@@ -72,17 +72,19 @@ def _verify_array(array: ArrayMembers, report: Report) -> None:
     for one in members.values():
         one.add("array", [])
     for problem in _array_problems(array, judged):
-        members[problem.where.path].add("array", [problem])
+        members[problem.location.path].add("array", [problem])
     found = list(members.values())
-    columns = ("MEMBER", *(part.upper() for part in PARTS))
-    rows = tuple((one.path, *(_cell(one.count(part)) for part in PARTS)) for one in found)
+    columns = ("MEMBER", *(part.upper() for part in METADATA_PARTS))
+    rows = tuple(
+        (one.path, *(_count_cell(one.count(part)) for part in METADATA_PARTS)) for one in found
+    )
     lines = (*_summary(newest), *absent_lines(judged.absent))
     report.sections.append(Section(array_title(array), lines, columns, rows))
     report.problems += [problem for one in found for problem in one.problems]
-    report.data.append(_data(array, found, newest, judged.absent))
+    report.json_items.append(_array_json(array, found, newest, judged.absent))
 
 
-def _cell(count: int | None) -> str:
+def _count_cell(count: int | None) -> str:
     return {None: "-", 0: "ok"}.get(count, f"{count} problem(s)")
 
 
@@ -91,7 +93,7 @@ def _summary(newest: commits.RingCommit | None) -> Iterator[str]:
         yield f"  newest commit: (term, seq) = {newest.record.version}, on {newest.where}"
 
 
-def _data(
+def _array_json(
     array: ArrayMembers | None,
     found: list[Findings],
     newest: commits.RingCommit | None = None,
@@ -102,10 +104,10 @@ def _data(
         "array_uuid": sb.md_uuid(array.set_uuid) if array is not None else None,
         "newest": None if record is None else {"term": record.term, "seq": record.seq},
         "members": [
-            {"device": one.path, "findings": {part: one.count(part) for part in PARTS}}
+            {"device": one.path, "findings": {part: one.count(part) for part in METADATA_PARTS}}
             for one in found
         ],
-        "absent": absent_data(absent),
+        "absent": absent_members_json(absent),
     }
 
 
@@ -126,7 +128,7 @@ def _scan_findings(device: ScannedDevice) -> Findings:
 
 
 def _part_of(problem: MetadataError) -> str:
-    at = problem.where.offset_bytes
+    at = problem.location.offset_bytes
     if at is None:
         return "device"
     if at == sb.SUPER_OFFSET_BYTES:
@@ -142,14 +144,14 @@ def _member_findings(device: ScannedDevice) -> Findings:
             findings.add("rings", commits.check_states(commits.commits_of(device)))
         return findings
     findings.add("superblock", checks.check_bounds(one, device.path))
-    beside: list[MetadataError] = []
-    head = _bitmap_head(device, beside)
-    places = checks.regions(one, header, head)
-    findings.add("device", beside)
+    read_errors: list[MetadataError] = []
+    head = _read_bitmap_header(device, read_errors)
+    regions = checks.regions(one, header, head)
+    findings.add("device", read_errors)
     findings.add("device", _bad_blocks(device, one))
     if head is not None:
         findings.add("bitmaps", checks.check_internal_bitmap(one, head, device.path))
-    findings.add("places", checks.check_overlaps(places, device.size_bytes, device.path))
+    findings.add("places", checks.check_overlaps(regions, device.size_bytes, device.path))
     if header is None:
         return findings
     nonce: list[MetadataError] = []
@@ -165,7 +167,7 @@ def _member_findings(device: ScannedDevice) -> Findings:
     return findings
 
 
-def _bitmap_head(
+def _read_bitmap_header(
     scanned_device: ScannedDevice, problems: list[MetadataError]
 ) -> plain_md.BitmapHeader | None:
     one = scanned_device.superblock
@@ -204,7 +206,7 @@ def _slot_problems(device: ScannedDevice) -> list[MetadataError]:
     header = device.header
     assert header is not None
     problems: list[MetadataError] = []
-    chunks = bitmap.chunk_count(header.covered_sectors, header.bitmap_chunk_sectors)
+    chunks = bitmap.chunk_count(header.bitmap_covered_sectors, header.bitmap_chunk_sectors)
     for slot in read_slots(device, header, problems):
         if beyond := bitmap.count(slot.bits) - bitmap.count(slot.bits, chunks):
             location = DeviceLocation(device.path, header.area.slot_offset_bytes(slot.index))

@@ -9,7 +9,7 @@ from mdcluster.metadata.scan import ArrayMembers, ScannedDevice, ScanResult
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, Superblock, md_uuid
 from mdcluster.tools.inspection.bitmaps import describe_possible_mismatch
 from mdcluster.tools.inspection.commits import RingCommit
-from mdcluster.tools.inspection.payload import committed_state, outline
+from mdcluster.tools.inspection.payload import committed_state, indented_lines
 from mdcluster.tools.inspection.report import (
     Report,
     Section,
@@ -29,16 +29,16 @@ def superblocks(found: ScanResult) -> Report:
     """
     report = Report(problems=list(found.problems))
     for array in found.arrays:
-        if not _is_guarded(array):  # In a cluster array, only commits show what is outdated.
-            report.problems += array.outdated
-    for device in found.all_members:
+        if not _has_guard_bit(array):  # In a cluster array, only commits show what is outdated.
+            report.problems += array.outdated_errors
+    for device in found.all_devices:
         one, header = examine_member(device), device.header
         if one is None and header is None:
             continue
         report.sections.append(Section(f"{device.path}:", _superblock_lines(one)))
         if header is not None:
             report.sections.append(_header_section(header))
-        report.data.append(
+        report.json_items.append(
             {
                 "device": device.path,
                 "size_bytes": device.size_bytes,
@@ -57,7 +57,7 @@ def _superblock_lines(one: ExaminedMember | None) -> tuple[str, ...]:
     return tuple(text.splitlines())
 
 
-def _is_guarded(array: ArrayMembers) -> bool:
+def _has_guard_bit(array: ArrayMembers) -> bool:
     return any(one.superblock is not None and one.superblock.has_guard_bit for one in array.members)
 
 
@@ -101,7 +101,7 @@ def _header_data(header: AreaHeader) -> dict[str, object]:
         "bitmap_slots": header.area.slot_count,
         "bitmap_slot_bytes": header.area.slot_bytes,
         "bitmap_chunk_sectors": header.bitmap_chunk_sectors,
-        "covered_sectors": header.covered_sectors,
+        "covered_sectors": header.bitmap_covered_sectors,
         "nodes": [
             {
                 "name": node.name.encode("utf-8", "replace").decode(),
@@ -142,7 +142,7 @@ def checkpoints(found: ScanResult) -> Report:
             data.append(_checkpoint_data(device.path, one, verdict))
         report.sections.append(Section(array_title(array), tuple(lines), columns, tuple(rows)))
         uuid = md_uuid(array.set_uuid)
-        report.data.append({"array_uuid": uuid, "resync": resync, "members": data})
+        report.json_items.append({"array_uuid": uuid, "resync": resync, "members": data})
     return report
 
 
@@ -156,7 +156,7 @@ def _resync_state(one: Superblock | None, newest: RingCommit | None) -> str:
     return "bitmap" if any(slot.dirty for slot in state.slots) else "done"
 
 
-def _position(sectors: int | None, whole: int) -> str:
+def _format_progress(sectors: int | None, whole: int) -> str:
     if sectors is None:
         return "done"
     share = 100.0 * min(sectors, whole) / whole if whole else 0.0
@@ -173,7 +173,7 @@ def _checkpoint_row(superblock: Superblock, resync: str) -> tuple[str, ...]:
         str(superblock.term) if guarded else "-",
         str(superblock.seq) if guarded else "-",
         _resync_cell(superblock, resync),
-        _position(recovery, superblock.size_sectors),
+        _format_progress(recovery, superblock.size_sectors),
     )
 
 
@@ -183,7 +183,7 @@ def _resync_cell(superblock: Superblock, resync: str) -> str:
     if superblock.unclean:
         return "active"  # mdadm --examine uses this word for an unclean array.
     position = None if superblock.in_sync else superblock.resync_offset_sectors
-    return _position(position, bitmap_covered_sectors(superblock))
+    return _format_progress(position, bitmap_covered_sectors(superblock))
 
 
 def _checkpoint_data(path: str, superblock: Superblock, verdict: Verdict) -> dict[str, object]:
@@ -199,7 +199,7 @@ def _checkpoint_data(path: str, superblock: Superblock, verdict: Verdict) -> dic
 def rings(found: ScanResult) -> Report:
     """Report the commits in each commit ring, oldest first, and the newest state in full."""
     report = Report(problems=list(found.problems))
-    for device in found.all_members:
+    for device in found.all_devices:
         if device.header is None:
             report.sections += plain_member_note(device)
             continue
@@ -226,8 +226,8 @@ def _ring_section(device: ScannedDevice, ring: Ring, header: AreaHeader, report:
             facts["state"] = state
             if record in last:
                 lines.append(f"  newest of {record.lane}, (term, seq) = {record.version}:")
-                lines += outline(state, "    ")
-        report.data.append(facts)
+                lines += indented_lines(state, "    ")
+        report.json_items.append(facts)
     names = [node.name for node in header.nodes if node.voter_index == ring.voter_index]
     title = f"{device.path}, ring of voter {ring.voter_index} {','.join(names)}".rstrip()
     columns = ("LANE", "INDEX", "TERM", "SEQ", "NODE", "BYTES")

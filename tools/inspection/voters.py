@@ -27,7 +27,7 @@ from mdcluster.tools.inspection.report import (
 )
 
 
-def quorum(found: ScanResult) -> Report:
+def voters_report(found: ScanResult) -> Report:
     report = Report(problems=list(found.problems))
     nonces = _nonces(found, report.problems)
     for array in found.arrays:
@@ -39,11 +39,11 @@ def quorum(found: ScanResult) -> Report:
             newest = max(headers, key=lambda one: one.generation)
             report.sections += [_array_section(array, newest), _voters_section(array, newest)]
             here = {path: one for path, one in nonces.items() if one.array == array.set_uuid}
-            report.data.append(_array_data(array, newest, here))
-    shown = {array["array_uuid"] for array in report.data}
+            report.json_items.append(_array_data(array, newest, here))
+    shown = {array["array_uuid"] for array in report.json_items}
     for uuid in sorted({md_uuid(one.array) for one in nonces.values()} - shown):
         here = {path: one for path, one in nonces.items() if md_uuid(one.array) == uuid}
-        report.data.append(_nonce_only_data(uuid, here))
+        report.json_items.append(_uncreated_array_json(uuid, here))
     if nonces:
         report.sections.append(_nonce_section(nonces))
     return report
@@ -134,7 +134,7 @@ def _array_data(
     }
 
 
-def _nonce_only_data(uuid: str, nonces: dict[str, Nonce]) -> dict[str, object]:
+def _uncreated_array_json(uuid: str, nonces: dict[str, Nonce]) -> dict[str, object]:
     """Describe an array known only from nonces, whose creation is unfinished or was abandoned."""
     return {
         "array_uuid": uuid,
@@ -177,7 +177,10 @@ def _voter_data(array: ArrayMembers, header: AreaHeader, node: NodeEntry) -> dic
 
 
 def _nonces(found: ScanResult, problems: list[MetadataError]) -> dict[str, Nonce]:
-    members = [*found.others, *(device for array in found.arrays for device in array.all_members)]
+    members = [
+        *found.ungrouped,
+        *(device for array in found.arrays for device in array.all_members),
+    ]
     nonces = {device.path: read_nonce(device, problems) for device in members}
     return {path: nonce for path, nonce in nonces.items() if nonce is not None}
 

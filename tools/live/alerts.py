@@ -18,14 +18,14 @@ from mdcluster.control.arrays import (
     count_in_sync,
 )
 from mdcluster.control.status import ClusterStatus
-from mdcluster.tools.output import device_of
+from mdcluster.tools.output import array_path
 
-NO_WRITER_MS: Final = 30_000
+NO_WRITER_ALERT_MS: Final = 30_000
 """Time without a writer before a NoWriter alert. An election takes only a second or two."""
-WAITING_MS: Final = 60_000
-DAEMON_LOST_MS: Final = 10_000
-BLOCKED_MS: Final = 30_000
-UNHEALTHY_MS: Final = 15_000
+WAITING_ALERT_MS: Final = 60_000
+DAEMON_LOST_ALERT_MS: Final = 10_000
+BLOCKED_ALERT_MS: Final = 30_000
+UNHEALTHY_ALERT_MS: Final = 15_000
 KEPT_ALERTS_MAX: Final = 256
 
 MAILED_EVENTS: Final = (
@@ -38,13 +38,13 @@ _CRITICAL: Final = (
     *("NodeLost", "NoWriter", "DaemonLost", "Forked", "Blocked", "Unhealthy"),
 )
 _WARNING: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember")
-_REQUESTED_CAUSES: Final = ("paused", "readonly")
+_INTENDED_WAIT_CAUSES: Final = ("paused", "readonly")
 """An administrator has requested these states, so waiting for them raises no `Waiting` alert."""
 _CAUSES_WITH_ALERT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
 """The causes of waits that have their own alert: NodeLost, NoWriter, Forked or SlowMember."""
-_IMMEDIATE_CAUSES: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
+_ALERT_AT_ONCE_CAUSES: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
 """An array blocked only by these causes raises an alert at once, as no failover explains them."""
-_SPARE: Final = (MemberStateName.SPARE, MemberStateName.RECOVERING)
+_SPARE_STATES: Final = (MemberStateName.SPARE, MemberStateName.RECOVERING)
 
 
 class Alert(NamedTuple):
@@ -67,7 +67,7 @@ class Alert(NamedTuple):
         return "warning" if self.event.startswith(_WARNING) else "info"
 
     @property
-    def third_argument(self) -> str:
+    def program_detail_argument(self) -> str:
         """The third argument for mdadm's `--program`: the member, or a space and `extra`."""
         return self.member or (f" {self.extra}" if self.extra else "")
 
@@ -97,13 +97,13 @@ class AlertDetector:
 
     def __init__(self, options: MonitorOptions) -> None:
         self._options = options
-        self._last: ClusterPoll | None = None
+        self._last_poll: ClusterPoll | None = None
         self._last_with_writer: ClusterStatus | None = None
         self._no_writer_since_ms: int | None = None
         self._no_writer_reported = False
         self._waits_reported: frozenset[object] = frozenset()
-        self._lost_since_ms: int | None = None
-        self._lost_reported = False
+        self._daemon_lost_since_ms: int | None = None
+        self._daemon_lost_reported = False
         self._blocked_since_ms: dict[str, int] = {}
         self._blocked_reported: set[str] = set()
         self._problem_since_ms: dict[tuple[str, str], int] = {}  # first seen, by (device, cause)
@@ -112,65 +112,67 @@ class AlertDetector:
     @property
     def has_pending_alert(self) -> bool:
         """Whether an unreported problem will raise an alert if it lasts long enough."""
-        untold = self._problem_since_ms.keys() - self._problems_reported
-        return bool(untold or self._blocked_since_ms.keys() - self._blocked_reported)
+        unreported = self._problem_since_ms.keys() - self._problems_reported
+        return bool(unreported or self._blocked_since_ms.keys() - self._blocked_reported)
 
     def on_poll(self, poll: ClusterPoll, now_ms: int) -> list[Alert]:
-        before, self._last = self._last, poll
+        before, self._last_poll = self._last_poll, poll
         alerts = list(self._daemon_back(poll))
         if self._options.scan:
-            alerts += self._cluster(poll, now_ms)
+            alerts += self._cluster_alerts(poll, now_ms)
         old = {array.uuid: array for array in before.arrays} if before is not None else {}
         new = [array for array in poll.arrays if self._options.watches(array)]
         for array in new:
             if before is None:
                 alerts += self._initial_alerts(array)
             else:
-                alerts += self._array(old.get(array.uuid), array)
+                alerts += self._array_alerts(old.get(array.uuid), array)
         alerts += _new_waits(before, poll, new, "fork", "Forked")
-        alerts += self._blocked(new, poll.status.node, now_ms, first=before is None)
-        alerts += self._unhealthy(poll, new, now_ms, first=before is None)
+        alerts += self._blocked_alerts(new, poll.status.node, now_ms, first=before is None)
+        alerts += self._health_alerts(poll, new, now_ms, first=before is None)
         alerts += _new_waits(before, poll, new, "slow", "SlowMember")
         gone = set(old) - {array.uuid for array in poll.arrays}
         for array in (old[uuid] for uuid in sorted(gone)):
             if self._options.watches(array) and _is_active(array):
-                alerts.append(Alert("DeviceDisappeared", device_of(array.name)))
+                alerts.append(Alert("DeviceDisappeared", array_path(array.name)))
         if before is None:
             found = {name for array in new for name in (array.name, array.uuid)}
             missing = sorted(self._options.names - found)
-            alerts += [Alert("DeviceDisappeared", device_of(name)) for name in missing]
+            alerts += [Alert("DeviceDisappeared", array_path(name)) for name in missing]
         return alerts
 
     def on_poll_failed(self, why: str, now_ms: int) -> list[Alert]:
-        if self._lost_since_ms is None:
-            self._lost_since_ms = now_ms
-        if self._lost_reported or now_ms - self._lost_since_ms < DAEMON_LOST_MS:
+        if self._daemon_lost_since_ms is None:
+            self._daemon_lost_since_ms = now_ms
+        if self._daemon_lost_reported or now_ms - self._daemon_lost_since_ms < DAEMON_LOST_ALERT_MS:
             return []
-        self._lost_reported = True
-        name = self._last.status.name if self._last is not None else "mdcluster"
+        self._daemon_lost_reported = True
+        name = self._last_poll.status.name if self._last_poll is not None else "mdcluster"
         return [Alert("DaemonLost", name, extra=why, local=True)]
 
     def _daemon_back(self, poll: ClusterPoll) -> Iterator[Alert]:
-        if self._lost_reported:
+        if self._daemon_lost_reported:
             yield Alert("DaemonBack", poll.status.name, poll.status.node, local=True)
-        self._lost_since_ms, self._lost_reported = None, False
+        self._daemon_lost_since_ms, self._daemon_lost_reported = None, False
 
-    def _cluster(self, poll: ClusterPoll, now_ms: int) -> Iterator[Alert]:
+    def _cluster_alerts(self, poll: ClusterPoll, now_ms: int) -> Iterator[Alert]:
         status, name = poll.status, poll.status.name
-        yield from self._writer(status, now_ms)
-        waiting = (w for w in status.waiting if w.cause not in (*_REQUESTED_CAUSES, "fork", "slow"))
-        long = {w.key: w for w in waiting if w.since_ms >= WAITING_MS}
+        yield from self._no_writer_alerts(status, now_ms)
+        waiting = (
+            w for w in status.waiting if w.cause not in (*_INTENDED_WAIT_CAUSES, "fork", "slow")
+        )
+        long = {w.key: w for w in waiting if w.since_ms >= WAITING_ALERT_MS}
         arrays = {array.name for array in poll.arrays}
         for key, wait in long.items():
             if key not in self._waits_reported:
-                device = device_of(wait.subject) if wait.subject in arrays else name
+                device = array_path(wait.subject) if wait.subject in arrays else name
                 yield Alert("Waiting", device, extra=wait.reason)
         self._waits_reported = frozenset(long)
         if status.writer:  # Without a writer, a newly started daemon would report all nodes lost.
             before, self._last_with_writer = self._last_with_writer, status
-            yield from self._nodes(before or status, status)
+            yield from self._node_alerts(before or status, status)
 
-    def _nodes(self, before: ClusterStatus, status: ClusterStatus) -> Iterator[Alert]:
+    def _node_alerts(self, before: ClusterStatus, status: ClusterStatus) -> Iterator[Alert]:
         name = status.name
         if status.writer != before.writer:
             yield Alert("WriterChanged", name, status.writer)
@@ -182,30 +184,32 @@ class AlertDetector:
         for node in sorted(alive - were & known):
             yield Alert("NodeBack", name, node)
 
-    def _writer(self, status: ClusterStatus, now_ms: int) -> Iterator[Alert]:
+    def _no_writer_alerts(self, status: ClusterStatus, now_ms: int) -> Iterator[Alert]:
         if status.writer:
             self._no_writer_since_ms, self._no_writer_reported = None, False
             return
         if self._no_writer_since_ms is None:
             self._no_writer_since_ms = now_ms
-        if not self._no_writer_reported and now_ms - self._no_writer_since_ms >= NO_WRITER_MS:
+        if not self._no_writer_reported and now_ms - self._no_writer_since_ms >= NO_WRITER_ALERT_MS:
             self._no_writer_reported = True
             reasons = "; ".join(wait.reason for wait in status.waiting)
             yield Alert("NoWriter", status.name, extra=reasons)
 
-    def _blocked(
+    def _blocked_alerts(
         self, arrays: list[MdstatArray], node: str, now_ms: int, *, first: bool
     ) -> Iterator[Alert]:
         """Yield this node's Blocked and Unblocked alerts. The first poll does not wait for
-        `BLOCKED_MS`, because `--oneshot` polls only once."""
+        `BLOCKED_ALERT_MS`, because `--oneshot` polls only once."""
         blocked = {x.uuid: x for x in arrays if x.health is Health.BLOCKED}
         self._blocked_since_ms = {
             uuid: self._blocked_since_ms.get(uuid, now_ms) for uuid in blocked
         }
         for array in arrays:
-            device = device_of(array.name)
-            lasts = first or now_ms - self._blocked_since_ms.get(array.uuid, now_ms) >= BLOCKED_MS
-            lasts = lasts or _IMMEDIATE_CAUSES.issuperset(array.causes or ("",))
+            device = array_path(array.name)
+            lasts = (
+                first or now_ms - self._blocked_since_ms.get(array.uuid, now_ms) >= BLOCKED_ALERT_MS
+            )
+            lasts = lasts or _ALERT_AT_ONCE_CAUSES.issuperset(array.causes or ("",))
             if array.uuid in blocked and lasts and array.uuid not in self._blocked_reported:
                 self._blocked_reported.add(array.uuid)
                 text = f"on {node}: {', '.join(array.causes)}; see mdcadm --why"
@@ -214,7 +218,7 @@ class AlertDetector:
                 self._blocked_reported.discard(array.uuid)
                 yield Alert("Unblocked", device, extra=f"on {node}", local=True)
 
-    def _unhealthy(
+    def _health_alerts(
         self, poll: ClusterPoll, arrays: list[MdstatArray], now_ms: int, *, first: bool
     ) -> Iterator[Alert]:
         """Yield Unhealthy for each problem without an alert of its own, and Healthy afterwards."""
@@ -222,17 +226,17 @@ class AlertDetector:
         reasons = {(wait.subject, wait.cause): wait.reason for wait in reversed(status.problems)}
         for array in arrays:
             for cause in _causes_without_alert(array):
-                problems[device_of(array.name), cause] = reasons.get((array.name, cause), cause)
+                problems[array_path(array.name), cause] = reasons.get((array.name, cause), cause)
         names = {array.name for array in poll.arrays}
         for wait in status.problems if self._options.scan and status.writer else ():
             if wait.subject not in names and wait.cause not in _CAUSES_WITH_ALERT:
                 problems[status.name, wait.cause] = f"{wait.subject}: {wait.reason}"
         self._problem_since_ms = {key: self._problem_since_ms.get(key, now_ms) for key in problems}
         for key in sorted(problems.keys() - self._problems_reported):
-            if first or now_ms - self._problem_since_ms[key] >= UNHEALTHY_MS:
+            if first or now_ms - self._problem_since_ms[key] >= UNHEALTHY_ALERT_MS:
                 self._problems_reported.add(key)
                 yield Alert("Unhealthy", key[0], extra=f"{problems[key]}; see mdcadm --why")
-        ratings = {device_of(array.name): array.health for array in arrays}
+        ratings = {array_path(array.name): array.health for array in arrays}
         ratings[status.name] = status.health or Health.HEALTHY
         for device in sorted({device for device, _ in self._problems_reported}):
             if ratings.get(device, Health.HEALTHY) is Health.HEALTHY:
@@ -242,7 +246,7 @@ class AlertDetector:
                 yield from [Alert("Healthy", device)] * (device in ratings)
 
     def _initial_alerts(self, array: MdstatArray) -> Iterator[Alert]:
-        device = device_of(array.name)
+        device = array_path(array.name)
         if self._options.test:
             yield Alert("TestMessage", device, local=True)
         if not _is_active(array):
@@ -254,31 +258,31 @@ class AlertDetector:
         yield from self._redundancy_alerts(array)
 
     def _redundancy_alerts(self, array: MdstatArray) -> Iterator[Alert]:
-        device = device_of(array.name)
+        device = array_path(array.name)
         if count_in_sync(array) < array.raid_disks:
             yield Alert("DegradedArray", device)
         expected = self._options.spares.get(array.name, self._options.spares.get(array.uuid, 0))
         if sum(m.state is MemberStateName.SPARE for m in array.members) < expected:
             yield Alert("SparesMissing", device)
 
-    def _array(self, before: MdstatArray | None, after: MdstatArray) -> Iterator[Alert]:
-        device = device_of(after.name)
+    def _array_alerts(self, before: MdstatArray | None, after: MdstatArray) -> Iterator[Alert]:
+        device = array_path(after.name)
         if before is None or not _is_active(before):
             if _is_active(after):
                 yield Alert("NewArray", device)
                 yield from self._redundancy_alerts(after)
             elif before is not None:
-                yield from _members(before, after)
+                yield from _member_alerts(before, after)
             return
         if not _is_active(after):
             yield Alert("DeviceDisappeared", device)
             return
-        yield from self._rebuild(before, after)
-        yield from _members(before, after)
+        yield from self._rebuild_alerts(before, after)
+        yield from _member_alerts(before, after)
 
-    def _rebuild(self, before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:
-        device, step = device_of(after.name), self._options.increment_percent
-        was, now = _percent(before), _percent(after)
+    def _rebuild_alerts(self, before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:
+        device, step = array_path(after.name), self._options.increment_percent
+        was, now = _sync_percent(before), _sync_percent(after)
         same = before.sync and after.sync and before.sync.kind == after.sync.kind
         if was is not None and not same:
             found = after.mismatched_sectors
@@ -309,11 +313,11 @@ def _new_waits(
     names = {array.name for array in arrays}
     for wait in poll.status.waiting:
         if wait.cause == cause and wait.subject in names and wait.key not in told:
-            yield Alert(event, device_of(wait.subject), extra=wait.reason, local=cause == "fork")
+            yield Alert(event, array_path(wait.subject), extra=wait.reason, local=cause == "fork")
 
 
-def _members(before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:
-    device = device_of(after.name)
+def _member_alerts(before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:
+    device = array_path(after.name)
     old = {member.uuid: member for member in before.members}
     new = {member.uuid: member for member in after.members}
     for uuid, member in old.items():
@@ -324,7 +328,11 @@ def _members(before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:
             now is None or now.state is not member.state
         ):
             yield Alert("Fail", device, _member_label(now or member, member))
-        elif member.state in _SPARE and now is not None and now.state is MemberStateName.FAULTY:
+        elif (
+            member.state in _SPARE_STATES
+            and now is not None
+            and now.state is MemberStateName.FAULTY
+        ):
             yield Alert("FailSpare", device, _member_label(now, member))
     for uuid, member in new.items():
         was = old.get(uuid)
@@ -342,7 +350,7 @@ def _is_active(array: MdstatArray) -> bool:
     return array.state is not ArrayStateName.INACTIVE
 
 
-def _percent(array: MdstatArray) -> int | None:
+def _sync_percent(array: MdstatArray) -> int | None:
     sync = array.sync
     if sync is None or (sync.state is not SyncState.RUNNING and not sync.position_sectors):
         return None
@@ -354,36 +362,38 @@ class Outbox:
 
     The other monitors keep each alert for `keep_ms`, so that it is not lost if the writer dies.
     An alert may therefore be sent twice. Kept alerts do not expire while there is no writer, and
-    after `NO_WRITER_MS` the live node whose name sorts first sends them.
+    after `NO_WRITER_ALERT_MS` the live node whose name sorts first sends them.
     """
 
-    def __init__(self, keep_ms: int, *, everywhere: bool) -> None:
+    def __init__(self, keep_ms: int, *, every_node_sends: bool) -> None:
         self._keep_ms = keep_ms
-        self._everywhere = everywhere
-        self._kept: deque[tuple[int, Alert]] = deque(maxlen=KEPT_ALERTS_MAX)
+        self._every_node_sends = every_node_sends
+        self._held_back: deque[tuple[int, Alert]] = deque(maxlen=KEPT_ALERTS_MAX)
         self._sender = ""
         self._no_writer_since_ms: int | None = None
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return len(self._held_back)
 
     def take_due(
         self, alerts: list[Alert], status: ClusterStatus | None, now_ms: int
     ) -> list[Alert]:
         """Return the new and held-back alerts to send now. `status` is None if the poll failed."""
-        send = [alert for alert in alerts if alert.local or self._everywhere]
-        self._kept.extend((now_ms, alert) for alert in alerts if alert not in send)
+        send = [alert for alert in alerts if alert.local or self._every_node_sends]
+        self._held_back.extend((now_ms, alert) for alert in alerts if alert not in send)
         if status is None:
             return send
         sender = self._choose_sender(status, now_ms)
         if sender == status.node:
-            send += [alert for _, alert in self._kept]
-            self._kept.clear()
+            send += [alert for _, alert in self._held_back]
+            self._held_back.clear()
         elif sender and sender != self._sender:
-            self._kept = deque(((now_ms, alert) for _, alert in self._kept), KEPT_ALERTS_MAX)
+            self._held_back = deque(
+                ((now_ms, alert) for _, alert in self._held_back), KEPT_ALERTS_MAX
+            )
         elif sender:
-            while self._kept and now_ms - self._kept[0][0] >= self._keep_ms:
-                self._kept.popleft()
+            while self._held_back and now_ms - self._held_back[0][0] >= self._keep_ms:
+                self._held_back.popleft()
         self._sender = sender or self._sender
         return send
 
@@ -393,6 +403,6 @@ class Outbox:
             return status.writer
         if self._no_writer_since_ms is None:
             self._no_writer_since_ms = now_ms
-        if now_ms - self._no_writer_since_ms < NO_WRITER_MS:
+        if now_ms - self._no_writer_since_ms < NO_WRITER_ALERT_MS:
             return ""
         return min([node.name for node in status.nodes if node.alive], default=status.node)

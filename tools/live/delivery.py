@@ -32,7 +32,7 @@ class AlertChannels(NamedTuple):
     sendmail: tuple[str, ...] = SENDMAIL
 
     @property
-    def any(self) -> bool:
+    def any_enabled(self) -> bool:
         return bool(self.program or self.mail or self.syslog)
 
 
@@ -51,7 +51,7 @@ class AlertSender:
 
     def send(self, alert: Alert) -> None:
         if self._channels.program:
-            words = [alert.event, alert.device, *filter(None, [alert.third_argument])]
+            words = [alert.event, alert.device, *filter(None, [alert.program_detail_argument])]
             self._run([self._channels.program, *words], None)
         if self._channels.mail and alert.event in MAILED_EVENTS:
             self._run(list(self._channels.sendmail), self.mail_text(alert).encode(errors="replace"))
@@ -62,9 +62,9 @@ class AlertSender:
         if json:
             self._output.print_json_line({"time": format_utc(time.time()), **as_dict(alert)})
             return
-        version = time.strftime("%b %e %H:%M:%S")
-        what = one_line(alert.third_argument) or "unknown device"
-        self._output.print(f"{version}: {alert.event} on {one_line(alert.device)} {what}\n")
+        timestamp = time.strftime("%b %e %H:%M:%S")
+        what = one_line(alert.program_detail_argument) or "unknown device"
+        self._output.print(f"{timestamp}: {alert.event} on {one_line(alert.device)} {what}\n")
         self._output.out.flush()
 
     def mail_text(self, alert: Alert) -> str:

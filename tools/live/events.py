@@ -9,10 +9,10 @@ from mdcluster.control.protocol import EventLine
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
-from mdcluster.tools.live.stream import BEGUN, LOST, RESUMED, EventSubscription
+from mdcluster.tools.live.stream import STREAM_BEGUN, STREAM_LOST, STREAM_RESUMED, EventSubscription
 from mdcluster.tools.output import Output, discard_stdout
 
-READER_CHECK_S = 1.0
+STDOUT_CHECK_INTERVAL_S = 1.0
 """Interval between checks that stdout still has a reader."""
 
 
@@ -23,7 +23,7 @@ def run(command: Command, path: str, output: Output) -> int:
     subscription = EventSubscription(path, kinds)
     try:
         while output.has_reader():
-            lines, _ = subscription.step(READER_CHECK_S)
+            lines, _ = subscription.wait_for_events(STDOUT_CHECK_INTERVAL_S)
             for line in lines:
                 if matches_arrays(line, wanted):
                     output.print_json_line({"event": line.event, **line.fields})
@@ -56,6 +56,6 @@ def resolve_names(given: tuple[str, ...], path: str) -> frozenset[str]:
 
 def matches_arrays(line: EventLine, arrays: Collection[str]) -> bool:
     """Return whether to print the event. Events about the connection itself are always printed."""
-    if not arrays or line.event in (BEGUN, LOST, RESUMED):
+    if not arrays or line.event in (STREAM_BEGUN, STREAM_LOST, STREAM_RESUMED):
         return True
     return line.fields.get("array") in arrays

@@ -24,12 +24,12 @@ from mdcluster.tools.mdadm import mdadmconf
 from mdcluster.tools.output import Output
 from mdcluster.write_gate import boottime_ms
 
-DELAY_S: Final = 60
+DEFAULT_POLL_S: Final = 60
 BUSY_POLL_S: Final = 2.0
 """Poll interval while a problem may soon raise an alert, or there is no writer or no daemon."""
 MIN_POLL_S: Final = 1.0
 INCREMENT_PERCENT: Final = 20
-_KINDS: Final = (
+_EVENT_KINDS: Final = (
     *("array_left", "committed", "node_down", "node_fenced", "node_up", "node_restarted"),
     "health_changed",
     *("sync_finished", "sync_moved", "sync_started", "writer_changed", "writer_lost"),
@@ -41,7 +41,7 @@ def run(command: Command, path: str, output: Output) -> int:
     program = command.options.get("program", conf.program)
     mail = command.options.get("mail", conf.mail)
     channels = AlertChannels(program, mail, conf.mail_from, command.has("syslog"))
-    if command.has("scan") and not channels.any and not command.has("json"):
+    if command.has("scan") and not channels.any_enabled and not command.has("json"):
         output.error("No mail address or alert command - not monitoring.")
         return 1
     if not command.has("oneshot"):
@@ -72,9 +72,9 @@ class _Monitor:
         self._path = path
         self._output = output
         self._json = command.has("json")
-        self._print_alerts = not channels.any or self._json
-        self._delay_s = int(given.get("delay", conf.delay_s or DELAY_S))
-        self._tracker = AlertDetector(
+        self._print_alerts = not channels.any_enabled or self._json
+        self._delay_s = int(given.get("delay", conf.delay_s or DEFAULT_POLL_S))
+        self._detector = AlertDetector(
             MonitorOptions(
                 frozenset(command.named_devices),
                 command.has("scan"),
@@ -84,37 +84,37 @@ class _Monitor:
             )
         )
         keep_ms = 1000 * (max(self._delay_s, 30) + 30)
-        self._outbox = Outbox(keep_ms, everywhere=command.has("everywhere"))
-        self._messenger = AlertSender(channels, host_name(), self._mdstat, output)
+        self._outbox = Outbox(keep_ms, every_node_sends=command.has("everywhere"))
+        self._sender = AlertSender(channels, host_name(), self._mdstat, output)
         self._client = Client(path, reconnect_timeout_s=0)
         self._last_poll: ClusterPoll | None = None
 
     def once(self) -> int:
         """Poll once and send the alerts. Raise ControlError if the daemon cannot be queried."""
-        self._deliver(self._tracker.on_poll(self._poll(), boottime_ms()))
+        self._deliver(self._detector.on_poll(self._poll(), boottime_ms()))
         self._client.close()
         return 0
 
     def run(self) -> int:
-        subscription = EventSubscription(self._path, _KINDS, retry_forever=True)
+        subscription = EventSubscription(self._path, _EVENT_KINDS, retry_forever=True)
         while True:
-            self._step()
+            self._poll_and_alert()
             quiet = (
                 self._last_poll is not None and self._last_poll.status.writer and not self._outbox
             )
-            quiet = quiet and not self._tracker.has_pending_alert
-            lines, _ = subscription.step(self._delay_s if quiet else BUSY_POLL_S)
+            quiet = quiet and not self._detector.has_pending_alert
+            lines, _ = subscription.wait_for_events(self._delay_s if quiet else BUSY_POLL_S)
             time.sleep(MIN_POLL_S)  # Let related events arrive, so that one poll covers them all.
             while lines:
-                lines, _ = subscription.step(0)
+                lines, _ = subscription.wait_for_events(0)
 
-    def _step(self) -> None:
+    def _poll_and_alert(self) -> None:
         try:
-            alerts = self._tracker.on_poll(self._poll(), boottime_ms())
+            alerts = self._detector.on_poll(self._poll(), boottime_ms())
         except ControlError as error:
             self._client.close()
             self._last_poll = None
-            alerts = self._tracker.on_poll_failed(str(error), boottime_ms())
+            alerts = self._detector.on_poll_failed(str(error), boottime_ms())
         self._deliver(alerts)
 
     def _poll(self) -> ClusterPoll:
@@ -126,10 +126,10 @@ class _Monitor:
     def _deliver(self, alerts: list[Alert]) -> None:
         if self._print_alerts:
             for alert in alerts:
-                self._messenger.show(alert, json=self._json)
+                self._sender.show(alert, json=self._json)
         status = self._last_poll.status if self._last_poll is not None else None
         for alert in self._outbox.take_due(alerts, status, boottime_ms()):
-            self._messenger.send(alert)
+            self._sender.send(alert)
 
     def _mdstat(self) -> str:
         if self._last_poll is None:

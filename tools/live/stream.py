@@ -1,7 +1,7 @@
 """A reconnecting subscription to the daemon's events, for `--events`, `--watch` and `--monitor`.
 
 A lost connection is reopened with exponential backoff for up to `GIVE_UP_S`. Events from the gap
-are not replayed. The stream marks the gap with `LOST` and `RESUMED` events instead.
+are not replayed. The stream marks the gap with `STREAM_LOST` and `STREAM_RESUMED` events instead.
 """
 
 import math
@@ -19,9 +19,9 @@ RETRY_MIN_S: Final = 0.1
 RETRY_MAX_S: Final = 5.0
 GIVE_UP_S: Final = 600.0
 
-LOST: Final = "stream_lost"
-RESUMED: Final = "stream_resumed"
-BEGUN: Final = "stream_begun"
+STREAM_LOST: Final = "stream_lost"
+STREAM_RESUMED: Final = "stream_resumed"
+STREAM_BEGUN: Final = "stream_begun"
 
 
 class HasFileno(Protocol):
@@ -64,12 +64,12 @@ class EventSubscription:
     def is_subscribed(self) -> bool:
         return self._subscribed
 
-    def step(
+    def wait_for_events(
         self, timeout_s: float, others: Sequence[HasFileno] = ()
     ) -> tuple[list[EventLine], list[HasFileno]]:
         """Wait until events arrive, one of `others` is readable, or `timeout_s` has passed.
 
-        Return the events, including `BEGUN`, `LOST` and `RESUMED`, and the readable `others`.
+        Return the events, including `STREAM_BEGUN`, `STREAM_LOST` and `STREAM_RESUMED`, and the readable `others`.
         """
         if not self._connected and self._now_s() >= self._retry_at_s:
             self._reconnect()
@@ -106,12 +106,12 @@ class EventSubscription:
         self._backoff_s = RETRY_MIN_S
         gap_s, self._lost_since_s = self._lost_since_s, None
         if gap_s is None:
-            return EventLine(BEGUN, {"time": format_utc(time.time())})
+            return EventLine(STREAM_BEGUN, {"time": format_utc(time.time())})
         gap_ms = round((self._now_s() - gap_s) * 1000)
-        return EventLine(RESUMED, {"time": format_utc(time.time()), "gap_ms": gap_ms})
+        return EventLine(STREAM_RESUMED, {"time": format_utc(time.time()), "gap_ms": gap_ms})
 
     def _on_lost(self, why: str) -> list[EventLine]:
-        """Close the connection and schedule a retry. Return a `LOST` event once per outage."""
+        """Close the connection and schedule a retry. Return a `STREAM_LOST` event once per outage."""
         self._client.close()
         self._connected = self._subscribed = False
         self._lost_reason = why
@@ -120,7 +120,7 @@ class EventSubscription:
         if self._lost_since_s is not None:
             return []
         self._lost_since_s = self._now_s()
-        return [EventLine(LOST, {"time": format_utc(time.time()), "why": why})]
+        return [EventLine(STREAM_LOST, {"time": format_utc(time.time()), "why": why})]
 
     def _reconnect(self) -> None:
         if self._lost_since_s is not None and self._now_s() - self._lost_since_s >= self._give_up_s:

@@ -25,7 +25,7 @@ from mdcluster.formatting import format_utc
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.live.latency import Latency, latencies
 from mdcluster.tools.live.screen import Screen
-from mdcluster.tools.live.stream import BEGUN, EventSubscription
+from mdcluster.tools.live.stream import STREAM_BEGUN, EventSubscription
 from mdcluster.tools.live.watch_view import WatchState, layout_screen, long_waits, snapshot
 from mdcluster.tools.output import Output, discard_stdout
 from mdcluster.tools.render.history import latest
@@ -37,7 +37,7 @@ BUSY_POLL_S: Final = 1.0
 IDLE_POLL_S: Final = 5.0
 REPLY_TIMEOUT_S: Final = 2.0
 EVENTS_MAX: Final = 64
-_HIDDEN_EVENTS: Final = frozenset({"sync_moved", "committed", "health_changed", BEGUN})
+_HIDDEN_EVENTS: Final = frozenset({"sync_moved", "committed", "health_changed", STREAM_BEGUN})
 """Event kinds that are left out of the event list, because the display already reflects them."""
 
 
@@ -48,7 +48,7 @@ def run(command: Command, path: str, output: Output) -> int:
     watch = _Watch(path)
     try:
         if command.has("json"):
-            watch.print(output, watch.document)
+            watch.print(output, watch.json_line)
         elif not output.is_terminal or os.environ.get("TERM", "dumb") == "dumb":
             watch.print(output, watch.text)
         else:
@@ -74,11 +74,11 @@ class _Watch:
         self._events: deque[EventLine] = deque(maxlen=EVENTS_MAX)
         self._status: ClusterStatus | None = None
         self._arrays: tuple[MdstatArray, ...] = ()
-        self._running: dict[str, int] = {}
+        self._node_counts: dict[str, int] = {}
         self._counters = MemberIoData()
         self._latencies: tuple[Latency, ...] = ()
         self._problem = ""
-        self._pause_s = BUSY_POLL_S
+        self._retry_delay_s = BUSY_POLL_S
         self._polled_at_s = -IDLE_POLL_S
         self._has_new_events = False
 
@@ -91,7 +91,7 @@ class _Watch:
         while True:
             self._poll()
             size = screen.size()
-            screen.draw(layout_screen(self._scene(), *size), size)
+            screen.draw(layout_screen(self._state(), *size), size)
             if self._wait(screen):
                 return
 
@@ -100,21 +100,21 @@ class _Watch:
         last: object = None
         while output.has_reader():
             self._poll()
-            now = change_key(self._scene())
+            now = change_key(self._state())
             if now != last:
                 output.print(render())
                 output.out.flush()
                 self._events.clear()
-                last = change_key(self._scene())
+                last = change_key(self._state())
             self._wait(None)
 
     def text(self) -> str:
-        return f"{snapshot(self._scene())}\n"
+        return f"{snapshot(self._state())}\n"
 
-    def document(self) -> str:
+    def json_line(self) -> str:
         import json  # noqa: PLC0415
 
-        state = self._scene()
+        state = self._state()
         document = {
             "time": format_utc(state.now_s),
             "problem": state.problem,
@@ -125,12 +125,12 @@ class _Watch:
         }
         return json.dumps(to_json(document), separators=(",", ":")) + "\n"
 
-    def _scene(self) -> WatchState:
+    def _state(self) -> WatchState:
         events = tuple(reversed(self._events))
         return WatchState(
             self._status,
             self._arrays,
-            self._running,
+            self._node_counts,
             events,
             self._problem,
             time.time(),
@@ -143,16 +143,18 @@ class _Watch:
         try:
             self._status = self._client.query(Verb.STATUS, NoArgs(), ClusterStatus)
             self._arrays = self._client.query(Verb.MDSTAT, NoArgs(), MdstatData).arrays
-            self._running = self._serving()
+            self._node_counts = self._serving_node_counts()
             self._read_counters()
         except ControlError as error:
             self._client.close()
-            self._pause_s = min(2 * self._pause_s, IDLE_POLL_S) if self._problem else BUSY_POLL_S
+            self._retry_delay_s = (
+                min(2 * self._retry_delay_s, IDLE_POLL_S) if self._problem else BUSY_POLL_S
+            )
             self._problem = str(error)
             return
         self._problem = ""
 
-    def _serving(self) -> dict[str, int]:
+    def _serving_node_counts(self) -> dict[str, int]:
         counts = {x.name: x.serving for x in self._arrays if x.serving is not None}
         if len(counts) < len(self._arrays):  # Older daemons lack `serving`, so use `running`.
             briefs = self._client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
@@ -169,17 +171,17 @@ class _Watch:
         with suppress(ControlError):
             for entry in latest(self._client, EVENTS_MAX):
                 about = {"array": entry.array, "node": entry.node, "by": entry.by}
-                told = {"time": entry.time, "on": entry.on, "what": entry.text, **about}
-                self._events.append(EventLine(entry.event, told))
+                fields = {"time": entry.time, "on": entry.on, "what": entry.text, **about}
+                self._events.append(EventLine(entry.event, fields))
 
     def _wait(self, screen: Screen | None) -> bool:
         """Collect events until the next poll is due. Return True if the user quit."""
         while (left_s := self._next_poll_s() - time.monotonic()) > 0:
-            lines, ready = self._stream.step(
+            lines, ready = self._stream.wait_for_events(
                 min(left_s, BUSY_POLL_S), () if screen is None else screen.inputs
             )
-            told = [line for line in lines if line.event not in _HIDDEN_EVENTS]
-            self._events.extend(told)
+            shown = [line for line in lines if line.event not in _HIDDEN_EVENTS]
+            self._events.extend(shown)
             self._has_new_events |= any(line.event != "sync_moved" for line in lines)
             if screen is not None and ready and screen.quit_pressed():
                 return True
@@ -189,7 +191,7 @@ class _Watch:
         if self._has_new_events:
             return self._polled_at_s + MIN_POLL_S
         if self._problem:
-            return self._polled_at_s + self._pause_s
+            return self._polled_at_s + self._retry_delay_s
         waits = self._status is not None and self._status.waiting
         syncs = any(array.sync is not None for array in self._arrays)
         return self._polled_at_s + (BUSY_POLL_S if waits or syncs else IDLE_POLL_S)
@@ -213,7 +215,7 @@ def change_key(state: WatchState) -> object:
         array._replace(sync=_round_to_percent(array.sync), bitmap=None) for array in state.arrays
     )
     errors = [one._replace(latency_ms=None) for one in state.latencies if one.errors]
-    return status, arrays, dict(state.running), state.events, state.problem, errors
+    return status, arrays, dict(state.node_counts), state.events, state.problem, errors
 
 
 def _mask_numbers(wait: WaitInfo) -> WaitInfo:

@@ -29,7 +29,7 @@ from mdcluster.control.protocol import EventLine
 from mdcluster.control.status import ClusterStatus, NodeInfo
 from mdcluster.formatting import human_size_brief
 from mdcluster.tools.live.latency import Latency
-from mdcluster.tools.output import device_of, one_line
+from mdcluster.tools.output import array_path, one_line
 from mdcluster.tools.render.cluster import STATE_COLOURS, link_endpoints, node_state, why_lines
 from mdcluster.tools.render.history import describe_event, local_time
 
@@ -38,38 +38,38 @@ WIDTH_MAX: Final = 8192
 PROBLEM_LINES_MAX: Final = 3
 BAR_WIDTH: Final = 20
 MIN_WAIT_SHOWN_MS: Final = 1000
-_HINT: Final = "q:quit"
+_QUIT_HINT: Final = "q:quit"
 _HIDDEN_FIELDS: Final = (
     *("time", "on", "array", "array_uuid", "node", "node_uuid", "name", "by", "seq", "serial"),
 )
 """These fields are left out of an event's line, as they are shown elsewhere or add nothing."""
-_MEMBER: Final = {
+_MEMBER_LABELS: Final = {
     MemberStateName.IN_SYNC: ("in sync", ""),
     MemberStateName.RECOVERING: ("recovering", "yellow"),
     MemberStateName.SPARE: ("spare", ""),
     MemberStateName.FAULTY: ("faulty", "red"),
 }
-_ORDER: Final = (
+_MEMBER_STATE_ORDER: Final = (
     MemberStateName.FAULTY,
     MemberStateName.RECOVERING,
     MemberStateName.IN_SYNC,
     MemberStateName.SPARE,
 )
 
-Block = list[Text]
+LineGroup = list[Text]
 """Lines that are displayed together, such as an array and its members."""
 
 
 class WatchState(NamedTuple):
     """The data to display. `status` is None until the daemon has answered.
 
-    `running` maps an array's name to the number of nodes that run it. `events` is sorted newest
+    `node_counts` maps an array's name to the number of nodes that run it. `events` is sorted newest
     first. `problem` says why the last poll failed, or is "". `now_s` is Unix time.
     """
 
     status: ClusterStatus | None
     arrays: tuple[MdstatArray, ...]
-    running: Mapping[str, int]
+    node_counts: Mapping[str, int]
     events: tuple[EventLine, ...]
     problem: str
     now_s: float
@@ -80,14 +80,14 @@ class ScreenSection(NamedTuple):
     """A titled part of the display. Sections get spare screen lines in proportion to `weight`."""
 
     title: Text
-    blocks: list[Block]
+    blocks: list[LineGroup]
     weight: int
 
 
 def layout_screen(state: WatchState, width: int, height: int) -> list[Text]:
     """Lay out the display in `width` by `height` cells. Items that do not fit are only counted."""
-    lines = list(_head(state, width))
-    hint = Text(_HINT, "dim")
+    lines = list(_header_lines(state, width))
+    hint = Text(_QUIT_HINT, "dim")
     if lines and lines[0].cell_len + 2 + hint.cell_len <= width:
         lines[0].append(" " * (width - lines[0].cell_len - hint.cell_len)).append(hint)
     sections = [section for section in _sections(state) if section.blocks]
@@ -104,7 +104,7 @@ def layout_screen(state: WatchState, width: int, height: int) -> list[Text]:
 
 
 def snapshot(state: WatchState) -> str:
-    lines = list(_head(state))
+    lines = list(_header_lines(state))
     for section in _sections(state):
         if section.blocks:
             lines += [section.title, *(line for block in section.blocks for line in block)]
@@ -120,13 +120,13 @@ def allocate_lines(wants: Sequence[tuple[int, int, int]], room: int) -> list[int
     got = [least for _, least, _ in wants]
     while True:
         before = sum(got)
-        for index, (wanted, _, share) in enumerate(wants):
-            got[index] += max(min(share, wanted - got[index], room - sum(got)), 0)
+        for index, (wanted, _, weight) in enumerate(wants):
+            got[index] += max(min(weight, wanted - got[index], room - sum(got)), 0)
         if sum(got) == before:
             return got
 
 
-def fit_blocks(blocks: Sequence[Block], room: int) -> list[Text]:
+def fit_blocks(blocks: Sequence[LineGroup], room: int) -> list[Text]:
     """Fit groups of lines into `room` lines, ending with "N more". Only the first group is cut."""
     if sum(map(len, blocks)) <= room:
         return [line for block in blocks for line in block]
@@ -141,7 +141,7 @@ def fit_blocks(blocks: Sequence[Block], room: int) -> list[Text]:
     return [*lines[: room - 1], Text(more, "dim")] if room > 0 else []
 
 
-def _head(state: WatchState, width: int = WIDTH_MAX) -> Iterator[Text]:
+def _header_lines(state: WatchState, width: int = WIDTH_MAX) -> Iterator[Text]:
     status = state.status
     if status is not None:
         writer = one_line(status.writer)
@@ -153,8 +153,8 @@ def _head(state: WatchState, width: int = WIDTH_MAX) -> Iterator[Text]:
             _quorum(status),
         )
     if state.problem:
-        told = textwrap.wrap(f"RECONNECTING: {one_line(state.problem)}", width)
-        yield from (Text(line, "red") for line in told[:PROBLEM_LINES_MAX])
+        wrapped = textwrap.wrap(f"RECONNECTING: {one_line(state.problem)}", width)
+        yield from (Text(line, "red") for line in wrapped[:PROBLEM_LINES_MAX])
 
 
 def _clock(now_s: float) -> str:
@@ -174,14 +174,18 @@ def _sections(state: WatchState) -> Iterator[ScreenSection]:
         nodes = sorted(status.nodes, key=node_state, reverse=True)  # "alive" sorts last.
         alive = sum(node.alive for node in nodes)
         title = f"Nodes: {alive} of {len(nodes)} alive"
-        yield ScreenSection(Text(title, "bold"), [[_node(n, status.node_uuid)] for n in nodes], 2)
+        yield ScreenSection(
+            Text(title, "bold"), [[_node_line(n, status.node_uuid)] for n in nodes], 2
+        )
     arrays = sorted(state.arrays, key=_array_sort_key)
     title = f"Arrays: {len(arrays)}"
-    yield ScreenSection(Text(title, "bold"), [list(_array(one, state)) for one in arrays], 4)
+    yield ScreenSection(Text(title, "bold"), [list(_array_lines(one, state)) for one in arrays], 4)
     if status is not None:
-        blocks = [list(_wait(wait)) for wait in long_waits(status.waiting)]
-        told = {wait.key for wait in status.waiting}
-        problems = [list(_wait(wait)) for wait in status.problems if wait.key not in told]
+        blocks = [list(_wait_lines(wait)) for wait in long_waits(status.waiting)]
+        waiting_keys = {wait.key for wait in status.waiting}
+        problems = [
+            list(_wait_lines(wait)) for wait in status.problems if wait.key not in waiting_keys
+        ]
         yield ScreenSection(Text(f"Problems: {len(problems)}", "bold"), problems, 2)
         yield ScreenSection(Text(f"Waiting: {len(blocks)}", "bold"), blocks, 2)
     yield ScreenSection(Text("Member latency by node", "bold"), _latencies(state), 2)
@@ -189,7 +193,7 @@ def _sections(state: WatchState) -> Iterator[ScreenSection]:
     yield ScreenSection(Text("Events, newest first", "bold"), events, 1)
 
 
-def _latencies(state: WatchState) -> list[Block]:
+def _latencies(state: WatchState) -> list[LineGroup]:
     """Return one row per member: members with errors first, then the slowest."""
     by_member = defaultdict(list)
     for one in state.latencies:
@@ -211,7 +215,7 @@ def long_waits(waiting: Sequence[WaitInfo]) -> list[WaitInfo]:
     return [wait for wait in waiting if wait.since_ms >= MIN_WAIT_SHOWN_MS]
 
 
-def _wait(wait: WaitInfo) -> Iterator[Text]:
+def _wait_lines(wait: WaitInfo) -> Iterator[Text]:
     what, *more = why_lines([wait._replace(since_ms=_round_age_ms(wait.since_ms))])
     yield Text(f"  {what}", "yellow")
     yield from (Text(f"  {line}") for line in more)
@@ -223,7 +227,7 @@ def _round_age_ms(since_ms: int) -> int:
     return since_ms // step_ms * step_ms
 
 
-def _node(node: NodeInfo, local_uuid: str) -> Text:
+def _node_line(node: NodeInfo, local_uuid: str) -> Text:
     state = node_state(node)
     name = one_line(node.name) + ("*" if node.uuid == local_uuid else "")
     text = Text.assemble(f"  {name:<12} {node.role:<9} ", (f"{state:<7}", STATE_COLOURS[state]))
@@ -244,8 +248,8 @@ def _array_sort_key(array: MdstatArray) -> tuple[int, str]:
     return (2 if not running else 1 if good else 0, array.name)
 
 
-def _array(array: MdstatArray, state: WatchState) -> Iterator[Text]:
-    name = device_of(one_line(array.name)) if array.name else one_line(array.device)
+def _array_lines(array: MdstatArray, state: WatchState) -> Iterator[Text]:
+    name = array_path(one_line(array.name)) if array.name else one_line(array.device)
     size = human_size_brief(array.array_sectors * SECTOR, binary=True)
     active = array.state is not ArrayStateName.INACTIVE
     good = count_in_sync(array)
@@ -257,8 +261,8 @@ def _array(array: MdstatArray, state: WatchState) -> Iterator[Text]:
     )
     if not active:
         line.append("  inactive", "dim")
-    elif array.name in state.running:
-        count = state.running[array.name]
+    elif array.name in state.node_counts:
+        count = state.node_counts[array.name]
         line.append(f"  on {count} node{'s' * (count != 1)}")
     if missing and not good:
         line.append("  FAILED", "red")
@@ -272,16 +276,18 @@ def _array(array: MdstatArray, state: WatchState) -> Iterator[Text]:
         line.append(f"  {array.mismatched_sectors} sectors mismatched", "yellow")
     yield line
     if array.members:
-        members = sorted(array.members, key=lambda m: (_ORDER.index(m.state), m.role, m.number))
-        yield Text("    ").append(Text(", ").join(map(_member, members)))
+        members = sorted(
+            array.members, key=lambda m: (_MEMBER_STATE_ORDER.index(m.state), m.role, m.number)
+        )
+        yield Text("    ").append(Text(", ").join(map(_member_text, members)))
     if array.sync is not None:
         yield Text(f"    {progress(array.sync)}", "cyan")
 
 
-def _member(member: MemberInfo) -> Text:
+def _member_text(member: MemberInfo) -> Text:
     name = one_line(os.path.basename(member.path)) or f"#{member.number}"
     role = f"[{member.role}]" if member.role >= 0 else ""
-    word, style = _MEMBER[member.state]
+    word, style = _MEMBER_LABELS[member.state]
     return Text(f"{name}{role} {'replacing' if member.replacement else word}", style)
 
 
@@ -310,7 +316,7 @@ def event_text(line: EventLine) -> str:
         {key: value for key, value in line.fields.items() if key not in _HIDDEN_FIELDS}
     )
     about = (fields.get("array", ""), fields.get("node", ""))
-    told = describe_event(line.event, *about, rest, fields.get("by", ""))
+    description = describe_event(line.event, *about, rest, fields.get("by", ""))
     return one_line(
-        f"{local_time(fields.get('time', ''), '%H:%M:%S')} {fields.get('on', '-')} {told}"
+        f"{local_time(fields.get('time', ''), '%H:%M:%S')} {fields.get('on', '-')} {description}"
     )

@@ -18,7 +18,7 @@ from mdcluster.metadata.superblock import Superblock
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.mdadm.examine_other import examine_with_mdadm, has_raid_metadata
-from mdcluster.tools.output import Output, link_of
+from mdcluster.tools.output import Output, array_link
 from mdcluster.tools.render.detail import quoted
 
 
@@ -73,7 +73,7 @@ def _forks(members: list[scan.ScannedDevice]) -> dict[str, tuple[errors.Metadata
         return {}
     from mdcluster.tools.inspection.forks import find_forks  # noqa: PLC0415 - slow to import
 
-    return {fork.where.path: (fork,) for fork in find_forks(members)}
+    return {fork.location.path: (fork,) for fork in find_forks(members)}
 
 
 def _needs_mdadm(device: scan.ScannedDevice, command: Command) -> bool:
@@ -89,10 +89,10 @@ def _report(members: list[scan.ScannedDevice], command: Command, output: Output)
     found = [examine_member(device) for device in members]
     code = 0
     for device, one in zip(members, found, strict=True):
-        passed_over = one is None and _skip_silently(device, command)
-        if one is None and not passed_over:
+        skipped = one is None and _skip_silently(device, command)
+        if one is None and not skipped:
             code = 1
-        if device.superblock is None and not passed_over:
+        if device.superblock is None and not skipped:
             output.error(_no_superblock_message(device))
     good = [one for one in found if one is not None]
     if command.has("json"):
@@ -215,7 +215,7 @@ def _array_line(found: list[ExaminedMember], verbose: bool) -> str:
     name = printable(newest.set_name)
     line = "ARRAY "
     if name:
-        line += link_of(name.partition(":")[2] or name) + " "
+        line += array_link(name.partition(":")[2] or name) + " "
     if verbose:
         line += f" level={examine.level_name(newest.level)}"
     line += " metadata=1.2 "

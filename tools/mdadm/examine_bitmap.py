@@ -45,10 +45,10 @@ class BitmapSummary:
 
 @dataclass(frozen=True, slots=True)
 class DeviceBitmaps:
-    """All bitmaps on one device. `head` is md's bitmap header, or None on a cluster member."""
+    """All bitmaps on one device. `md_header` is md's bitmap header, or None on a cluster member."""
 
     device: str
-    head: plain_md.BitmapHeader | None
+    md_header: plain_md.BitmapHeader | None
     uuid: UUID
     cluster_name: str | None
     chunk_bytes: int
@@ -97,7 +97,7 @@ def _read_cluster_slots(scanned_device: scan.ScannedDevice) -> DeviceBitmaps:
     header, one = scanned_device.header, scanned_device.superblock
     assert header is not None and one is not None
     area = header.area
-    chunks = bitmap.chunk_count(header.covered_sectors, header.bitmap_chunk_sectors)
+    chunks = bitmap.chunk_count(header.bitmap_covered_sectors, header.bitmap_chunk_sectors)
     names = {node.bitmap_slot: node.name for node in header.nodes}
     found = []
     with DeviceReader(scanned_device.path) as device:
@@ -112,27 +112,27 @@ def _read_cluster_slots(scanned_device: scan.ScannedDevice) -> DeviceBitmaps:
         one.set_uuid,
         header.cluster_name,
         header.bitmap_chunk_sectors * SECTOR,
-        header.covered_sectors,
+        header.bitmap_covered_sectors,
         tuple(found),
     )
 
 
 def _read_native_bitmap(
-    device: DeviceReader, at: int, one: Superblock | None
+    device: DeviceReader, offset: int, one: Superblock | None
 ) -> DeviceBitmaps | str:
-    """Read md's own bitmap at byte `at`. A bitmap file has no superblock, so `one` is None."""
+    """Read md's own bitmap at byte `offset`. A bitmap file has no superblock, so `one` is None."""
     length = BITMAP_HEADER_BYTES
-    if at < 0 or at + length > device.size_bytes:
+    if offset < 0 or offset + length > device.size_bytes:
         return f"{device.path} doesn't have bitmap"
-    head = plain_md.decode_bitmap_header(device.read(at, length))
+    head = plain_md.decode_bitmap_header(device.read(offset, length))
     if not head.looks_valid:
         if one is None:
             return f"{device.path}: neither a member with a bitmap nor a bitmap file"
-        return f"{device.path}: invalid bitmap at byte {at}, it is damaged or missing"
+        return f"{device.path}: invalid bitmap at byte {offset}, it is damaged or missing"
     name = None
     if head.nodes:
         name = head.cluster_name.split(b"\0")[0].decode("utf-8", "replace")
-    slots = tuple(_native_summaries(device, at, head))
+    slots = tuple(_native_summaries(device, offset, head))
     uuid = UUID(bytes=head.uuid)
     return DeviceBitmaps(
         device.path, head, uuid, name, head.chunk_bytes, head.sync_size_sectors, slots
@@ -163,7 +163,7 @@ def _line(label: str, value: object) -> str:
 
 
 def _lines(bitmaps: DeviceBitmaps, brief: bool) -> Iterator[str]:
-    head = bitmaps.head
+    head = bitmaps.md_header
     yield _line("Filename", printable(bitmaps.device))
     if head is not None:
         yield _line("Magic", f"{head.magic:08x}")
@@ -216,7 +216,7 @@ def _chunk_size_text(size_bytes: int) -> str:
 def _as_json(bitmaps: DeviceBitmaps) -> dict[str, object]:
     return {
         "device": printable(bitmaps.device),
-        "kind": "cluster" if bitmaps.head is None else "md",
+        "kind": "cluster" if bitmaps.md_header is None else "md",
         "array_uuid": md_uuid(bitmaps.uuid),
         "cluster_name": None if bitmaps.cluster_name is None else printable(bitmaps.cluster_name),
         "chunk_bytes": bitmaps.chunk_bytes,

@@ -212,14 +212,14 @@ def _is_local_incremental(command: Command) -> bool:
         return not _cluster_kernel_arrays()  # mdadm would start arrays that we are assembling.
     for word in command.devices:
         gone = command.has("fail") or command.has("remove")
-        if gone and _is_attached(os.path.basename(word)):
+        if gone and _is_used_by_cluster(os.path.basename(word)):
             return False
         if why_may_be_clustered(word) or _is_cluster_array(_kernel_name(word)):
             return False
     return True
 
 
-def _is_attached(device: str) -> bool:
+def _is_used_by_cluster(device: str) -> bool:
     """Return whether a cluster array uses `device` (a kernel name), even if it was unplugged."""
     return any(device in _member_kernel_names(array) for array in _cluster_kernel_arrays())
 

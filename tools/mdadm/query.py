@@ -138,19 +138,19 @@ def _holding_array(number: str | None) -> str | None:
 
 
 def _member_activity(
-    path: str, one: Superblock | None, number: str | None, command: Command
+    path: str, superblock: Superblock | None, number: str | None, command: Command
 ) -> tuple[str, str | None]:
     """Return mdadm's word for the member's activity, and the path of the array that uses it.
     If the daemon is down, a cluster member unused here is "undetected": other nodes may use it."""
-    if one is not None and one.has_guard_bit:
+    if superblock is not None and superblock.has_guard_bit:
         with suppress(MdclusterError):
-            array = _detail(str(one.set_uuid), command)
+            array = _detail(str(superblock.set_uuid), command)
             if not array.running:
                 return "inactive", None
             used = any(_same_device(member.path, path) for member in array.members)
             return "active" if used else "mismatch", f"/dev/md/{array.name}"
     user = _holding_array(number)
-    unused = "undetected" if one is not None and one.has_guard_bit else "inactive"
+    unused = "undetected" if superblock is not None and superblock.has_guard_bit else "inactive"
     return "active" if user else unused, user
 
 
@@ -164,17 +164,17 @@ def _same_device(one: str, other: str) -> bool:
 def _query_text(
     path: str,
     array: dict[str, object] | None,
-    one: Superblock | None,
+    superblock: Superblock | None,
     activity: str,
     user: str | None,
 ) -> str:
     name = printable(path)
     text = f"{name}: is not an md array\n" if array is None else _array_text(path, array, "mdadm")
-    if one is None:
+    if superblock is None:
         return text
     return text + (
-        f"{name}: device {one.dev_number} in {one.raid_disks} device {activity} "
-        f"{examine.level_name(one.level) or '(null)'} {user or 'array'}.  "
+        f"{name}: device {superblock.dev_number} in {superblock.raid_disks} device {activity} "
+        f"{examine.level_name(superblock.level) or '(null)'} {user or 'array'}.  "
         "Use mdadm --examine for more detail.\n"
     )
 
@@ -189,9 +189,9 @@ def _array_text(path: str, array: dict[str, object], program: str) -> str:
 
 
 def _query_data(
-    path: str, array: dict[str, object] | None, one: Superblock | None, user: str | None
+    path: str, array: dict[str, object] | None, superblock: Superblock | None, user: str | None
 ) -> dict[str, object]:
-    member = None if one is None else examine.as_dict(one)
+    member = None if superblock is None else examine.as_dict(superblock)
     names = ("array_uuid", "name", "level", "raid_devices", "device_number", "device_role")
     return {
         "device": printable(path),

@@ -21,7 +21,7 @@ from mdcluster.control.arrays import (
     SyncState,
 )
 from mdcluster.formatting import format_local, human_size, printable, shell_value
-from mdcluster.tools.output import device_of, duration, link_of
+from mdcluster.tools.output import array_link, array_path, duration
 from mdcluster.tools.render.health import EXIT_CODES, describe
 
 _SYNC_LABELS: Final = {
@@ -37,7 +37,7 @@ _STATES: Final = {
     MemberStateName.SPARE: " spare",
     MemberStateName.FAULTY: " faulty",
 }
-_UNUSABLE_HERE: Final = ("lease", "leaving", "left", "path")
+_UNUSABLE_CAUSES: Final = ("lease", "leaving", "left", "path")
 """Reasons for being stuck that make an array unusable on this node, such as a lost I/O lease."""
 
 
@@ -66,7 +66,9 @@ def test_exit_code(array: ArrayDetail) -> int:
         return 2
     if array.health is not None:
         return EXIT_CODES[array.health]
-    if any(wait.cause in _UNUSABLE_HERE for wait in array.waiting):  # Older daemons omit `health`.
+    if any(
+        wait.cause in _UNUSABLE_CAUSES for wait in array.waiting
+    ):  # Older daemons omit `health`.
         return 2
     return 0 if all(roles_in_sync(array)) and not array.forked else 1
 
@@ -128,7 +130,7 @@ def _size_text(sectors: int) -> str:
 
 
 def _header_rows(array: ArrayDetail, typed_path: str) -> Iterator[str]:
-    yield f"{printable(typed_path) or device_of(printable(array.name))}:"
+    yield f"{printable(typed_path) or array_path(printable(array.name))}:"
     yield _row("Version", "1.2")
     if array.created_s:
         yield _row("Creation Time", format_local(array.created_s))
@@ -194,8 +196,8 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
             text = f"{member.write_cache}, {'FUA' if member.fua else 'no FUA'}"
             text += f", ordering: {member.ordering}"
             yield _row(f"Member {member.number} Cache", printable(text))
-    yield from _sites(array)
-    yield from _snapshot(array)
+    yield from _site_rows(array)
+    yield from _snapshot_rows(array)
     if array.block_bytes != 512:
         yield _row("Block Size", f"{array.block_bytes} bytes")
     if array.unreadable:
@@ -210,7 +212,7 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
         yield _row("Last Check", f"{format_local(check.started_s)}, {found or 'no mismatches'}")
     if array.mismatched_sectors:
         yield _row("Mismatches", f"{array.mismatched_sectors} sectors at the last check or repair")
-    yield from _problems(array)
+    yield from _problem_rows(array)
     yield ""
 
 
@@ -222,7 +224,7 @@ def _node_rows(array: ArrayDetail) -> Iterator[str]:
         yield _row("Not Answering", printable(", ".join(silent)))
 
 
-def _problems(array: ArrayDetail) -> Iterator[str]:
+def _problem_rows(array: ArrayDetail) -> Iterator[str]:
     if array.problems:
         yield _row("Health", array.health)
     for problem in array.problems:
@@ -233,7 +235,7 @@ def _problems(array: ArrayDetail) -> Iterator[str]:
         yield _row("Waiting", printable(text))
 
 
-def _sites(array: ArrayDetail) -> Iterator[str]:
+def _site_rows(array: ArrayDetail) -> Iterator[str]:
     for site in array.sites:
         numbers = [str(member.number) for member in array.members if member.uuid in site.members]
         copy = "full copy" if site.complete else "NO full copy"
@@ -241,7 +243,7 @@ def _sites(array: ArrayDetail) -> Iterator[str]:
         yield _row("Site", printable(f"{site.name}: {copy}, {members}"))
 
 
-def _snapshot(array: ArrayDetail) -> Iterator[str]:
+def _snapshot_rows(array: ArrayDetail) -> Iterator[str]:
     if (snapshot := array.snapshot) is None:
         return
     if snapshot.uuid == array.uuid:
@@ -285,8 +287,8 @@ def _member_row(array: ArrayDetail, member: MemberInfo, role: str) -> str:
         state += " forked"
     was = f" (was {printable(member.former_path)})" if member.former_path else ""
     path = printable(member.path) or f"missing{was}"
-    place = f"{member.number:5d}   {member.major:5d}    {member.minor:5d}    {role}"
-    return f"   {place}     {state}   {path}"
+    columns = f"{member.number:5d}   {member.major:5d}    {member.minor:5d}    {role}"
+    return f"   {columns}     {state}   {path}"
 
 
 def _mirror_set_suffix(array: ArrayDetail, role: int) -> str:
@@ -308,7 +310,7 @@ def quoted(text: str) -> str:
 
 def brief_text(array: ArrayDetail, verbose: bool = False, no_devices: bool = False) -> str:
     inactive = array.state is ArrayStateName.INACTIVE
-    words = ["INACTIVE-ARRAY" if inactive else "ARRAY", device_of(printable(array.name))]
+    words = ["INACTIVE-ARRAY" if inactive else "ARRAY", array_path(printable(array.name))]
     if verbose:
         words += [f"level=raid{array.level}", f"num-devices={array.raid_disks}"]
     words.append("metadata=1.2")
@@ -332,7 +334,7 @@ def export_text(array: ArrayDetail) -> str:
         f"MD_DEVICES={array.raid_disks}",
         "MD_METADATA=1.2",
         f"MD_UUID={md_uuid(array.uuid)}",
-        f"MD_DEVNAME={shell_value(link_of(name).removeprefix('/dev/md/'))}",
+        f"MD_DEVNAME={shell_value(array_link(name).removeprefix('/dev/md/'))}",
         f"MD_NAME={shell_value(array.set_name or array.name)}",
     ]
     keys: set[str] = set()

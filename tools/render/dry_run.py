@@ -10,16 +10,16 @@ from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import Verb
 from mdcluster.formatting import printable
 from mdcluster.tools.cli.actions import BY_VERB
-from mdcluster.tools.output import device_of
+from mdcluster.tools.output import array_path
 
 _LABEL_WIDTH: Final = 9
 _MEMBER_ACTION_WORDS: Final = {Verb.ATTACH: "add", Verb.READD: "re-add"}
 
 
-def action(verb: Verb, **what: str) -> str:
+def describe_request(verb: Verb, **what: str) -> str:
     """Describe a request as a verb phrase, such as "stop /dev/md/data"."""
     if "array" in what:
-        what["array"] = device_of(what["array"])
+        what["array"] = array_path(what["array"])
     text = BY_VERB[verb].plan_text if verb in BY_VERB else ""
     return text.format(**what) if text else " ".join([verb, *what.values()])
 

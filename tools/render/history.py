@@ -14,7 +14,7 @@ from mdcluster.tools.output import one_line
 
 PAGES_MAX: Final = 64
 """Most requests for one `--history`. Each returns a page of events, and fewer always suffice."""
-NUMBER_MAX: Final = 1 << 53
+ENTRY_NUMBER_MAX: Final = 1 << 53
 
 
 class History(NamedTuple):
@@ -38,7 +38,7 @@ def fetch(client: Client) -> History:
 
 
 def latest(client: Client, count: int) -> tuple[HistoryEntry, ...]:
-    last = client.query(Verb.HISTORY, HistoryArgs(NUMBER_MAX), HistoryData).last
+    last = client.query(Verb.HISTORY, HistoryArgs(ENTRY_NUMBER_MAX), HistoryData).last
     return client.query(Verb.HISTORY, HistoryArgs(max(last - count, 0)), HistoryData).entries
 
 

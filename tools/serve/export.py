@@ -29,7 +29,7 @@ from mdcluster.tools.serve.relay import Relay, listen
 from mdcluster.write_gate import boottime_ms
 
 POLL_S = 0.5
-RENEW_MIN_S = 0.1
+LEASE_RENEW_MIN_S = 0.1
 RETRY_S = 1.5
 """Pause after an error. It exceeds QEMU's first reconnect delay, so that QEMU switches nodes."""
 DEACTIVATE_TIMEOUT_S = 60
@@ -161,7 +161,7 @@ class Export:
                 self._report("serving", client)
             else:
                 self._report("paused", "this node has no I/O lease")
-            relay.ended.wait(max(left_ms / 3000, RENEW_MIN_S))
+            relay.ended.wait(max(left_ms / 3000, LEASE_RENEW_MIN_S))
 
     def _activate(self) -> None:
         def activate(*, degraded: bool, dry_run: bool = False) -> None:

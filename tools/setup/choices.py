@@ -10,7 +10,7 @@ from mdcluster.config.checks import cluster_findings
 from mdcluster.config.clusterips import NodeLine
 from mdcluster.config.settings import Settings
 from mdcluster.control.provision import DiskInfo, SetupError
-from mdcluster.tools.setup.request import Table
+from mdcluster.tools.setup.request import TomlTable
 
 WATCHDOG: Final = "/dev/watchdog"
 WATCHDOG_MS: Final = 10_000
@@ -74,7 +74,7 @@ def shared_disks(seen: Sequence[Sequence[DiskInfo]]) -> list[SharedDisk]:
     return found
 
 
-def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> Table:
+def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> TomlTable:
     """Return the fencing settings to add. `disks` must not include the quorum disk.
 
     A watchdog is the last resort, since it resets all hosts during a long loss of quorum. In a

@@ -13,14 +13,14 @@ from mdcluster.control.provision import ConfigFile, DiskInfo, Op, SetupError
 from mdcluster.tools.setup import choices, files, steps
 from mdcluster.tools.setup.choices import SharedDisk
 from mdcluster.tools.setup.hosts import HostSession, Sessions, run_on_all
-from mdcluster.tools.setup.request import HostSpec, Table
+from mdcluster.tools.setup.request import HostSpec, TomlTable
 from mdcluster.tools.setup.steps import SetupPlan, SetupStep
 
 _HEADER = "# The nodes of the cluster; see clusterips(5). Keep this file the same on all of them.\n"
 
 
 def plan(
-    sessions: Sessions, specs: Sequence[HostSpec], requested: Table, *, force: bool
+    sessions: Sessions, specs: Sequence[HostSpec], requested: TomlTable, *, force: bool
 ) -> SetupPlan:
     hosts = [sessions.open(spec.target) for spec in specs]
     lines = steps.new_node_lines(specs, hosts)

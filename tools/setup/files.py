@@ -11,7 +11,7 @@ from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings, parse_settings
 from mdcluster.control.provision import SetupError
 from mdcluster.fence.checks import SECRET_OPTION_PATTERN
-from mdcluster.tools.setup.request import Table
+from mdcluster.tools.setup.request import TomlTable
 
 Key = tuple[str, ...]
 
@@ -56,7 +56,7 @@ def lost_keys(old: str, new: str) -> list[str]:
     return [".".join(key) for key, value in values_of(old).items() if kept.get(key) != value]
 
 
-def with_settings(text: str, changes: Table) -> str:
+def with_settings(text: str, changes: TomlTable) -> str:
     wanted = values_of(text) | dict(flatten(changes))
     if wanted == values_of(text):
         return text
@@ -65,7 +65,7 @@ def with_settings(text: str, changes: Table) -> str:
     return _verify_or_rebuild(tomlkit.dumps(document), wanted)
 
 
-def _merge(table: MutableMapping[str, Any], changes: Table) -> None:
+def _merge(table: MutableMapping[str, Any], changes: TomlTable) -> None:
     for key, value in changes.items():
         if isinstance(value, dict) and key in table:
             _merge(table[key], value)
@@ -95,7 +95,7 @@ def _verify_or_rebuild(text: str, wanted: dict[Key, Any]) -> str:
             return text
     except tomllib.TOMLDecodeError:
         pass
-    document: Table = {}
+    document: TomlTable = {}
     for (*parents, last), value in wanted.items():
         table = document
         for parent in parents:

@@ -19,13 +19,13 @@ Nodes = dict[str, NodeLine]
 
 
 def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
-    local, nodes = _open_local(sessions)
+    local, nodes = _connect_local(sessions)
     new = sessions.open(spec.target)
     others = _without(nodes, spec.name or new.survey.hostname)
     (line,) = steps.new_node_lines([spec], [new], list(others.values()))
     keyed = any(node.keys for node in others.values())
     known = replace(line, keys=(new.survey.key,) * keyed)
-    members = _open_nodes(sessions, local, others, line.name)
+    members = _connect_nodes(sessions, local, others, line.name)
     for host in members:
         if _nodes(host).get(line.name, known) != known:
             raise SetupError(
@@ -76,7 +76,7 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
 
 def _check_new_host(new: HostSession, others: Nodes, text: str, *, force: bool) -> None:
     present = files.nodes_of(new.files[ConfigFile.CLUSTERIPS])
-    if _is_of_cluster(new, others):  # The host was partly added, or removed earlier.
+    if _is_in_cluster(new, others):  # The host was partly added, or removed earlier.
         return
     if new.survey.has_state:
         raise SetupError(
@@ -95,12 +95,12 @@ def _check_disks(new: HostSession, local: HostSession, patterns: Sequence[str]) 
 
 
 def plan_remove(sessions: Sessions, name: str) -> SetupPlan:
-    local, nodes = _open_local(sessions)
+    local, nodes = _connect_local(sessions)
     others = _without(nodes, name)
     voters = [node for node in others.values() if not node.spectator]
     if not voters:
         raise SetupError(f"{name} is the last voter; to end the cluster, see mdcadm --release")
-    members = _open_nodes(sessions, local, others, name)
+    members = _connect_nodes(sessions, local, others, name)
     line = next((_nodes(x)[name] for x in (local, *members) if name in _nodes(x)), None)
     status = members[0].status()
     listed = next((node for node in (status.nodes if status else ()) if node.name == name), None)
@@ -172,7 +172,7 @@ def _refuse_if_running_arrays(member: HostSession, name: str) -> None:
         )
 
 
-def _open_local(sessions: Sessions) -> tuple[HostSession, Nodes]:
+def _connect_local(sessions: Sessions) -> tuple[HostSession, Nodes]:
     local = sessions.open("")
     if not local.survey.node or not local.survey.has_state:
         raise SetupError("this host is not in a cluster; run this on a node, or use --setup")
@@ -180,7 +180,7 @@ def _open_local(sessions: Sessions) -> tuple[HostSession, Nodes]:
     return local, _nodes(local)
 
 
-def _open_nodes(
+def _connect_nodes(
     sessions: Sessions, local: HostSession, nodes: Nodes, changing: str
 ) -> list[HostSession]:
     """Open a session with every node. All must be running, because a node that missed the
@@ -212,10 +212,10 @@ def _open_leaving_node(
     except UnreachableError:
         return None
     host.name = name
-    return host if _is_of_cluster(host, others) else None
+    return host if _is_in_cluster(host, others) else None
 
 
-def _is_of_cluster(host: HostSession, others: Nodes) -> bool:
+def _is_in_cluster(host: HostSession, others: Nodes) -> bool:
     lists_a_peer = any(others.get(name) == node for name, node in _nodes(host).items())
     return lists_a_peer and host.survey.node == host.name
 

@@ -14,7 +14,7 @@ _OPTIONS_WITH_VALUE: Final = ("name", "address", "site", "priority")
 _FLAGS: Final = ("preferred", "spectator")
 _BOOLEANS: Final = {"true": True, "false": False}
 
-Table = dict[str, Any]
+TomlTable = dict[str, Any]
 
 
 @dataclass
@@ -25,7 +25,7 @@ class HostSpec:
     name: str = ""
     addresses: list[str] = field(default_factory=list)
     line_options: list[str] = field(default_factory=list)
-    fence: Table = field(default_factory=dict)
+    fence: TomlTable = field(default_factory=dict)
 
 
 def parse_hosts(words: Sequence[str]) -> list[HostSpec]:
@@ -64,9 +64,9 @@ def _host(word: str) -> HostSpec:
     return spec
 
 
-def requested_settings(given: Mapping[str, str]) -> Table:
+def requested_settings(given: Mapping[str, str]) -> TomlTable:
     """Convert the options to a table for mdcluster.toml. The settings parser validates it later."""
-    table: Table = {}
+    table: TomlTable = {}
     if "name" in given:
         table["cluster"] = {"name": given["name"]}
     if (witness := given.get("witness")) is not None:
@@ -78,7 +78,7 @@ def requested_settings(given: Mapping[str, str]) -> Table:
             table.setdefault("sites", {}).setdefault(site, []).append(pattern)
     if "fence-agent" in given:
         command, *words = given["fence-agent"].split(",")
-        agent: Table = {"command": command if "/" in command else f"{AGENTS_DIR}/{command}"}
+        agent: TomlTable = {"command": command if "/" in command else f"{AGENTS_DIR}/{command}"}
         if pairs := _pairs("--fence-agent", words, "AGENT,KEY=VALUE"):
             agent["options"] = {key: _BOOLEANS.get(value, value) for key, value in pairs}
         table["fence"] = {"agent": agent}

@@ -31,8 +31,8 @@ from mdcluster.core.model.ids import ZERO_VERSION, DeviceId, Incarnation
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import survives_without
-from mdcluster.core.rules.re_add import SITES_LEVEL
-from mdcluster.core.rules.site_loss import deferred_devices
+from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
+from mdcluster.core.rules.site_loss import unfenced_devices
 
 OUTAGE_POLL_MS = 500
 """Interval between fence attempts while the writer measures the length of a member's outage."""
@@ -63,15 +63,17 @@ class DeferredFences:
         self._rounds = rounds
         self._replica = replica
         self._progress: dict[Incarnation, _FenceProgress] = {}
-        self._confirmed: set[Incarnation] = set()
-        self._attempts: dict[Incarnation, tuple[int, str]] = {}  # next fence attempt, last error
+        self._confirmed_fenced: set[Incarnation] = set()
+        self._fence_attempts: dict[
+            Incarnation, tuple[int, str]
+        ] = {}  # next fence attempt, last error
 
     # --- deferring a fence -------------------------------------------------------------------
 
     def on_fence_pending(self, ev: FencePending) -> None:
-        if ev.incarnation in self._attempts:
-            self._attempts[ev.incarnation] = self._attempts[ev.incarnation][0], ev.why
-        if not self._is_current(ev) or self._stable_state.cluster.level < SITES_LEVEL:
+        if ev.incarnation in self._fence_attempts:
+            self._fence_attempts[ev.incarnation] = self._fence_attempts[ev.incarnation][0], ev.why
+        if not self._is_current(ev) or self._stable_state.cluster.level < SITES_FEATURE_LEVEL:
             return
         self._rounds.skip_in_probes(ev.incarnation)
         known = self._progress_of(ev.incarnation)
@@ -99,7 +101,7 @@ class DeferredFences:
 
     def _defer(self, pipeline: Pipeline, state: ArrayState, progress: _FenceProgress) -> None:
         incarnation = progress.answer.incarnation
-        at_risk = members_at_risk(self._replica, state) - deferred_devices(state, incarnation)
+        at_risk = members_at_risk(self._replica, state) - unfenced_devices(state, incarnation)
         lost = at_risk & progress.unreachable_since_ms.keys()
         if lost and survives_without(state, *lost):
             if all(
@@ -113,7 +115,7 @@ class DeferredFences:
             else:
                 self._detector.retry_fence_in(incarnation, OUTAGE_POLL_MS)
         elif self._cannot_write(state, progress) and (
-            dropped := self._undeferred(state, incarnation)
+            dropped := self._failed_without_deferral(state, incarnation)
         ):
             self._commits.propose_internal(
                 DeferFence(state.uuid, incarnation, tuple(sorted(dropped)))
@@ -126,10 +128,12 @@ class DeferredFences:
             return True  # the node that reported the I/O error has already waited out the outage
         return self._env.now_ms - since_ms >= (self._env.config.path_retry_ms or 0)
 
-    def _undeferred(self, state: ArrayState, incarnation: Incarnation) -> set[DeviceId]:
+    def _failed_without_deferral(
+        self, state: ArrayState, incarnation: Incarnation
+    ) -> set[DeviceId]:
         """Return the failed members that the node may write to and that have no deferred fence."""
         in_use = {member.device for member in state.writable}
-        return members_at_risk(self._replica, state) - in_use - deferred_devices(state, incarnation)
+        return members_at_risk(self._replica, state) - in_use - unfenced_devices(state, incarnation)
 
     @staticmethod
     def _cannot_write(state: ArrayState, progress: _FenceProgress) -> bool:
@@ -139,9 +143,11 @@ class DeferredFences:
     def is_unable_to_write(self, state: ArrayState, incarnation: Incarnation) -> bool:
         """Return whether writes may be unblocked before this incarnation applies `state`."""
         progress = self._progress_of(incarnation)
-        if progress is None or not deferred_devices(state, incarnation):
+        if progress is None or not unfenced_devices(state, incarnation):
             return False
-        return not self._undeferred(state, incarnation) and self._cannot_write(state, progress)
+        return not self._failed_without_deferral(state, incarnation) and self._cannot_write(
+            state, progress
+        )
 
     def on_deferred(self, state: ArrayState) -> None:
         """Retry fencing at once, since the commit has left fewer members to fence the node from."""
@@ -156,16 +162,20 @@ class DeferredFences:
 
     def confirm(self, incarnation: Incarnation) -> None:
         """Record that no write of this incarnation can reach any member."""
-        if incarnation in self._stable_state.unfenced:
-            self._confirmed.add(incarnation)
+        if incarnation in self._stable_state.with_deferred_fence:
+            self._confirmed_fenced.add(incarnation)
 
     def reconcile(self) -> None:
-        unfenced = self._stable_state.unfenced
-        self._confirmed &= unfenced
-        self._attempts = {x: asked for x, asked in self._attempts.items() if x in unfenced}
+        unfenced = self._stable_state.with_deferred_fence
+        self._confirmed_fenced &= unfenced
+        self._fence_attempts = {
+            x: asked for x, asked in self._fence_attempts.items() if x in unfenced
+        }
         for pipeline, state in self._commits.committed_arrays() if unfenced else ():
             for incarnation in sorted({incarnation for incarnation, _ in state.deferred_fences}):
-                if incarnation in self._confirmed or self._has_applied(pipeline, incarnation):
+                if incarnation in self._confirmed_fenced or self._has_applied(
+                    pipeline, incarnation
+                ):
                     self._commits.propose_internal(CompleteFence(state.uuid, incarnation))
                 elif (
                     incarnation not in self._detector.running_incarnations()
@@ -180,16 +190,16 @@ class DeferredFences:
 
     def _request_fence(self, incarnation: Incarnation) -> None:
         env = self._env
-        due_ms, why = self._attempts.get(incarnation, (0, "a fence provider"))
+        due_ms, why = self._fence_attempts.get(incarnation, (0, "a fence provider"))
         if env.now_ms >= due_ms:
-            self._attempts[incarnation] = env.now_ms + env.timing.retry_max_ms, why
+            self._fence_attempts[incarnation] = env.now_ms + env.timing.retry_max_ms, why
             env.emit(self._detector.fence_request(incarnation, deferred=True))
 
     def waiting(self) -> list[Wait]:
         waits = []
-        for _, state in self._commits.committed_arrays() if self._attempts else ():
-            for incarnation, (_, why) in sorted(self._attempts.items()):
-                if devices := sorted(deferred_devices(state, incarnation)):
+        for _, state in self._commits.committed_arrays() if self._fence_attempts else ():
+            for incarnation, (_, why) in sorted(self._fence_attempts.items()):
+                if devices := sorted(unfenced_devices(state, incarnation)):
                     name = self._env.name_of(incarnation.node)
                     text = f"{', '.join(devices)} cannot return while {name} may write to it: {why}"
                     ends = Hint(

@@ -47,11 +47,15 @@ class FormerWriters:
         self.on_heartbeat(incarnation, writing=False)
 
     def next_step(self) -> ForgetWriter | None:
-        return next(map(ForgetWriter, filter(self._has_finished, self._listed)), None)
+        return next(map(ForgetWriter, filter(self._has_finished, self._former_writers)), None)
 
     @property
     def unfinished(self) -> list[Incarnation]:
-        return [incarnation for incarnation in self._listed if not self._has_finished(incarnation)]
+        return [
+            incarnation
+            for incarnation in self._former_writers
+            if not self._has_finished(incarnation)
+        ]
 
     @property
     def answering(self) -> set[Incarnation]:
@@ -81,7 +85,7 @@ class FormerWriters:
         )
 
     @property
-    def _listed(self) -> list[Incarnation]:
+    def _former_writers(self) -> list[Incarnation]:
         return [x for x in self._stable_state.cluster.writers if x != self._env.me]
 
     def _has_finished(self, incarnation: Incarnation) -> bool:

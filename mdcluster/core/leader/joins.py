@@ -17,7 +17,7 @@ from mdcluster.core.model.changes import AddRunningNode, FailMember
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.rules.geometry import survives_without
 
-JOINING = "a node is joining"
+JOIN_PAUSE_REASON = "a node is joining"
 
 
 class MissingMembers:
@@ -80,13 +80,13 @@ class Joins:
         sync = self._syncs.jobs.get(array)
         if sync is None:
             return True
-        sync.pause(JOINING)
+        sync.pause(JOIN_PAUSE_REASON)
         return sync.idle
 
     def _resume_after_join(self, state: ArrayState) -> None:
         sync, pipeline = self._syncs.jobs.get(state.uuid), self._commits.pipelines[state.uuid]
         if sync is not None and not self._commits.has_pending(pipeline, AddRunningNode):
-            sync.resume(JOINING)
+            sync.resume(JOIN_PAUSE_REASON)
 
     def note_missing(
         self, array: str, incarnation: Incarnation, missing: MissingDevices, problem: str

@@ -11,7 +11,7 @@ class WriterMemory:
     def __init__(self, env: Env) -> None:
         self.re_adder = ReAdder(env)
         self.repairs = RepairScheduler(env)
-        self.unowned = UnownedSyncs(env)
+        self.unowned_syncs = UnownedSyncs(env)
         self.proposal_serial = 0  # numbers the writer's own proposals
         self.refused: dict[str, str] = {}  # proposal ID -> reason, oldest first
         self.last_refreshed = ""  # the array whose superblocks were refreshed last

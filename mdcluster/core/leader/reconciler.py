@@ -26,7 +26,7 @@ from mdcluster.core.model.changes import (
     TransferWriter,
     TrustBitmap,
 )
-from mdcluster.core.model.ids import CLUSTER_KEY, SMALL_ARRAYS_MAX, Incarnation
+from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.re_add import may_compact_roles, must_compact_roles
@@ -57,7 +57,7 @@ class Reconciler:
         self._syncs = syncs
         self._memory = memory
         self._next_transfer_ms = env.now_ms + TRANSFER_WAIT_MS
-        self._next_comparison_ms = 0
+        self._next_writer_search_ms = 0
         # These arrays need no action until their state or the set of nodes changes.
         self._steady: dict[str, ArrayState] = {}
         self._steady_nodes: tuple[set[Incarnation], ...] = ()
@@ -72,7 +72,7 @@ class Reconciler:
     def reconcile(self, key: str = CLUSTER_KEY) -> None:
         """Propose the due changes for the array `key`. `CLUSTER_KEY` means all."""
         able = self._detector.candidates()
-        if self._steady_nodes != (nodes := self._nodes(able)):
+        if self._steady_nodes != (nodes := self._node_sets(able)):
             self._steady, self._steady_nodes = {}, nodes
         one = self._commits.pipelines.get(key)
         for pipeline in self._due_pipelines() if key == CLUSTER_KEY else filter(None, [one]):
@@ -86,14 +86,16 @@ class Reconciler:
     def _due_pipelines(self) -> list[Pipeline]:
         """Return the pipelines to check. Large clusters skip those with a commit in flight."""
         pipelines = self.unsettled_pipelines()
-        if len(pipelines) <= SMALL_ARRAYS_MAX + 1:
+        if len(pipelines) <= ARRAYS_PER_MESSAGE_MAX + 1:
             return pipelines
         return [pipeline for pipeline in pipelines if pipeline.stage is Stage.IDLE]
 
     def unsettled_pipelines(self) -> list[Pipeline]:
         """Return all pipelines except those of healthy arrays with no pending change."""
         steady = (
-            self._steady if self._steady_nodes == self._nodes(self._detector.candidates()) else {}
+            self._steady
+            if self._steady_nodes == self._node_sets(self._detector.candidates())
+            else {}
         )
         return [
             pipeline
@@ -106,7 +108,7 @@ class Reconciler:
             or pipeline.superblock_errors
         ]
 
-    def _nodes(self, able: set[Incarnation]) -> tuple[set[Incarnation], ...]:
+    def _node_sets(self, able: set[Incarnation]) -> tuple[set[Incarnation], ...]:
         return able, set(self._detector.reports), set(self._detector.fenced)
 
     def _is_steady(self, state: ArrayState, able: set[Incarnation]) -> bool:
@@ -146,7 +148,7 @@ class Reconciler:
         self._syncs.resume(state.uuid)
         if not self._syncs.stopping and not self._syncs.lift_orphaned_ranges(state):
             level = self._stable_state.cluster.level
-            if step := self._memory.unowned.next_step(state, level):
+            if step := self._memory.unowned_syncs.next_step(state, level):
                 self._commits.propose_internal(step)
                 return
             self._reconcile_shape_and_sync(state)
@@ -196,9 +198,11 @@ class Reconciler:
     def _transfer_for_sync(self, state: ArrayState) -> None:
         """Transfer the writer role, if due, since only a node that runs an array can sync it."""
         now_ms = self._env.now_ms
-        if now_ms < max(self._next_transfer_ms, self._next_comparison_ms) or not state.running:
+        if now_ms < max(self._next_transfer_ms, self._next_writer_search_ms) or not state.running:
             return
-        self._next_comparison_ms = now_ms + 1  # the search below covers all arrays, so run it once
+        self._next_writer_search_ms = (
+            now_ms + 1
+        )  # the search below covers all arrays, so run it once
         able = better_writers(
             (s for _, s in self._commits.committed_arrays() if self._detector.all_reported(s)),
             self._env.me.node,

@@ -13,8 +13,8 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import SetSites, TransferWriter
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.rules.re_add import SITES_LEVEL
-from mdcluster.core.rules.site_placement import without_full_copy
+from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL
+from mdcluster.core.rules.site_placement import sites_without_full_copy
 
 CHECK_INTERVAL_MS = 1000
 TRANSFER_DELAY_MS = 10_000
@@ -45,7 +45,7 @@ class SiteReconciler:
             return
         self._memory.next_site_check_ms = now_ms + CHECK_INTERVAL_MS
         states = [state for _, state in self._commits.committed_arrays() if not state.released]
-        for state in states if self._stable_state.cluster.level >= SITES_LEVEL else ():
+        for state in states if self._stable_state.cluster.level >= SITES_FEATURE_LEVEL else ():
             self._record_sites(state)
         target = self._better_writer([state for state in states if state.active])
         if target != self._transfer_candidate[0]:
@@ -63,7 +63,7 @@ class SiteReconciler:
     def _better_writer(self, states: list[ArrayState]) -> NodeId | None:
         env, detector = self._env, self._detector
         here = env.site_of(env.me.node)
-        lacking = {site for state in states for site in without_full_copy(state)}
+        lacking = {site for state in states for site in sites_without_full_copy(state)}
         preferred = next((spec.site for spec in self._env.config.node_specs if spec.preferred), "")
         if preferred and preferred not in lacking:
             wanted = {preferred}

@@ -47,8 +47,8 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import (
+    ARRAYS_PER_MESSAGE_MAX,
     CLUSTER_KEY,
-    SMALL_ARRAYS_MAX,
     ArrayId,
     CommitVersion,
     DeviceId,
@@ -62,7 +62,7 @@ from mdcluster.core.quorum.stable_state import StableState, without_released
 from mdcluster.core.rules.cluster.voters import bootstrap_entry, with_writer
 from mdcluster.core.rules.exclusive import is_activation, nodes_to_stop
 from mdcluster.core.rules.policy import Policy, policy_of
-from mdcluster.core.rules.sync.unowned import needs_stopped
+from mdcluster.core.rules.sync.unowned import needs_stopped_array
 from mdcluster.core.upgrade import Upgrade
 
 REFRESH_INTERVAL_MS = 60_000
@@ -173,7 +173,7 @@ class WriterTerm:
             newest = {**newest, CLUSTER_KEY: self._bootstrap(first)}
         cluster = newest[CLUSTER_KEY].state
         assert isinstance(cluster, ClusterState)
-        predecessor, term = self._election.transferred or (None, 0)
+        predecessor, term = self._election.transferred_from or (None, 0)
         finished = predecessor if term == self._stable_state.term else None
         cluster = with_writer(cluster, self._env.me, finished)
         newest = without_released(newest, cluster)
@@ -195,7 +195,7 @@ class WriterTerm:
 
     def on_ready(self) -> None:
         self.commits.on_gate_opened()
-        self._proposer.new_writer()
+        self._proposer.on_new_writer()
         self.reconcile()
 
     def reconcile(self, key: str = CLUSTER_KEY) -> None:
@@ -239,7 +239,7 @@ class WriterTerm:
     def _refresh_batch_size(self) -> int:
         """Return how many arrays to refresh at once. In a large cluster, several share an fsync."""
         arrays = len(self.commits.pipelines) - 1
-        return 1 if arrays <= SMALL_ARRAYS_MAX else arrays // 16
+        return 1 if arrays <= ARRAYS_PER_MESSAGE_MAX else arrays // 16
 
     # --- heartbeats, reports and fencing ---------------------------------------------------
 
@@ -322,7 +322,7 @@ class WriterTerm:
         if self.is_failure_from_fenced_node(sender, msg):
             self.commits.answer(proposal, "refused", "this node no longer runs the array")
             return
-        if isinstance(change, ArrayChange) and Policy.NEEDS_IDLE in policy_of(change):
+        if isinstance(change, ArrayChange) and Policy.NEEDS_NO_SYNC in policy_of(change):
             self._memory.repairs.defer(change.array)
         self.commits.propose(proposal)  # this can end the term, but only for `AdoptArray`
         if isinstance(change, FailMember):
@@ -353,9 +353,9 @@ class WriterTerm:
         state = pipeline.committed.state if pipeline and pipeline.committed else None
         if not (pipeline and isinstance(state, ArrayState) and state.exclusive):
             return ""
-        if not needs_stopped(proposal.change):
+        if not needs_stopped_array(proposal.change):
             return ""
-        self._memory.unowned.stop_for_command(state.uuid)
+        self._memory.unowned_syncs.stop_for_command(state.uuid)
         if state.sync_only:
             name = self._env.name_of(state.running[0].node)
             return f"{state.name}: waiting for {name} to interrupt its sync and stop the array"
@@ -383,13 +383,13 @@ class WriterTerm:
         """Quiesce any sync first, since a node that activates the array writes to it at once."""
         syncs, array = self.syncs, ArrayId(pipeline.key)
 
-        def rested() -> None:
+        def quiesced() -> None:
             if syncs.is_idle(array):
                 self._on_quiesced(pipeline, proposal)
             elif pipeline.proposal is proposal:
                 self.commits.round_failed(pipeline, "waiting", "a sync is being paused")
 
-        return syncs.quiesce(array, rested, idle=True) or self.planner.start(pipeline, proposal)
+        return syncs.quiesce(array, quiesced, idle=True) or self.planner.start(pipeline, proposal)
 
     def _on_quiesced(self, pipeline: Pipeline, proposal: Proposal) -> None:
         """Continue the proposal if the sync has quiesced, which a member failure can prevent."""

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from mdcluster.core.env import Env
-from mdcluster.core.joint_timing import JointTiming, values_of
+from mdcluster.core.joint_timing import JointTiming, committed_values
 from mdcluster.core.leader.commit.pipeline import Pipeline, Stage
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.changes import Reconfigure
@@ -30,14 +30,16 @@ class UpgradeReconciler:
         self._cluster_pipeline = cluster_pipeline
         self._catch_up = catch_up
         self.refusal = upgrade.refusal
-        self._stored: tuple[object, ...] = ()  # the timings of the newest cluster entry
-        self._changed_at = ZERO_VERSION  # the first cluster entry of this term with these timings
+        self._timings: tuple[object, ...] = ()  # the timings of the newest cluster entry
+        self._timings_version = (
+            ZERO_VERSION  # the first cluster entry of this term with these timings
+        )
         self._old_leases_end_ms: int | None = None  # when leases granted under the old timings end
 
     def on_cluster(self) -> None:
         cluster, version = self._stable_state.cluster, self._stable_state.version(CLUSTER_KEY)
-        if (stored := (cluster.timing, cluster.next_timing)) != self._stored:
-            self._stored, self._changed_at, self._old_leases_end_ms = stored, version, None
+        if (stored := (cluster.timing, cluster.next_timing)) != self._timings:
+            self._timings, self._timings_version, self._old_leases_end_ms = stored, version, None
 
     def next_step(self) -> Reconfigure | None:
         pipeline, cluster = self._cluster_pipeline(), self._stable_state.cluster
@@ -45,31 +47,38 @@ class UpgradeReconciler:
         if busy or pipeline.stage is not Stage.IDLE:
             return None
         if cluster.next_timing:
-            return Reconfigure(cluster.level, cluster.next_timing) if self._may_finish() else None
+            return (
+                Reconfigure(cluster.level, cluster.next_timing)
+                if self._may_drop_old_timings()
+                else None
+            )
         if cluster.level < LEVEL and not self._upgrade.nodes_below_level(LEVEL):
-            return Reconfigure(LEVEL, values_of(self._upgrade.base_timing))
-        if cluster.timing in ((), self._upgrade.configured) or self._upgrade.disagreeing():
+            return Reconfigure(LEVEL, committed_values(self._upgrade.base_timing))
+        if (
+            cluster.timing in ((), self._upgrade.configured_timing)
+            or self._upgrade.nodes_with_other_timing()
+        ):
             return None
-        change = Reconfigure(cluster.level, cluster.timing, self._upgrade.configured)
+        change = Reconfigure(cluster.level, cluster.timing, self._upgrade.configured_timing)
         return change if self._stored_everywhere() else None
 
-    def _may_finish(self) -> bool:
+    def _may_drop_old_timings(self) -> bool:
         if not self._stored_everywhere():
             return False
         if self._old_leases_end_ms is None:
             timing = self._upgrade.committed_timing
             assert isinstance(timing, JointTiming)
-            self._old_leases_end_ms = self._env.now_ms + timing.expiry_ms
+            self._old_leases_end_ms = self._env.now_ms + timing.all_leases_expired_ms
         return self._env.now_ms >= self._old_leases_end_ms
 
     def _stored_everywhere(self) -> bool:
-        return all(self.has_stored(node) for node in sorted(self._upgrade.participants()))
+        return all(self.has_stored_timings(node) for node in sorted(self._upgrade.participants()))
 
-    def has_stored(self, node: NodeId) -> bool:
+    def has_stored_timings(self, node: NodeId) -> bool:
         """Return whether `node` has acknowledged the committed timings, and resend them if not."""
         pipeline = self._cluster_pipeline()
         stored = node in pipeline.stored_by or any(
-            x.node == node and version >= self._changed_at
+            x.node == node and version >= self._timings_version
             for x, version in pipeline.applied_by.items()
         )
         if not stored and self._detector.alive(node):

@@ -13,9 +13,9 @@ from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.changes import AddVoter, BindVoter, RemoveVoter, TransferWriter
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY
+from mdcluster.core.quorum.revocation import next_unbinding
 from mdcluster.core.quorum.stable_state import StableState, is_quorum
 from mdcluster.core.rules.cluster.capacity import voter_problem
-from mdcluster.core.rules.cluster.revocation import next_unbinding
 
 
 class VoterReconciler:
@@ -43,9 +43,9 @@ class VoterReconciler:
             return
         self._commits.propose_internal(change)
         if pipeline.stage is Stage.IDLE:
-            self._ask_for_lost_acks()
+            self._resend_unacked_commits()
 
-    def _ask_for_lost_acks(self) -> None:
+    def _resend_unacked_commits(self) -> None:
         """Resend commits to nodes whose acknowledgements were lost: a voter change needs them."""
         for node in sorted(filter(self._detector.alive, self._detector.up)):
             if any(node not in pipeline.stored_by for pipeline in self._commits.pipelines.values()):

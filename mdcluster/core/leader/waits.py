@@ -110,26 +110,28 @@ class WriterWaits:
             return
         for incarnation in state.running:
             if not self._detector.has_reported(incarnation):
-                yield self._silent(state.uuid, incarnation)
+                yield self._silent_node_wait(state.uuid, incarnation)
         members, there = self._joins.missing_members.get(state.uuid), self._detector.candidates()
         there = {x for x in there if state.is_started_on(x.node) or not state.active}
         for incarnation, missing in sorted(members.by_incarnation.items()) if members else ():
             if incarnation in there:  # ignore reports from nodes that have since left or restarted
-                yield from _missing_members(state, self._env.name_of(incarnation.node), missing)
+                yield from _missing_member_waits(
+                    state, self._env.name_of(incarnation.node), missing
+                )
         for incarnation, why in sorted(self._joins.errors.get(state.uuid, {}).items()):
             if incarnation in there:
                 name = self._env.name_of(incarnation.node)
                 text = f"{name} cannot run the array: {why}"
                 yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (name,), WHEN_FIXED)
-        yield from self._sync_elsewhere(state)
-        yield from _idle_spares(state)
+        yield from self._pending_sync_waits(state)
+        yield from _idle_spare_waits(state)
         if state.running and not free_slots(state):
-            yield from self._no_free_slot(state)
+            yield from self._bitmap_slot_waits(state)
         if state.active and not state.running:
             ends = "a node can access enough members to start it"
             yield Wait(state.uuid, WaitCause.NOT_RUNNING, "is not running on any node", (), ends)
 
-    def _sync_elsewhere(self, state: ArrayState) -> Iterator[Wait]:
+    def _pending_sync_waits(self, state: ArrayState) -> Iterator[Wait]:
         """Yield a wait for a due sync that the writer cannot run, as the array is stopped here."""
         if state.is_started_on(self._env.me.node) or not (kind := due_sync(state)):
             return
@@ -148,7 +150,7 @@ class WriterWaits:
             activate = Hint("you run ", mdcadm("--activate", state.name))
             yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (), activate)
 
-    def _no_free_slot(self, state: ArrayState) -> Iterator[Wait]:
+    def _bitmap_slot_waits(self, state: ArrayState) -> Iterator[Wait]:
         listed = {incarnation.node for incarnation in state.running}
         there = (x.node for x in self._detector.candidates() if state.is_started_on(x.node))
         out = tuple(sorted(self._env.name_of(x) for x in there if x not in listed))
@@ -165,7 +167,7 @@ class WriterWaits:
             ends = "the re-added member is in sync"
         yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, out, ends)
 
-    def _silent(self, array: ArrayId, incarnation: Incarnation) -> Wait:
+    def _silent_node_wait(self, array: ArrayId, incarnation: Incarnation) -> Wait:
         name = self._env.name_of(incarnation.node)
         why = self._detector.fencing.get(incarnation)
         if why is None:
@@ -201,7 +203,7 @@ def _release_wait(state: ArrayState) -> Wait:
     return Wait(state.uuid, WaitCause.RELEASE, text, devices, ends)
 
 
-def _idle_spares(state: ArrayState) -> Iterator[Wait]:
+def _idle_spare_waits(state: ArrayState) -> Iterator[Wait]:
     spares = [m for m in state.members if m.state is MemberState.SPARE and m.site]
     for role in free_roles(state) if spares else ():
         if why := site_conflict(state, replace(spares[0], role=role)):
@@ -214,7 +216,7 @@ def _idle_spares(state: ArrayState) -> Iterator[Wait]:
             yield Wait(state.uuid, WaitCause.MEMBER, f"spare {why}", (spares[0].device,), ends)
 
 
-def _missing_members(state: ArrayState, name: str, missing: MissingDevices) -> Iterator[Wait]:
+def _missing_member_waits(state: ArrayState, name: str, missing: MissingDevices) -> Iterator[Wait]:
     found = sorted({m.device for m in state.writable} & set(missing))
     for device in found:
         fail = mdcadm(state.name, "--fail", device)

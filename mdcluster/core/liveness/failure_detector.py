@@ -42,7 +42,7 @@ from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, may_vote
 
 FENCED_MAX = 256
-WRITABLE = "the state directory is writable again"
+WRITABLE_AGAIN_TEXT = "the state directory is writable again"
 
 
 class PeerState:
@@ -59,7 +59,7 @@ class PeerState:
         self.digest = -1
         self.caught_up = False  # the node's current daemon had all commits at some time this term
         self.storage_error = ""
-        self.next_query_ms = 0
+        self.next_report_request_ms = 0
 
 
 class DetectorHooks(Protocol):
@@ -107,12 +107,17 @@ class FailureDetector:
         connections.daemon_exited.add(node)
         self.peers.setdefault(node, PeerState(self._env.now_ms))
         if restarted:
-            self._forget_process(incarnation)
+            self._on_daemon_restarted(incarnation)
 
-    def _forget_process(self, incarnation: Incarnation) -> None:
+    def _on_daemon_restarted(self, incarnation: Incarnation) -> None:
         """Forget what a peer's old daemon sent, since it restarted while its arrays kept going."""
         peer = self.peers[incarnation.node]
-        peer.lease_request, peer.digest, peer.next_query_ms, peer.caught_up = 0, -1, 0, False
+        peer.lease_request, peer.digest, peer.next_report_request_ms, peer.caught_up = (
+            0,
+            -1,
+            0,
+            False,
+        )
         self.reports.pop(incarnation, None)
         self._env.notify(
             "node_restarted", node=incarnation.node, name=self._env.name_of(incarnation.node)
@@ -163,9 +168,9 @@ class FailureDetector:
         grants = self._election.ready and self._election.has_lease
         suspects = tuple(sorted(self.possibly_dead))
         for node in sorted(self.up):
-            ask = self._grantable_request(node) if grants else 0
+            granted = self._grantable_request(node) if grants else 0
             behind = node not in self.peers or not self.peers[node].caught_up
-            heartbeat = Heartbeat(self._stable_state.term, round_, ask, suspects, behind)
+            heartbeat = Heartbeat(self._stable_state.term, round_, granted, suspects, behind)
             self._env.send(node, heartbeat, urgent=True)
         self._env.set_timer_in(("beat",), self._env.timing.heartbeat_ms)
 
@@ -200,13 +205,13 @@ class FailureDetector:
             self.fencing.pop(sender, None)
         self._election.on_round_ack(sender.node, msg.round)
         if sender not in self.reports:
-            self._query(sender, peer)
+            self._request_report(sender, peer)
         self._writer.check_behind(sender.node)
 
-    def _query(self, incarnation: Incarnation, peer: PeerState) -> None:
+    def _request_report(self, incarnation: Incarnation, peer: PeerState) -> None:
         """Ask the node for a `NodeReport`, at most once per two heartbeats."""
-        if self._env.now_ms >= peer.next_query_ms:
-            peer.next_query_ms = self._env.now_ms + 2 * self._env.timing.heartbeat_ms
+        if self._env.now_ms >= peer.next_report_request_ms:
+            peer.next_report_request_ms = self._env.now_ms + 2 * self._env.timing.heartbeat_ms
             self._env.send(incarnation.node, ReportRequest(self._stable_state.term))
 
     def on_report(self, sender: Incarnation, msg: NodeReport) -> None:
@@ -382,13 +387,13 @@ class FailureDetector:
         voter = self._stable_state.cluster.voter(incarnation.node)
         name = voter.name if voter is not None else self._env.name_of(incarnation.node)
         succeeded_ms = self.successor_seen_ms(incarnation)
-        closed = incarnation.node in self._connections.daemon_exited
+        daemon_exited = incarnation.node in self._connections.daemon_exited
         delay_ms = self._delay_left_ms(incarnation)
         restart = self._stable_state.cluster.restart_of(incarnation)
         heard_ms = self.last_request_ms(incarnation)
         restart_ms = restart.window_ms if restart else 0
         return Fence(
-            incarnation, name, heard_ms, succeeded_ms, closed, delay_ms, deferred, restart_ms
+            incarnation, name, heard_ms, succeeded_ms, daemon_exited, delay_ms, deferred, restart_ms
         )
 
     def successor_seen_ms(self, incarnation: Incarnation) -> int:
@@ -472,7 +477,13 @@ class FailureDetector:
     def waiting(self) -> list[Wait]:
         """Return a wait for each node that cannot write its state directory or is being fenced."""
         out = [
-            Wait(node, WaitCause.STATE_DIRECTORY, why, (self._env.name_of(node),), WRITABLE)
+            Wait(
+                node,
+                WaitCause.STATE_DIRECTORY,
+                why,
+                (self._env.name_of(node),),
+                WRITABLE_AGAIN_TEXT,
+            )
             for node in sorted(self.peers)
             if (why := self.storage_error_of(node))
         ]

@@ -51,7 +51,7 @@ class IoLease:
         self._env.send(sender.node, ack, urgent=True)
         self.check()
 
-    def new_writer(self) -> None:
+    def on_new_writer(self) -> None:
         self._request_sent_ms = {}
 
     @property

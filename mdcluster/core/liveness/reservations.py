@@ -13,7 +13,7 @@ from mdcluster.core.quorum.current_term import Term
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import resync_sources
-from mdcluster.core.rules.site_loss import deferred_devices
+from mdcluster.core.rules.site_loss import unfenced_devices
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ def to_preempt(node: Reserver, incarnation: Incarnation) -> PreemptionTargets:
         arrays.append(frozenset(others))  # a former writer is fenced for its metadata writes
     required = frozenset().union(*arrays)
     committed = node.term.commits.committed_arrays() if node.term else []
-    deferred = {d for _, state in committed for d in deferred_devices(state, incarnation)}
+    deferred = {d for _, state in committed for d in unfenced_devices(state, incarnation)}
     obstacle = _reservation_obstacle(
         node, frozenset(node.term.detector.fencing if node.term else ())
     )
@@ -131,7 +131,10 @@ def _reservation_obstacle(node: Reserver, exempt: frozenset[Incarnation]) -> str
         detector.incarnations[peer] for peer in detector.up
     }
     for incarnation in sorted(
-        incarnations - exempt - node.stable_state.unfenced - {node.env.me, *detector.fenced}
+        incarnations
+        - exempt
+        - node.stable_state.with_deferred_fence
+        - {node.env.me, *detector.fenced}
     ):
         report = detector.reports.get(incarnation)
         if report is None or not report.uses_reservations:

@@ -49,15 +49,15 @@ from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.model.array import ArrayState, LeaveRecord, MemberState
 from mdcluster.core.model.changes import EndIncarnation, FailMember, FailureKind, RemoveRunningNode
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments, stop_arguments
-from mdcluster.core.model.ids import ARRAYS_MAX, SMALL_ARRAYS_MAX, ArrayId, DeviceId
+from mdcluster.core.model.ids import ARRAYS_MAX, ARRAYS_PER_MESSAGE_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.model.reasons import Code, reason_of
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules.data_loss import is_dispensable
 from mdcluster.core.rules.geometry import survives_without
 
-FAILED_TIMER = "failed"
-LEFT_TIMER = "left"
+FAILURE_RETRY_TIMER = "failed"
+DEPARTURE_RETRY_TIMER = "left"
 SHUTDOWN_TIMER = "shutdown"
 
 NO_VOTER = "this node is no longer a voter"
@@ -78,7 +78,7 @@ SHUTDOWN_MS = 3_000
 
 def shutdown_extra_ms(arrays: int) -> int:
     """Return the extra shutdown time of a large cluster, where each array needs its own commit."""
-    return 50 * max(arrays - SMALL_ARRAYS_MAX, 0)
+    return 50 * max(arrays - ARRAYS_PER_MESSAGE_MAX, 0)
 
 
 class Rejoin(Enum):
@@ -120,15 +120,17 @@ class Departures:
         self._leaving: set[ArrayId] = set()  # arrays that md is stopping
         # Arrays for which a commit has confirmed that this node no longer runs them.
         self._departure_committed: set[ArrayId] = set()
-        self._adopted: set[ArrayId] = set()  # arrays that lost a member to another cluster
+        self._adopted_elsewhere: set[ArrayId] = (
+            set()
+        )  # arrays that lost a member to another cluster
         self._prepared: dict[ArrayId, None] = {}  # arrays prepared for a join, oldest first
-        self._uncommitted: dict[ArrayId, LeaveRecord] = {}
+        self._uncommitted_leaves: dict[ArrayId, LeaveRecord] = {}
         self.leave_records: dict[ArrayId, LeaveRecord] = {}  # earlier daemons' uncommitted leaves
         # For each array, the last I/O request that a member rejected, and the time in ms.
-        self._refused_requests: dict[ArrayId, tuple[MemberFailed, int]] = {}
+        self._last_io_errors: dict[ArrayId, tuple[MemberFailed, int]] = {}
         self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # signs of writes by outsiders
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # sent with `FailMember`
-        self.may_record: Callable[[], bool] = lambda: False
+        self.may_save_leave_records: Callable[[], bool] = lambda: False
         self.shutting_down = False
 
     # --- local member failures --------------------------------------------------------------
@@ -137,13 +139,17 @@ class Departures:
         self._replica.note_failed(ev.array, ev.device)
         self._env.notify("member_failed", array=ev.array, device=ev.device, why=ev.why)
         if ev.kind is FailureKind.REFUSED:
-            self._refused_requests[ev.array] = ev, self._env.now_ms
+            self._last_io_errors[ev.array] = ev, self._env.now_ms
         self.propose_failure(ev.array, ev.device, ev.why, ev.kind)
 
     def members_overwritten(self, ev: MembersOverwritten) -> None:
         """Propose to fail overwritten members. The event repeats, so a refusal needs no retry."""
-        known, state = self._overwritten.pop(ev.array, {}), self._replica.newest(ev.array)
-        if state is None or self._env.me not in state.running or ev.array in self._adopted:
+        known, state = self._overwritten.pop(ev.array, {}), self._replica.newest_state(ev.array)
+        if (
+            state is None
+            or self._env.me not in state.running
+            or ev.array in self._adopted_elsewhere
+        ):
             return
         found = {
             device: why for device, why in ev.members if state.member(device) in state.writable
@@ -161,7 +167,7 @@ class Departures:
         self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind = FailureKind.NONE
     ) -> None:
         """Propose to fail a member. If its data may be wrong, do so even if others can reach it."""
-        if array in self._adopted:
+        if array in self._adopted_elsewhere:
             return
         seen_by = (
             None
@@ -182,27 +188,29 @@ class Departures:
 
     def _on_refused(self, change: FailMember, kind: FailureKind, refusal: str) -> None:
         array, device = change.array, change.device
-        again = (FAILED_TIMER, array, device, change.why, kind.value)
+        retry_timer = (FAILURE_RETRY_TIMER, array, device, change.why, kind.value)
         # md has dropped a member that missed writes, so no state that needs it can be applied.
-        useless = kind is FailureKind.MISSED_WRITES
-        state = self._replica.newest(array) if useless else self._replica.states.get(array)
+        missed_writes = kind is FailureKind.MISSED_WRITES
+        state = (
+            self._replica.newest_state(array) if missed_writes else self._replica.states.get(array)
+        )
         member = state.member(device) if state else None
-        if array in self._replica.catching_up and not useless:
-            self._env.set_timer_in(again, self._env.timing.retry_max_ms)
+        if array in self._replica.catching_up and not missed_writes:
+            self._env.set_timer_in(retry_timer, self._env.timing.retry_max_ms)
             return
         if state is None or member is None or member.state is MemberState.FAULTY:
             return
         if array in self.left and self._rejoin.get(array) is Rejoin.IF_NOBODY_RUNS:
             return  # the node is already leaving the array because of this failure
-        newest = self._replica.newest(array) or state
+        newest = self._replica.newest_state(array) or state
         # The writer may have refused because it knows, before this node, of the last good member.
         by_policy = self._env.config.local_fault == "leave" and survives_without(newest, device)
         stays = kind in (FailureKind.UNREACHABLE, FailureKind.REFUSED) and not by_policy
         if reason_of(refusal).code == Code.LEAVE_ARRAY and not stays:
             self.leave(array, refusal)
         elif survives_without(state, device):
-            self._env.set_timer_in(again, self._env.timing.retry_max_ms)
-        elif useless:
+            self._env.set_timer_in(retry_timer, self._env.timing.retry_max_ms)
+        elif missed_writes:
             self.leave(array, f"md on this host set the last good member faulty: {change.why}")
         else:
             self._replica.fail_blocked_writes(array, device)
@@ -210,7 +218,9 @@ class Departures:
     def member_lost(self, array: ArrayId) -> None:
         """Leave the array if a commit needs data that is only on members that md dropped here."""
         if array not in self.left and self._replica.lacks_last_copy(array):
-            self._env.timers.cancel_all(FAILED_TIMER, array)  # a late retry could undo a rejoin
+            self._env.timers.cancel_all(
+                FAILURE_RETRY_TIMER, array
+            )  # a late retry could undo a rejoin
             self.leave(array, LAST_COPY_LOST, rejoin=Rejoin.IF_NOBODY_RUNS)
 
     # --- leaving an array -------------------------------------------------------------------
@@ -220,10 +230,10 @@ class Departures:
             self.leave(ev.array, UNCLEAN_STOP, rejoin=Rejoin.AT_ONCE)
 
     def array_adopted(self, ev: AdoptedElsewhere) -> None:
-        state = self._replica.newest(ev.array)
+        state = self._replica.newest_state(ev.array)
         listed = state is not None and self._env.me in state.running
         if ev.array in self._replica.running or (listed and ev.array not in self.left):
-            self._adopted.add(ev.array)
+            self._adopted_elsewhere.add(ev.array)
             self.leave(ev.array, ev.why)
 
     def leave(
@@ -273,9 +283,9 @@ class Departures:
         me, applied = self._env.me, self._replica.states.get(ev.array)
         # Take `join_epoch` from the applied state, since an uncommitted epoch may be reused.
         if applied is not None and me in applied.running and (slot := applied.slot_of(me)):
-            self._uncommitted[ev.array] = LeaveRecord(ev.array, me, slot.join_epoch, clean)
+            self._uncommitted_leaves[ev.array] = LeaveRecord(ev.array, me, slot.join_epoch, clean)
         self._suspensions.on_array_stopped(ev.array)
-        self._adopted.discard(ev.array)
+        self._adopted_elsewhere.discard(ev.array)
         self.kept_running.pop(ev.array, None)
         self._replica.on_stopped(ev.array)
         self._leaving.discard(ev.array)
@@ -300,7 +310,7 @@ class Departures:
         def outcome(state: str, text: str) -> None:
             settled = array in self._departure_committed or self._replica.is_released(array)
             if state == "refused" and not settled:
-                key = (LEFT_TIMER, array, str(join_epoch), "clean" if clean else "dirty")
+                key = (DEPARTURE_RETRY_TIMER, array, str(join_epoch), "clean" if clean else "dirty")
                 self._env.set_timer_in(key, self._env.timing.retry_max_ms)
 
         change = RemoveRunningNode if clean else EndIncarnation
@@ -310,7 +320,7 @@ class Departures:
         if self._env.me not in state.running:
             self._departure_committed.add(state.uuid)
             self._overwritten.pop(state.uuid, None)
-            self._uncommitted.pop(state.uuid, None)
+            self._uncommitted_leaves.pop(state.uuid, None)
             self.kept_running.pop(state.uuid, None)
             rejoin = self._rejoin.get(state.uuid)
             if rejoin is Rejoin.AT_ONCE or (rejoin is Rejoin.IF_NOBODY_RUNS and not state.running):
@@ -326,8 +336,8 @@ class Departures:
         self.left.pop(array, None)
         self._rejoin.pop(array, None)
         self._departure_committed.discard(array)
-        self._uncommitted.pop(array, None)
-        self._refused_requests.pop(array, None)
+        self._uncommitted_leaves.pop(array, None)
+        self._last_io_errors.pop(array, None)
         self._overwritten.pop(array, None)
         self._prepared.pop(array, None)
 
@@ -338,20 +348,18 @@ class Departures:
 
     def waiting(self) -> list[Wait]:
         """Return the waits for arrays that this node has left or whose last good member fails."""
-        lately = (
-            x
-            for x in self._refused_requests.values()
-            if self._env.now_ms < x[1] + IO_ERROR_REPORT_MS
+        recent_errors = (
+            x for x in self._last_io_errors.values() if self._env.now_ms < x[1] + IO_ERROR_REPORT_MS
         )
         return [
             *(self._departure_wait(array, why) for array, why in self.left.items()),
-            *(self._io_error_wait(ev) for ev, _ in lately),
+            *(self._io_error_wait(ev) for ev, _ in recent_errors),
             *self._last_copies_overwritten(),
         ]
 
     def _last_copies_overwritten(self) -> Iterator[Wait]:
         for array, found in self._overwritten.items():
-            state = self._replica.newest(array)
+            state = self._replica.newest_state(array)
             for device, why in found.items():
                 if state is not None and not is_dispensable(state, device, found):
                     text = f"may return wrong data, and has no intact copy: {why}"
@@ -379,7 +387,7 @@ class Departures:
         if array not in self._departure_committed:
             ends = "the cluster has committed the local stop"
             return Wait(array, WaitCause.LEAVING, f"stopped on this node: {why}", me, ends)
-        state = self._replica.newest(array)
+        state = self._replica.newest_state(array)
         start = (
             start_arguments(state.name, exclusive=state.exclusive)
             if state
@@ -410,7 +418,7 @@ class Departures:
                 self._stop(array, force=not self._arrays_outlive_daemon)
 
     def on_shutdown_timer(self) -> None:
-        left = tuple(self._uncommitted.values()) if self.may_record() else ()
+        left = tuple(self._uncommitted_leaves.values()) if self.may_save_leave_records() else ()
         self._env.emit(ShutdownComplete(self._surviving_arrays(), left))
 
     def _surviving_arrays(self) -> tuple[ArrayId, ...]:
@@ -425,17 +433,17 @@ class Departures:
         """Continue a shutdown. Call this only while the writer role is not being transferred."""
         if not self.shutting_down or self._env.timers.at_ms((SHUTDOWN_TIMER,)) is None:
             return
-        going = [
+        to_leave = [
             state.uuid
             for key, state in self._replica.states.items()
             if key not in self._leaving
             and key not in self.kept_running
             and self._replica.runs(state)
         ]
-        for array in going:
+        for array in to_leave:
             self.leave(array, DAEMON_STOPPING, force=not self._arrays_outlive_daemon)
         if (
-            going
+            to_leave
             or self._leaving
             or self._proposer.pending
             or (self.kept_running and not self._quiesce())

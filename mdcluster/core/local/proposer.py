@@ -22,13 +22,13 @@ from mdcluster.core.model.changes import (
     TransferWriter,
 )
 from mdcluster.core.model.cures import from_wire
-from mdcluster.core.model.ids import SMALL_ARRAYS_MAX, NodeId
+from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 
 TIMER = "ask"
 PROPOSALS_MAX = 256
 BACKLOG_DELAY_MS = 10
-"""The extra retry delay for each pending proposal beyond the first `SMALL_ARRAYS_MAX`."""
+"""The extra retry delay for each pending proposal beyond the first `ARRAYS_PER_MESSAGE_MAX`."""
 
 OnOutcome = Callable[[str, str], None]
 """Receives the outcome of the daemon's own proposal: 'done' or 'refused', and an explanation."""
@@ -121,7 +121,7 @@ class Proposer:
             return
         else:
             self._report_waiting(proposal, f"waiting for a writer: {self._why_no_writer()}")
-        backlog_ms = BACKLOG_DELAY_MS * max(len(self.pending) - SMALL_ARRAYS_MAX, 0)
+        backlog_ms = BACKLOG_DELAY_MS * max(len(self.pending) - ARRAYS_PER_MESSAGE_MAX, 0)
         self._env.set_timer_in((TIMER, proposal), pending.wait_ms + backlog_ms)
 
     def _message(self, proposal: str, pending: PendingProposal) -> Propose | DryRun:
@@ -131,14 +131,14 @@ class Proposer:
 
     def _has_timed_out(self, pending: PendingProposal) -> bool:
         waited_ms = self._env.now_ms - pending.since_ms
-        patience_ms = 3 * self._env.timing.election_max_ms
-        return pending.on_outcome is None and not pending.sent and waited_ms >= patience_ms
+        timeout_ms = 3 * self._env.timing.election_max_ms
+        return pending.on_outcome is None and not pending.sent and waited_ms >= timeout_ms
 
     def on_timer(self, proposal: str) -> None:
         if proposal in self.pending:
             self._send(proposal)
 
-    def new_writer(self) -> None:
+    def on_new_writer(self) -> None:
         for proposal, pending in list(self.pending.items()):
             pending.wait_ms = 0
             self._send(proposal)

@@ -86,9 +86,9 @@ class ReadLeases:
         self._departures = departures
         self._known_writer = known_writer
         self._spectator = env.config.spectator
-        self._prefix = f"{env.me.boot_id}:{start_number}:read:"
+        self._query_id_prefix = f"{env.me.boot_id}:{start_number}:read:"
         self._serial = 0
-        self._budget = QUERIES_MAX
+        self._queries_left = QUERIES_MAX
         self._granted_term = 0
         self._leases: dict[ArrayId, _Lease] = {}
 
@@ -154,7 +154,7 @@ class ReadLeases:
         return self._known_writer() if leased else None
 
     def on_timer(self, _: TimerKey) -> None:
-        self._budget = QUERIES_MAX
+        self._queries_left = QUERIES_MAX
         for array, lease in sorted(self._leases.items(), key=lambda item: item[1].queried_ms):
             if self._is_released(array, lease):
                 del self._leases[array]
@@ -174,14 +174,14 @@ class ReadLeases:
 
     def _query(self, array: ArrayId) -> None:
         lease, writer = self._leases[array], self._writer()
-        if writer is None or not self._budget:
+        if writer is None or not self._queries_left:
             return
-        self._budget -= 1
+        self._queries_left -= 1
         self._serial += 1
         now_ms, timing = self._env.now_ms, self._env.timing
         # Reserve one heartbeat to notice the lease's end, and one for the driver to block reads.
         usable_ms = timing.shorten_for_drift(self._bound_ms) - 2 * timing.heartbeat_ms
-        query = f"{self._prefix}{self._serial}:{array}"
+        query = f"{self._query_id_prefix}{self._serial}:{array}"
         lease.queries = {q: end_ms for q, end_ms in lease.queries.items() if end_ms > now_ms}
         lease.queries[query], lease.queried_ms = now_ms + usable_ms, now_ms
         run = DryRun(self._stable_state.term, query, (BumpEventCount(array),), False)

@@ -20,7 +20,7 @@ class ReadPinning:
     def __init__(self, env: Env) -> None:
         self._env = env
         self._pinned: dict[str, PinReads] = {}
-        self._seen: tuple[frozenset[NodeId], bool, str] | None = None
+        self._last_inputs: tuple[frozenset[NodeId], bool, str] | None = None
 
     def update(
         self,
@@ -35,8 +35,8 @@ class ReadPinning:
         `without_writer` means that this node hears no writer, so it cannot know who may have died.
         """
         site = self._env.sites.get(self._env.name, "")
-        if changed is None or self._seen != (suspects, without_writer, site):
-            self._seen = suspects, without_writer, site
+        if changed is None or self._last_inputs != (suspects, without_writer, site):
+            self._last_inputs = suspects, without_writer, site
             changed = [*states, *(self._pinned.keys() - states.keys())]
         for key in changed:
             state = states.get(key)

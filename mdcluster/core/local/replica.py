@@ -97,7 +97,7 @@ class Replica:
         self._inherited: set[str] = set()  # inherited arrays, until a commit is applied to them
         # Arrays from an earlier daemon, until the first `UnblockWrites`.
         self._inherited_blocked: set[str] = set()
-        self._waiting_since_ms: dict[str, int] = {}  # when each array's writes began to block
+        self._blocked_since_ms: dict[str, int] = {}  # when each array's writes began to block
         self._digest: int | None = None
         # For each released array, the commit version up to which its entries are ignored.
         self._tombstones: dict[str, CommitVersion] = {}
@@ -117,7 +117,7 @@ class Replica:
         return sorted(key for key in self._inherited if key in self._stable_state.entries)
 
     @property
-    def unknown(self) -> list[str]:
+    def unknown_arrays(self) -> list[str]:
         """The inherited arrays for which this node has no entry."""
         return sorted(key for key in self._inherited if key not in self._stable_state.entries)
 
@@ -143,7 +143,7 @@ class Replica:
         self._stable_state.store(entry)
         self._stable_state.note_on_members(entry.key, msg.on_members)
         if entry.version <= self.applied.get(entry.key, ZERO_VERSION):
-            self._answer(sender, entry.key, msg.term)
+            self._ack_applied(sender, entry.key, msg.term)
             return
         under_way = self._applying.get(entry.key)
         if under_way is None or under_way.version < entry.version:
@@ -152,16 +152,16 @@ class Replica:
                     _non_faulty(under_way.state)
                 )
             if isinstance(entry.state, ArrayState) and entry.key in self.states:
-                self._note_waiting(entry.state.uuid)
+                self._note_blocked_since(entry.state.uuid)
             self._applying[entry.key] = entry
             self._begin_apply(entry)
             if self.applied.get(entry.key) == entry.version:
-                self._answer(sender, entry.key, msg.term)
+                self._ack_applied(sender, entry.key, msg.term)
         else:
             if under_way == entry:
                 self._fail_early(entry.state, msg.peer_progress)
             if entry.key not in self.problems and entry.key not in self._leaving:
-                self.answer(sender, entry.key, msg.term, "", under_way=under_way.version)
+                self.send_apply_ack(sender, entry.key, msg.term, "", under_way=under_way.version)
 
     def _fail_early(self, state: ArrayState | ClusterState, progress: PeerProgress) -> None:
         """Let md complete writes that a failed member blocks, unless another node lags behind.
@@ -171,13 +171,13 @@ class Replica:
         """
         if not isinstance(state, ArrayState) or progress is PeerProgress.BEHIND:
             return
-        failed = (*_failed(state), *self._removed(state))
+        failed = (*_failed(state), *self._removed_devices(state))
         if failed or self.failures_pending(state.uuid):
             self._env.emit(
                 FailEarly(state.uuid, failed, applied_everywhere=progress is PeerProgress.DONE)
             )
 
-    def _removed(self, new: ArrayState) -> list[DeviceId]:
+    def _removed_devices(self, new: ArrayState) -> list[DeviceId]:
         """Return the devices that md may still have here, but that are not members of `new`."""
         old = self.states.get(new.uuid)
         attached = {m.device for m in old.members} if old is not None else set()
@@ -194,17 +194,17 @@ class Replica:
         else:
             self._env.emit(Apply(entry))
 
-    def note_tombstones(self, gone: tuple[Tombstone, ...]) -> list[ArrayId]:
-        new = [g for g in gone if self._tombstones.get(g.array, ZERO_VERSION) < g.version]
-        self._tombstones = {g.array: g.version for g in gone}
+    def note_tombstones(self, tombstones: tuple[Tombstone, ...]) -> list[ArrayId]:
+        new = [g for g in tombstones if self._tombstones.get(g.array, ZERO_VERSION) < g.version]
+        self._tombstones = {g.array: g.version for g in tombstones}
         for one in new:
-            if self._newest(one.array) <= one.version:
+            if self._newest_version(one.array) <= one.version:
                 self._forget(one)
         return [g.array for g in new]
 
     def is_released(self, array: ArrayId) -> bool:
         """Return whether the array was released and has not been adopted again since."""
-        return array in self._tombstones and self._newest(array) <= self._tombstones[array]
+        return array in self._tombstones and self._newest_version(array) <= self._tombstones[array]
 
     def _forget(self, tombstone: Tombstone) -> None:
         """Drop a released array, and stop it if it still runs here, as it can on a spectator."""
@@ -220,7 +220,7 @@ class Replica:
         self.on_stopped(array)
         self._digest = None
 
-    def _newest(self, array: ArrayId) -> CommitVersion:
+    def _newest_version(self, array: ArrayId) -> CommitVersion:
         under_way = self._applying.get(array)
         stored, applied = self._stable_state.version(array), self.applied.get(array, ZERO_VERSION)
         return max(stored, applied, under_way.version if under_way else ZERO_VERSION)
@@ -251,7 +251,7 @@ class Replica:
         self._digest = None
         self.applied[ev.key] = ev.version
         if isinstance(entry.state, ArrayState) and not self._stays_out(ev.key):
-            self._note_waiting(entry.state.uuid)
+            self._note_blocked_since(entry.state.uuid)
             self._note_start(entry.state)
             self._note_failures(entry.state)
             self.states[ev.key] = entry.state
@@ -264,10 +264,10 @@ class Replica:
         changed, self._changed = self._changed, []
         return changed
 
-    def _answer(self, writer: NodeId, key: str, term: int) -> None:
+    def _ack_applied(self, writer: NodeId, key: str, term: int) -> None:
         self._env.send(writer, ApplyAck(term, key, self.applied[key], ""))
 
-    def answer(
+    def send_apply_ack(
         self,
         writer: NodeId,
         key: str,
@@ -311,13 +311,13 @@ class Replica:
         for device in was_good - _non_faulty(new):
             self._blocking_members.setdefault(new.uuid, set()).add(device)
 
-    def newest(self, array: ArrayId) -> ArrayState | None:
+    def newest_state(self, array: ArrayId) -> ArrayState | None:
         """Return the array's newest stored state, which may be neither committed nor applied."""
         return self._stable_state.array(array)
 
     def note_failed(self, array: ArrayId, device: DeviceId) -> None:
         """Note that md has failed a member by itself, and is blocking writes because of it."""
-        self._note_waiting(array)
+        self._note_blocked_since(array)
         self._blocking_members.setdefault(array, set()).add(device)
         if array in self._clean_samples:
             self._clean_samples[array] = 0
@@ -342,7 +342,7 @@ class Replica:
         self._changed.append(array)
         self._blocking_members.pop(array, None)
         self._clean_samples.pop(array, None)
-        self._waiting_since_ms.pop(array, None)
+        self._blocked_since_ms.pop(array, None)
         self._starting.discard(array)
         self._inherited.discard(array)
         self._inherited_blocked.discard(array)
@@ -376,7 +376,7 @@ class Replica:
             return True
         return bool(self._blocking_members.get(array))
 
-    def _writes_wait(self, array: str) -> bool:
+    def _has_blocked_writes(self, array: str) -> bool:
         pending = array in self._starting or self.failures_pending(ArrayId(array))
         return pending or self._drops_a_member(array)
 
@@ -389,15 +389,17 @@ class Replica:
         dropped = any(m.role >= 0 and m.device not in in_use for m in before.writable)
         return dropped and self.runs(before) and self.runs(entry.state)
 
-    def _note_waiting(self, array: ArrayId) -> None:
+    def _note_blocked_since(self, array: ArrayId) -> None:
         """Record when writes began to block. Call this before any step that may block them."""
-        if not self._writes_wait(array) or array not in self._waiting_since_ms:
-            self._waiting_since_ms[array] = self._env.now_ms
+        if not self._has_blocked_writes(array) or array not in self._blocked_since_ms:
+            self._blocked_since_ms[array] = self._env.now_ms
 
     def blocked_arrays(self) -> list[tuple[str, int]]:
         """Return each array whose writes wait for `UnblockWrites`, with the wait so far in ms."""
-        since = self._waiting_since_ms.items()
-        return [(key, self._env.now_ms - at_ms) for key, at_ms in since if self._writes_wait(key)]
+        since = self._blocked_since_ms.items()
+        return [
+            (key, self._env.now_ms - at_ms) for key, at_ms in since if self._has_blocked_writes(key)
+        ]
 
     def lacks_last_copy(self, array: ArrayId) -> bool:
         """Return whether the entry being applied has some data only on members that failed here."""
@@ -420,14 +422,14 @@ class Replica:
     def possibly_in_use(self, state: ArrayState) -> set[DeviceId]:
         """Return the failed members whose failure some node may not have applied."""
         array = state.uuid
-        held = set(self._blocking_members.get(array, ()))
+        blocking = set(self._blocking_members.get(array, ()))
         runs = array in self.states and self.runs(self.states[array])
         witnessed = runs and array not in self._starting and array not in self._inherited_blocked
         if witnessed or self.unblocked.get(array, ZERO_VERSION) >= self._stable_state.version(
             array
         ):
-            return held
-        return held | set(_failed(state))
+            return blocking
+        return blocking | set(_failed(state))
 
     def on_unblock_writes(self, msg: UnblockWrites) -> None:
         if msg.early:
@@ -460,18 +462,18 @@ class Replica:
         state = self.states.get(key)
         if state is None:
             return
-        held = self._blocking_members.setdefault(key, set())
+        blocking = self._blocking_members.setdefault(key, set())
         done = {
             device
-            for device in held
+            for device in blocking
             if (m := state.member(device)) is None or m.state is MemberState.FAULTY
         }
         started = key in self._starting
         unsure = key in self._inherited_blocked
         self._starting.discard(key)
         self._inherited_blocked.discard(key)
-        if done or unsure or (started and held):
-            held -= done
+        if done or unsure or (started and blocking):
+            blocking -= done
             self._begin_unblocking(state.uuid, done)
         elif started:
             self._env.emit(ResumeWrites(state.uuid))

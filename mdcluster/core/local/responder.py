@@ -45,7 +45,7 @@ class Responder:
         self._watchdog_deadline = watchdog_deadline
         self._requests: dict[int, tuple[NodeId, int, int]] = {}  # by round: writer, term, pause_ms
         self.pauses = SplitPauses(env)
-        self._newest: dict[ArrayId, Prepare] = {}
+        self._newest_prepare: dict[ArrayId, Prepare] = {}
 
     def on_prepare(self, sender: Incarnation, msg: Prepare) -> None:
         if self._is_superseded(msg):
@@ -86,10 +86,10 @@ class Responder:
 
         A delayed round could otherwise stop a restarted array, or cancel a prepared stop.
         """
-        known = self._newest.pop(msg.array, msg)
-        newest = self._newest[msg.array] = known if known.op > msg.op else msg
-        if len(self._newest) > ROUNDS_MAX:
-            del self._newest[next(iter(self._newest))]
+        known = self._newest_prepare.pop(msg.array, msg)
+        newest = self._newest_prepare[msg.array] = known if known.op > msg.op else msg
+        if len(self._newest_prepare) > ROUNDS_MAX:
+            del self._newest_prepare[next(iter(self._newest_prepare))]
         return msg.op < newest.op and (msg.stopping or newest.stopping)
 
     def _refusal(self, msg: Prepare) -> str:
@@ -111,10 +111,10 @@ class Responder:
         return ""
 
     def on_prepared(self, ev: Prepared) -> None:
-        asked_by = self._requests.get(ev.op)
-        if asked_by is not None:
-            reply = PrepareReply(asked_by[1], ev.op, ev.problem, ev.found, ev.missing, asked_by[2])
-            self._env.send(asked_by[0], reply)
+        request = self._requests.get(ev.op)
+        if request is not None:
+            reply = PrepareReply(request[1], ev.op, ev.problem, ev.found, ev.missing, request[2])
+            self._env.send(request[0], reply)
 
     def on_abandon(self, _: Incarnation, msg: Abandon) -> None:
         self._watchdog_deadline.abandoned(msg.op)
@@ -127,9 +127,9 @@ class Responder:
         self._env.emit(ProbeMember(msg.op, msg.array, msg.device))
 
     def on_probed(self, ev: Probed) -> None:
-        asked_by = self._requests.pop(ev.op, None)
-        if asked_by is not None:
-            self._env.send(asked_by[0], ProbeReply(asked_by[1], ev.op, ev.problem))
+        request = self._requests.pop(ev.op, None)
+        if request is not None:
+            self._env.send(request[0], ProbeReply(request[1], ev.op, ev.problem))
 
     def _note_request(self, op: int, writer: NodeId, term: int, pause_ms: int = 0) -> None:
         self._requests[op] = (writer, term, pause_ms)
@@ -138,14 +138,14 @@ class Responder:
 
     def on_timer(self, op: int) -> None:
         """Reply again to a round that stops writes, so that the writer resends a lost `Abandon`."""
-        asked_by = self._requests.get(op)
-        if asked_by is not None:
-            self._env.send(asked_by[0], PrepareReply(asked_by[1], op, "", (), ()))
+        request = self._requests.get(op)
+        if request is not None:
+            self._env.send(request[0], PrepareReply(request[1], op, "", (), ()))
             self._env.set_timer_in((TIMER, str(op)), 2 * self._env.timing.prepare_deadline_ms)
 
     def forget_before(self, term: int) -> None:
         """Drop the rounds of earlier terms, whose writers no longer wait for replies."""
-        for op, (_, asked_in, _) in list(self._requests.items()):
-            if asked_in < term:
+        for op, (_, request_term, _) in list(self._requests.items()):
+            if request_term < term:
                 del self._requests[op]
                 self._env.timers.cancel((TIMER, str(op)))

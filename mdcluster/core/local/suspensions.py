@@ -105,8 +105,8 @@ class Suspensions:
             if len(self._requests) < ARRAYS_MAX:
                 self._accept(_Request(sender, msg, msg.complete_sectors))
         elif (msg.term, msg.serial) > present.key:
-            same_pass = sync_serial_of(msg.serial) == sync_serial_of(present.message.serial)
-            known = present.complete_sectors if same_pass else 0
+            same_sync = sync_serial_of(msg.serial) == sync_serial_of(present.message.serial)
+            known = present.complete_sectors if same_sync else 0
             self._accept(_Request(sender, msg, max(known, msg.complete_sectors)))
         elif msg == present.message:
             self._on_duplicate(present)
@@ -179,9 +179,11 @@ class Suspensions:
         """Keep the progress of this node's own sync after it steps down, for the next writer."""
         present = self._requests.get(report.array)
         if present is None or sync_serial_of(present.message.serial) < report.serial:
-            told = request_serial(report.serial, 0)
-            held = present.message if present else SuspendRange(0, report.array, 0, 0, 0, 0)
-            suspend_range = replace(held, serial=told, complete_sectors=report.complete_sectors)
+            serial = request_serial(report.serial, 0)
+            previous = present.message if present else SuspendRange(0, report.array, 0, 0, 0, 0)
+            suspend_range = replace(
+                previous, serial=serial, complete_sectors=report.complete_sectors
+            )
             self._requests[report.array] = _Request(
                 self._env.me, suspend_range, report.complete_sectors, confirmed=True
             )
@@ -190,7 +192,7 @@ class Suspensions:
             self._requests[report.array] = replace(present, complete_sectors=complete)
 
     @property
-    def moving(self) -> bool:
+    def is_moving_range(self) -> bool:
         """Whether md is changing a suspended range here, and no other node may do so meanwhile."""
         return self._serial_suspend and any(self._moves_in_flight.values())
 
@@ -212,15 +214,15 @@ class Suspensions:
         self._ranges.pop(array, None)
         self._activity.pop(array, None)
 
-    def on_state(self, state: ArrayState) -> None:
+    def lift_if_sync_ended(self, state: ArrayState) -> None:
         """Lift the suspended range if `state` ends its sync or stops the array on this node.
 
         All nodes must have applied `state`, so that no node writes before every node has activated
         a recovered member.
         """
         runs_here = state.active and self._env.me in state.running
-        going = state.sync.serial if state.sync is not None and runs_here else None
-        ended = state.last_sync_serial if going is None else going - 1
+        running_serial = state.sync.serial if state.sync is not None and runs_here else None
+        ended = state.last_sync_serial if running_serial is None else running_serial - 1
         if runs_here:
             self._last_ended_sync[state.uuid] = max(self._last_ended_sync.get(state.uuid, 0), ended)
         present = self._requests.get(state.uuid)
@@ -228,11 +230,11 @@ class Suspensions:
             return
         if runs_here and sync_serial_of(present.message.serial) > ended:
             return
-        if present.inherited and going is not None:
+        if present.inherited and running_serial is not None:
             return  # the running sync may need the range, so wait for the writer's `SuspendRange`
-        holds = runs_here and present.message.lo_sectors < present.message.hi_sectors
-        if holds and self._serial_suspend:
+        is_suspended = runs_here and present.message.lo_sectors < present.message.hi_sectors
+        if is_suspended and self._serial_suspend:
             return
         del self._requests[state.uuid]
-        if holds:
+        if is_suspended:
             self._move_range(state.uuid, 0, 0)

@@ -243,7 +243,7 @@ class ArrayState:
         return min(self.size_sectors, self.old_size_sectors or self.size_sectors)
 
     @property
-    def exposed_sectors(self) -> int:
+    def block_device_sectors(self) -> int:
         """The size per member that the block device offers; 0 if the array runs only to sync."""
         return 0 if self.sync_only else self.visible_sectors
 

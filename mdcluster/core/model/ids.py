@@ -18,7 +18,7 @@ CLUSTER_KEY = "cluster"
 
 NODES_MAX = 32
 ARRAYS_MAX = 512
-SMALL_ARRAYS_MAX = 64
+ARRAYS_PER_MESSAGE_MAX = 64
 """Up to this many arrays, all entries together fit into one message and onto a witness."""
 MEMBERS_MAX = 32
 TOMBSTONES_MAX = 128

@@ -38,7 +38,7 @@ def total(ranges: Ranges) -> int:
     return sum(hi - lo for lo, hi in ranges)
 
 
-def coarsened(ranges: Ranges, count: int) -> Ranges:
+def merged_to_count(ranges: Ranges, count: int) -> Ranges:
     """Return at most `count` ranges that cover `ranges`, by filling the smallest gaps."""
     gaps = sorted(((a[1], b[0]) for a, b in pairwise(ranges)), key=lambda gap: gap[1] - gap[0])
     return union(ranges, gaps[: max(len(ranges) - count, 0)])

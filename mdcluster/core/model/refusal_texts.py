@@ -14,15 +14,15 @@ FORCE_HINT: Final = "use --force if that is meant"
 OVERWRITE_HINT: Final = "use --force if it is to be overwritten"
 """`mdcadm --create` of the first release asks for confirmation on either of these two hints."""
 
-_LEAVE: Final = "leave"
+_LEAVE_PREFIX: Final = "leave"
 """A first-release daemon stops its array if a failure report is refused with this prefix."""
 
 
 def text_for_peer(reason: Reason) -> str:
     """Format a refusal so that it starts with "leave" only if old daemons must stop the array."""
     if reason.code == Code.LEAVE_ARRAY:
-        return f"{_LEAVE}: {reason}"
-    return f"array {reason}" if reason.startswith(_LEAVE) else str(reason)
+        return f"{_LEAVE_PREFIX}: {reason}"
+    return f"array {reason}" if reason.startswith(_LEAVE_PREFIX) else str(reason)
 
 
 def parse_refusal(code: str, text: str, cures: tuple[Cure, ...] = ()) -> Reason:
@@ -32,13 +32,13 @@ def parse_refusal(code: str, text: str, cures: tuple[Cure, ...] = ()) -> Reason:
         cause, hint = text, ""
     code = code or _infer_code(cause, hint)
     if code == Code.LEAVE_ARRAY:
-        cause = cause.removeprefix(f"{_LEAVE}: ")
+        cause = cause.removeprefix(f"{_LEAVE_PREFIX}: ")
     return Reason(code, cause, hint, cures)
 
 
 def _infer_code(cause: str, hint: str) -> Code:
     # Match the whole phrase, as other refusals start with an array's name, which may be "leave".
-    if cause.startswith(f"{_LEAVE}: the other nodes can use "):
+    if cause.startswith(f"{_LEAVE_PREFIX}: the other nodes can use "):
         return Code.LEAVE_ARRAY
     if cause.startswith("no writer: "):
         return Code.NO_WRITER

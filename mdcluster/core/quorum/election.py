@@ -37,7 +37,7 @@ from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion, Incarnation, NodeId
 from mdcluster.core.quorum import vote_parts
 from mdcluster.core.quorum.stable_state import StableState, is_quorum, may_vote
-from mdcluster.core.timing import withhold_after
+from mdcluster.core.timing import vote_delay_ms
 
 ROUNDS_MAX = 64
 """How many heartbeat rounds are remembered. Acknowledgements of older rounds are ignored."""
@@ -81,7 +81,7 @@ class Election:
         self.writer_heard_ms: int | None = None
         self.last_writer: tuple[NodeId, int] | None = None  # the last writer heard, and when
         # The writer that named this node its successor, and the term in which this node campaigns.
-        self.transferred: tuple[Incarnation, int] | None = None
+        self.transferred_from: tuple[Incarnation, int] | None = None
         self._attempts = 0  # campaigns since a writer was last heard
         self.ineligible_reason = ""  # why this node must not campaign, vote or win; '' if it may
         self.withhold_until_ms = 0
@@ -94,7 +94,7 @@ class Election:
         self._campaign_term = 0  # the term whose votes this node is counting
         self._storing_vote: tuple[int, int] | None = None  # term and time of a vote not yet durable
         # The remaining fields are used only while this node is the writer.
-        self._rounds: dict[int, int] = {}  # the send time of each heartbeat round
+        self._round_sent_ms: dict[int, int] = {}  # the send time of each heartbeat round
         self._acked_ms: dict[NodeId, int] = {}  # the send time of each node's last acked round
         self._quorum_sent: tuple[ClusterState, int] | None = None  # cache of `_quorum_sent_ms`
         self.round = 0
@@ -107,7 +107,7 @@ class Election:
 
     def start(self, lease_before_ms: int) -> None:
         """Withhold the vote for a while, as earlier daemons may have acknowledged a lease."""
-        wait_ms = withhold_after(self._env.timing, lease_before_ms)
+        wait_ms = vote_delay_ms(self._env.timing, lease_before_ms)
         self.withhold_until_ms = self._env.now_ms + wait_ms
         self._was_voter = self.is_voter
         self._reset_election_timer()
@@ -430,7 +430,7 @@ class Election:
         self.ready = False
         self.transfer_target = None
         self.round = 0
-        self._rounds = {}
+        self._round_sent_ms = {}
         self._acked_ms = {}
         self._quorum_sent = None
         self.lease_floor_ms = 0
@@ -445,13 +445,13 @@ class Election:
 
     def new_round(self) -> int:
         self.round += 1
-        self._rounds[self.round] = self._env.now_ms
-        self._rounds.pop(self.round - ROUNDS_MAX, None)
+        self._round_sent_ms[self.round] = self._env.now_ms
+        self._round_sent_ms.pop(self.round - ROUNDS_MAX, None)
         self._refresh_lease()
         return self.round
 
     def on_round_ack(self, node: NodeId, round_: int) -> None:
-        sent_ms = self._rounds.get(round_)
+        sent_ms = self._round_sent_ms.get(round_)
         if not self.is_writer or sent_ms is None:
             return
         self._acked_ms[node] = max(sent_ms, self._acked_ms.get(node, sent_ms))
@@ -551,5 +551,5 @@ class Election:
             and not self.ineligible_reason
         )
         if honoured:
-            self.transferred = sender, msg.term + 1
+            self.transferred_from = sender, msg.term + 1
             self._campaign(transfer=msg.term)

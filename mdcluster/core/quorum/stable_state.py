@@ -37,7 +37,7 @@ class StableState:
         self._running_incarnations: frozenset[Incarnation] | None = None
         # How many arrays each incarnation runs; valid while `_running_incarnations` is cached.
         self._array_counts: Counter[Incarnation] = Counter()
-        self._unfenced: frozenset[Incarnation] | None = None
+        self._with_deferred_fence: frozenset[Incarnation] | None = None
         self.on_cluster: Callable[[], None] = lambda: None
 
     @property
@@ -75,23 +75,25 @@ class StableState:
         return self._running_incarnations
 
     @property
-    def unfenced(self) -> frozenset[Incarnation]:
+    def with_deferred_fence(self) -> frozenset[Incarnation]:
         """The incarnations that still have to be preempted on some failed member (cached)."""
-        if self._unfenced is None:
+        if self._with_deferred_fence is None:
             states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
-            self._unfenced = frozenset(x for state in states for x, _ in state.deferred_fences)
-        return self._unfenced
+            self._with_deferred_fence = frozenset(
+                x for state in states for x, _ in state.deferred_fences
+            )
+        return self._with_deferred_fence
 
     def has_deferred_fence(self, incarnation: Incarnation) -> bool:
-        return incarnation in self.unfenced
+        return incarnation in self.with_deferred_fence
 
     def _update_caches(self, entry: Entry) -> None:
         old, new = self.array(entry.key), entry.state
         if old is None or not isinstance(new, ArrayState):
-            self._running_incarnations = self._unfenced = None
+            self._running_incarnations = self._with_deferred_fence = None
             return
         if old.deferred_fences != new.deferred_fences:
-            self._unfenced = None
+            self._with_deferred_fence = None
         if self._running_incarnations is not None and old.running != new.running:
             self._array_counts.subtract(old.running)
             self._array_counts.update(new.running)
@@ -139,8 +141,8 @@ class StableState:
             return entry.state
         return self._initial_cluster
 
-    def on_clusterips_changed(self, lines: tuple[NodeSpec, ...]) -> None:
-        self._initial_cluster = initial_cluster(self._cluster_name, lines)
+    def on_clusterips_changed(self, node_specs: tuple[NodeSpec, ...]) -> None:
+        self._initial_cluster = initial_cluster(self._cluster_name, node_specs)
 
 
 def tombstone_version(cluster: ClusterState, key: str) -> CommitVersion:
@@ -148,7 +150,7 @@ def tombstone_version(cluster: ClusterState, key: str) -> CommitVersion:
     return next((g.version for g in cluster.tombstones if g.array == key), ZERO_VERSION)
 
 
-def last_serial(cluster: ClusterState, key: str) -> int:
+def released_sync_serial(cluster: ClusterState, key: str) -> int:
     """Return the serial number of a released array's last sync operation; 0 for other arrays."""
     return next((g.serial for g in cluster.tombstones if g.array == key), 0)
 
@@ -158,8 +160,8 @@ def without_released(entries: dict[str, Entry], cluster: ClusterState) -> dict[s
     return {k: e for k, e in entries.items() if k not in void or e.version > void[k]}
 
 
-def initial_cluster(cluster_name: str, lines: tuple[NodeSpec, ...]) -> ClusterState:
-    voters = tuple(Voter(x.name, None, x.priority) for x in lines if not x.spectator)
+def initial_cluster(cluster_name: str, node_specs: tuple[NodeSpec, ...]) -> ClusterState:
+    voters = tuple(Voter(x.name, None, x.priority) for x in node_specs if not x.spectator)
     return ClusterState("", cluster_name, voters)
 
 

@@ -7,9 +7,9 @@ because a voter's entries do not change until the term has a writer.
 from dataclasses import replace
 
 from mdcluster.core.messages import Vote
-from mdcluster.core.model.ids import SMALL_ARRAYS_MAX
+from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX
 
-PART_ENTRIES = SMALL_ARRAYS_MAX + 8
+PART_ENTRIES = ARRAYS_PER_MESSAGE_MAX + 8
 """Entries per `Vote` message. Below feature level 4 a cluster has fewer, so no vote is split."""
 
 

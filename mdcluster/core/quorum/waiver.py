@@ -52,7 +52,7 @@ class Waiver:
             self.peer = ev.node
             self._env.notify("quorum_waived", node=ev.node)
 
-    def _covers(self, cluster: ClusterState) -> bool:
+    def _applies_to(self, cluster: ClusterState) -> bool:
         return sole_peer(cluster, self._env.me.node) == self.peer
 
     def _may_win_term(self, term: int) -> bool:
@@ -67,7 +67,7 @@ class Waiver:
         voters, term = self._stable_state.cluster, self._term()
         if term and (pipeline := term.commits.pipelines.get(CLUSTER_KEY)):
             voters = term.commits.previous_voters(pipeline)
-        return self.peer in self._connections.up or not self._covers(voters)
+        return self.peer in self._connections.up or not self._applies_to(voters)
 
     def answer_for_peer(self) -> None:
         """Vote and acknowledge in the dead peer's place. This runs after every step."""
@@ -79,7 +79,7 @@ class Waiver:
             self._env.notify("quorum_restored", node=peer)
             return
         election, proxy = self._election, Incarnation(peer, "")
-        if self._covers(self._stable_state.cluster):
+        if self._applies_to(self._stable_state.cluster):
             if election.role is Role.PRE_CANDIDATE:
                 if not self._may_win_term(self._stable_state.term + 1):
                     self._stable_state.enter_term(self._stable_state.term + 1, None)
@@ -99,7 +99,7 @@ class Waiver:
         """Acknowledge this node's stored entries in the dead peer's name, but record no copy."""
         for pipeline in list(commits.pipelines.values()):
             stored = pipeline.stage is Stage.REPLICATING and self._env.me.node in pipeline.acks
-            if stored and pipeline.entry and self._covers(commits.previous_voters(pipeline)):
+            if stored and pipeline.entry and self._applies_to(commits.previous_voters(pipeline)):
                 ack = ReplicateAck(self._stable_state.term, pipeline.key, pipeline.entry.version)
                 commits.on_replicate_ack(peer, ack)
                 pipeline.stored_by.discard(peer)

@@ -29,9 +29,9 @@ from mdcluster.core.events import WitnessAccessed
 from mdcluster.core.messages import PreVoteReply, ReplicateAck, Vote
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 from mdcluster.core.quorum.current_term import CurrentTerm
 from mdcluster.core.quorum.election import Election, Role
-from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
 from mdcluster.core.quorum.stable_state import StableState, is_quorum
 
 TIMER = "witness"
@@ -59,7 +59,7 @@ class WitnessLink:
     context: AccessContext | None = None  # the node's state at the latest access
     began_ms: int = 0
     busy: bool = False
-    fetch: bool = False  # the latest access also reads the entries stored on the witness
+    reads_snapshot: bool = False  # the latest access also reads the entries stored on the witness
     error: str = ""
     slow: bool = False  # the last access took too long to sustain a lease
     lease_until_ms: int = 0  # the end of this node's lease on the witness; 0 once it is given up
@@ -119,8 +119,13 @@ class WitnessVoter:
             link.long_lease = self._needs_long_lease(context)
             link.long_lease_until_ms *= link.long_lease  # a normal lease cancels an extended one
             free = context.role is Role.PRE_CANDIDATE and self._lease_holder(link) is None
-            record, link.fetch = self._record(link, context), free or context.role is Role.CANDIDATE
-            self._env.emit(AccessWitness(witness.id, record, self._snapshot(context), link.fetch))
+            record, link.reads_snapshot = (
+                self._record(link, context),
+                free or context.role is Role.CANDIDATE,
+            )
+            self._env.emit(
+                AccessWitness(witness.id, record, self._snapshot(context), link.reads_snapshot)
+            )
 
     @property
     def _idle_renewal_ms(self) -> int:
@@ -132,15 +137,15 @@ class WitnessVoter:
 
     def _may_skip(self, link: WitnessLink, context: AccessContext) -> bool:
         """Return whether to skip the witness: no entry changed, and hosts alone form a quorum."""
-        now_ms, sparse_ms = self._env.now_ms, self._idle_renewal_ms
-        if context.role is not Role.WRITER or not sparse_ms:
+        now_ms, interval_ms = self._env.now_ms, self._idle_renewal_ms
+        if context.role is not Role.WRITER or not interval_ms:
             return False
         if link.error or link.slow or not self._hosts_suffice():
-            self._no_skip_until_ms = now_ms + sparse_ms
+            self._no_skip_until_ms = now_ms + interval_ms
         is_stored = (
             link.context is not None and replace(link.context, round=context.round) == context
         )
-        return is_stored and self._no_skip_until_ms <= now_ms < link.began_ms + sparse_ms
+        return is_stored and self._no_skip_until_ms <= now_ms < link.began_ms + interval_ms
 
     def _hosts_suffice(self) -> bool:
         """Return whether a quorum of hosts just answered, and all see the writer on the witness."""
@@ -267,7 +272,7 @@ class WitnessVoter:
 
     def _pre_vote(self, link: WitnessLink, ev: WitnessAccessed) -> None:
         stable_state = self._stable_state
-        if not link.fetch or self._lease_holder(link) is not None or self._is_outvoted(ev):
+        if not link.reads_snapshot or self._lease_holder(link) is not None or self._is_outvoted(ev):
             return
         if self._highest_term(ev) > stable_state.term:
             stable_state.enter_term(self._highest_term(ev), None)

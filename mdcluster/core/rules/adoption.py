@@ -15,14 +15,14 @@ from mdcluster.core.model.ids import ARRAYS_MAX, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.data_loss import loss_warning
 from mdcluster.core.rules.geometry import needs_sync, redundant
-from mdcluster.core.rules.hints import restore_mirror, wait_for_sync_hint
+from mdcluster.core.rules.hints import restore_mirror_hint, wait_for_sync_hint
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.statecheck import validate
 
 EVENTS_MAX = 1 << 63
 """Limit on an adopted array's event count, which leaves enough terms for future elections."""
 
-IMPORTED_SLOT = BitmapSlot(0, Incarnation(NodeId("md-cluster"), "adopted"), dirty=True)
+MD_CLUSTER_BITS_SLOT = BitmapSlot(0, Incarnation(NodeId("md-cluster"), "adopted"), dirty=True)
 """This slot gets the dirty bits of an adopted md-cluster array, and is resynced like any other."""
 
 
@@ -35,9 +35,9 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
             f"cannot adopt the array: {'; '.join(problems) or 'the request is inconsistent'}",
         )
     name = f"cannot adopt {state.name!r}"
-    slots = set(state.slots) - ({IMPORTED_SLOT} if change.clustered else set())
-    ran = state.running or slots or state.sync or state.released or not state.active
-    if ran or state.old_size_sectors is not None:
+    slots = set(state.slots) - ({MD_CLUSTER_BITS_SLOT} if change.clustered else set())
+    was_in_cluster = state.running or slots or state.sync or state.released or not state.active
+    if was_in_cluster or state.old_size_sectors is not None:
         return Reason(Code.INVALID, f"{name}: the request does not describe a plain md array")
     if not 0 <= change.events < EVENTS_MAX:
         return Reason(Code.INVALID, f"{name}: its event count {change.events} is implausible")
@@ -72,23 +72,23 @@ def release_array(state: ArrayState, force: bool) -> ArrayState | str:
     if due is SyncKind.BITMAP and not redundant(state):
         # A single copy needs no bitmap resync, so check whether a recovery is pending instead.
         due = needs_sync(replace(state, slots=()))
-    going = state.sync is not None and state.sync.kind not in SCRUB_KINDS
-    if due is not None or going:
-        kind = state.sync.kind if state.sync is not None and going else due
+    syncing = state.sync is not None and state.sync.kind not in SCRUB_KINDS
+    if due is not None or syncing:
+        kind = state.sync.kind if state.sync is not None and syncing else due
         return Reason(
             Code.BUSY,
             f"{refused}: its members may differ until the pending sync ({kind}) finishes",
             wait_for_sync_hint(state),
         )
-    doubts: dict[str, str] = {}  # `--force` overrides every objection, so the refusal lists all
+    objections: dict[str, str] = {}  # `--force` overrides every objection, so the refusal lists all
     if state.degraded:
         missing = f"it is degraded, {state.degraded} of {state.raid_disks} members are missing"
-        doubts[missing] = restore_mirror(state)
+        objections[missing] = restore_mirror_hint(state)
     if lost := loss_warning(state, ReleaseArray(state.uuid)):
-        doubts[lost] = "overwrite those sectors"
-    if doubts and not force:
-        hint = Hint(*(Hint(cure, ", ") for cure in doubts.values()), "or use --force")
-        return Reason(Code.NEEDS_FORCE, f"{refused}: {', and '.join(doubts)}", hint)
+        objections[lost] = "overwrite those sectors"
+    if objections and not force:
+        hint = Hint(*(Hint(cure, ", ") for cure in objections.values()), "or use --force")
+        return Reason(Code.NEEDS_FORCE, f"{refused}: {', and '.join(objections)}", hint)
     return replace(
         state,
         suspect_ranges=(),

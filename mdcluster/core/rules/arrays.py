@@ -81,10 +81,10 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules import re_add, site_loss, site_placement, snapshots
 from mdcluster.core.rules.adoption import adoption_problem, release_array, release_refusal
-from mdcluster.core.rules.bitmaps import set_bitmap, settle_bitmap
+from mdcluster.core.rules.bitmaps import set_bitmap, trust_bitmap
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
-from mdcluster.core.rules.exclusive import nodes_to_stop, settle_owners
-from mdcluster.core.rules.forks import keeps_other_half, switch_half
+from mdcluster.core.rules.exclusive import nodes_to_stop, restrict_to_owners
+from mdcluster.core.rules.forks import resolves_fork, switch_half
 from mdcluster.core.rules.geometry import (
     awaits_re_add,
     mirror_sets,
@@ -92,11 +92,11 @@ from mdcluster.core.rules.geometry import (
     shares_last_copy,
     survives_without,
 )
-from mdcluster.core.rules.hints import already_member, forget_command
-from mdcluster.core.rules.placement import with_node, without_node
+from mdcluster.core.rules.hints import already_member_hint, forget_command
+from mdcluster.core.rules.placement import mark_started_on, mark_stopped_on
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.replacement import promote_replacement, replacement_for
-from mdcluster.core.rules.reshape import compact_roles, set_raid_disks, set_size, settle_size
+from mdcluster.core.rules.reshape import compact_roles, complete_resize, set_raid_disks, set_size
 from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, SLOTS_MAX, validate
 from mdcluster.core.rules.sync import bad_sectors, crash_repair, unowned
 from mdcluster.core.rules.sync.operations import (
@@ -160,12 +160,12 @@ def apply_change(
         )
     elif why := release_refusal(state, change) or _sync_blocked_refusal(state, change):
         result = why
-    elif state.sync_only and unowned.needs_stopped(change):
+    elif state.sync_only and unowned.needs_stopped_array(change):
         result = Reason(Code.BUSY, f"{state.name} is being synced without an owner; try again")
     else:
         refusal = snapshots.snapshot_refusal(state, change, force)
         # Some changes interrupt an automatic repair. Only in a dry run is it still running here.
-        interrupts = Policy.NEEDS_IDLE in policy_of(change)
+        interrupts = Policy.NEEDS_NO_SYNC in policy_of(change)
         idle = crash_repair.interrupt_repair(state) if interrupts else state
         result = refusal or _HANDLERS[type(change)](idle, change, context)
     if isinstance(result, str):
@@ -189,7 +189,7 @@ def _create(state: ArrayState | None, change: CreateArray, context: _Context) ->
 
 
 def _adopt(state: ArrayState | None, change: AdoptArray, context: _Context) -> ArrayState | str:
-    if state is not None and keeps_other_half(change):
+    if state is not None and resolves_fork(change):
         return switch_half(state, change, context.others)
     known = context.others if state is None else (*context.others, state)
     problem = adoption_problem(change, known)
@@ -201,7 +201,7 @@ def _start(state: ArrayState, change: StartArray, context: _Context) -> ArraySta
         return Hint(f"{state.name} is already running; run ", mdcadm("--readonly", state.name))
     if change.sync_only and (state.active or not unowned.is_unowned(state, context.level)):
         return f"{state.name} has an owner, is shared, or was stopped"
-    started = with_node(state, change.node)
+    started = mark_started_on(state, change.node)
     if change.sync_only or state.kept_stopped:
         started = replace(started, sync_only=change.sync_only, kept_stopped=False)
     if change.readonly and not state.readonly:
@@ -215,7 +215,7 @@ def _start(state: ArrayState, change: StartArray, context: _Context) -> ArraySta
 
 
 def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState | str:
-    everywhere = change.node is None and context.level >= unowned.UNOWNED_LEVEL
+    everywhere = change.node is None and context.level >= unowned.UNOWNED_FEATURE_LEVEL
     if everywhere and state.exclusive and not state.kept_stopped:
         state = replace(state, kept_stopped=True)
     if not state.active:
@@ -223,7 +223,7 @@ def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState
     for incarnation in state.running:
         if change.node in (None, incarnation.node):
             state = _without_running_node(state, incarnation)
-    return without_node(state, change.node)
+    return mark_stopped_on(state, change.node)
 
 
 def _set_exclusive(state: ArrayState, change: SetExclusive, context: _Context) -> ArrayState:
@@ -232,7 +232,9 @@ def _set_exclusive(state: ArrayState, change: SetExclusive, context: _Context) -
     return state if change.on == state.exclusive else replace(state, exclusive=change.on)
 
 
-def _restore(state: ArrayState, change: RestoreSuperblocks, context: _Context) -> ArrayState | str:
+def _restore_superblocks(
+    state: ArrayState, change: RestoreSuperblocks, context: _Context
+) -> ArrayState | str:
     if state.running:
         return Reason(
             Code.CONFLICT, f"{state.name} is running", run_first(*stop_arguments(state.name))
@@ -275,7 +277,7 @@ def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> 
         return Reason(
             Code.BUSY, f"{state.name}: a resize has not reached every node yet; try again"
         )
-    if change.on and has_merged_bits(state):
+    if change.on and is_resyncing_dead_nodes(state):
         return Reason(
             Code.BUSY, f"{state.name}: cannot be made read-only now: {_BITMAP_RESYNC_RUNNING}"
         )
@@ -285,7 +287,7 @@ def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> 
 def _set_paused(state: ArrayState, change: SetPaused, context: _Context) -> ArrayState | str:
     if change.on == (state.paused_since_s > 0):
         return state
-    if change.on and has_merged_bits(state):
+    if change.on and is_resyncing_dead_nodes(state):
         return Reason(Code.BUSY, f"{state.name}: cannot be paused now: {_BITMAP_RESYNC_RUNNING}")
     return replace(state, paused_since_s=max(change.now_s, 1) if change.on else 0)
 
@@ -297,9 +299,9 @@ def _with_running_nodes(state: ArrayState, incarnations: Iterable[Incarnation]) 
     """Add `incarnations` to `running` while bitmap slots last. Refuse only if none is added."""
     new = [incarnation for incarnation in incarnations if incarnation not in state.running]
     if new and state.active and not free_slots(state):
-        state = _without_kept_slots(state)
+        state = _without_reserved_slots(state)
     if new and state.active and not state.running and not free_slots(state):
-        state = _without_slots(state)
+        state = _trade_slots_for_resync(state)
     refusals = []
     for incarnation in new:
         joined = _with_running_node(state, incarnation)
@@ -321,7 +323,9 @@ def _with_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayStat
         )
     state = replace(
         state,
-        slots=tuple(_orphan_slot(s) if s.incarnation == incarnation else s for s in state.slots),
+        slots=tuple(
+            _with_placeholder_owner(s) if s.incarnation == incarnation else s for s in state.slots
+        ),
     )
     free = free_slots(state)
     if not free or len(state.running) >= NODES_MAX:
@@ -349,13 +353,13 @@ def free_slots(state: ArrayState) -> list[int]:
     return [index for index in range(_slots_max(state)) if index not in used]
 
 
-def _without_kept_slots(state: ArrayState) -> ArrayState:
+def _without_reserved_slots(state: ArrayState) -> ArrayState:
     """Free the slots that are reserved for re-adds. Absent members then need a full recovery."""
     recovering = any(m.bitmap_covered and m.state is MemberState.RECOVERING for m in state.members)
     return state if recovering or not state.reserved_slots else _require_full_recovery(state)
 
 
-def _without_slots(state: ArrayState) -> ArrayState:
+def _trade_slots_for_resync(state: ArrayState) -> ArrayState:
     """Free all bitmap slots for new nodes, and schedule a full resync in place of their bits."""
     return _resync_all(replace(state, slots=()))
 
@@ -379,19 +383,23 @@ def _restart_recoveries(state: ArrayState) -> ArrayState:
     return replace(state, members=members, sync=None if recovers else state.sync)
 
 
-def _leave(state: ArrayState, change: RemoveRunningNode, context: _Context) -> ArrayState | str:
+def _remove_running_node(
+    state: ArrayState, change: RemoveRunningNode, context: _Context
+) -> ArrayState | str:
     return (
         _without_running_node(state, change.incarnation)
-        if _is_current_join(state, change)
+        if _matches_join_epoch(state, change)
         else state
     )
 
 
-def _is_current_join(state: ArrayState, change: RemoveRunningNode | EndIncarnation) -> bool:
+def _matches_join_epoch(state: ArrayState, change: RemoveRunningNode | EndIncarnation) -> bool:
     """Return whether the incarnation runs the array and has not restarted it since the proposal."""
     slot = state.slot_of(change.incarnation)
-    meant = not change.join_epoch or (slot is not None and slot.join_epoch == change.join_epoch)
-    return change.incarnation in state.running and meant
+    same_epoch = not change.join_epoch or (
+        slot is not None and slot.join_epoch == change.join_epoch
+    )
+    return change.incarnation in state.running and same_epoch
 
 
 def _without_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayState:
@@ -406,7 +414,7 @@ def _without_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayS
         if slot.incarnation != incarnation or slot.dirty:
             slots.append(slot)
         elif keep:
-            slots.append(_orphan_slot(slot))
+            slots.append(_with_placeholder_owner(slot))
     stopped = replace(
         state, slots=tuple(slots), running=_without_incarnation(state.running, incarnation)
     )
@@ -415,7 +423,7 @@ def _without_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayS
     return _reserve_dirty_slots(stopped) if lost else stopped
 
 
-def _orphan_slot(slot: BitmapSlot) -> BitmapSlot:
+def _with_placeholder_owner(slot: BitmapSlot) -> BitmapSlot:
     """Mark the slot dirty and give it a placeholder owner, so the node can get a new slot."""
     former = Incarnation(slot.incarnation.node, f"{slot.incarnation.boot_id}~{slot.index}")
     return replace(slot, incarnation=former, dirty=True)
@@ -424,7 +432,7 @@ def _orphan_slot(slot: BitmapSlot) -> BitmapSlot:
 def _end_incarnation(
     state: ArrayState, change: EndIncarnation, context: _Context
 ) -> ArrayState | str:
-    if not _is_current_join(state, change):
+    if not _matches_join_epoch(state, change):
         return state
     if not state.trusts_bitmap:
         return _resync_all(_without_running_node(state, change.incarnation))
@@ -439,17 +447,18 @@ def _end_incarnation(
     if awaits_re_add(state):  # the node's last writes may have reached only the failed member
         ended = _reserve_dirty_slots(ended)
     if change.lost_bits:
-        ended = crash_repair.after_lost_bits(ended, change.unsent_failures)
-    if context.level >= re_add.SITES_LEVEL:
+        ended = crash_repair.after_bitmap_loss(ended, change.unsent_failures)
+    if context.level >= re_add.SITES_FEATURE_LEVEL:
         return site_loss.mark_site_loss(ended, change.unsent_failures)
     # With only one copy left, a faulty member may have a write that the survivor has no bit for.
     return ended if _is_fully_redundant(state) else _require_full_recovery(ended)
 
 
 def _is_fully_redundant(state: ArrayState) -> bool:
-    held = frozenset(m.role for m in state.in_sync)
+    in_sync_roles = frozenset(m.role for m in state.in_sync)
     return all(
-        len(held & roles) > 1 for roles in mirror_sets(state.level, state.layout, state.raid_disks)
+        len(in_sync_roles & roles) > 1
+        for roles in mirror_sets(state.level, state.layout, state.raid_disks)
     )
 
 
@@ -482,7 +491,7 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
     if member.state is MemberState.FAULTY:
         overrules = member.io_error and not change.io_error  # `--fail` disables automatic re-adds
         return state.with_member(replace(member, io_error=False)) if overrules else state
-    if change.bad_sectors and context.level >= re_add.SITES_LEVEL:
+    if change.bad_sectors and context.level >= re_add.SITES_FEATURE_LEVEL:
         member = bad_sectors.with_bad_sectors(state, member, change.bad_sectors)
     if not survives_without(state, change.device):
         return Reason(
@@ -562,7 +571,7 @@ def _add(state: ArrayState, change: AddMember, context: _Context) -> ArrayState 
     new = change.member
     present = state.member(new.device)
     if present is not None:
-        why = already_member(state, present, new.path)
+        why = already_member_hint(state, present, new.path)
         return prefixed(f"{state.name}: cannot add the device", why)
     if len(state.members) >= MEMBERS_MAX:
         return Reason(
@@ -573,7 +582,7 @@ def _add(state: ArrayState, change: AddMember, context: _Context) -> ArrayState 
         )
     if problem := device_problem(new, state.used_sectors, context.others):
         return prefixed(f"{state.name}: cannot add the device", problem)
-    number = _free_number(state)
+    number = _free_device_number(state)
     spare = member_of(new, number, -1, MemberState.SPARE)
     return replace(
         state,
@@ -583,7 +592,7 @@ def _add(state: ArrayState, change: AddMember, context: _Context) -> ArrayState 
     )
 
 
-def _free_number(state: ArrayState) -> int:
+def _free_device_number(state: ArrayState) -> int:
     """Return a device number that was never used, or the lowest free number once those run out."""
     if state.next_dev_number < DEVICE_NUMBERS_MAX:
         return state.next_dev_number
@@ -618,7 +627,7 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
         state = replace(state, members=members, removed=removed)
     if change.write_mostly is not None:
         member = replace(member, write_mostly=change.write_mostly)
-    if context.level >= re_add.SITES_LEVEL:
+    if context.level >= re_add.SITES_FEATURE_LEVEL:
         member = replace(member, version_at_re_add=context.on_members)
     return _with_recovering(state, member, role)
 
@@ -656,7 +665,7 @@ def _in_bitmap_resync(state: ArrayState) -> bool:
     return state.sync is not None and state.sync.kind is SyncKind.BITMAP
 
 
-def has_merged_bits(state: ArrayState) -> bool:
+def is_resyncing_dead_nodes(state: ArrayState) -> bool:
     """Return whether dead nodes' dirty bits may exist only as copies in a live node's bitmap."""
     return bool(state.running) and _in_bitmap_resync(state)
 
@@ -671,11 +680,11 @@ def _no_such_device(state: ArrayState, device: DeviceId, verb: str) -> str:
 
 
 def _normalize(state: ArrayState, level: int) -> ArrayState:
-    state = settle_owners(state)
+    state = restrict_to_owners(state)
     if not state.running:
-        state = settle_bitmap(settle_size(state))  # no node can still use the old size or bitmap
+        state = trust_bitmap(complete_resize(state))  # no node can still use the old size or bitmap
     state = bad_sectors.within_array(state, level)
-    state = end_obsolete_sync(_free_kept_slots(_drop_stale_coverage(_activate_spares(state))))
+    state = end_obsolete_sync(_free_unneeded_slots(_expire_bitmap_re_adds(_activate_spares(state))))
     return crash_repair.settle_repair(re_add.clear_re_add_fields(state))
 
 
@@ -693,11 +702,11 @@ def _activate_spares(state: ArrayState) -> ArrayState:
     return state
 
 
-def _drop_stale_coverage(state: ArrayState) -> ArrayState:
+def _expire_bitmap_re_adds(state: ArrayState) -> ArrayState:
     """Require a full recovery for absent members that can no longer be re-added by the bitmaps."""
-    away = [m for m in (*state.members, *state.removed) if m.state is MemberState.FAULTY]
-    covered = [m.device for m in away if re_add.is_covered(state, m)]
-    return state if len(covered) == len(away) else _require_full_recovery(state, keep=covered)
+    absent = [m for m in (*state.members, *state.removed) if m.state is MemberState.FAULTY]
+    covered = [m.device for m in absent if re_add.is_covered_by_bitmaps(state, m)]
+    return state if len(covered) == len(absent) else _require_full_recovery(state, keep=covered)
 
 
 def _require_full_recovery(state: ArrayState, keep: Container[DeviceId] = ()) -> ArrayState:
@@ -708,12 +717,12 @@ def _require_full_recovery(state: ArrayState, keep: Container[DeviceId] = ()) ->
         for m in state.members
     )
     removed = tuple(m for m in state.removed if m.device in keep)
-    return _free_kept_slots(replace(state, members=members, removed=removed))
+    return _free_unneeded_slots(replace(state, members=members, removed=removed))
 
 
-def _free_kept_slots(state: ArrayState) -> ArrayState:
-    away = any(member.bitmap_covered for member in (*state.members, *state.removed))
-    return state if away or not state.reserved_slots else replace(state, reserved_slots=())
+def _free_unneeded_slots(state: ArrayState) -> ArrayState:
+    needed = any(member.bitmap_covered for member in (*state.members, *state.removed))
+    return state if needed or not state.reserved_slots else replace(state, reserved_slots=())
 
 
 _HANDLERS: dict[type, Callable[[ArrayState, Any, _Context], ArrayState | str]] = {
@@ -729,28 +738,28 @@ _HANDLERS: dict[type, Callable[[ArrayState, Any, _Context], ArrayState | str]] =
     ReAddMember: _re_add,
     ReplaceMember: _replace,
     SplitMember: _split,
-    CompleteSplit: lambda state, change, _: snapshots.settle_split(state, change),
+    CompleteSplit: lambda state, change, _: snapshots.complete_split(state, change),
     SetSnapshotReader: lambda state, change, _: snapshots.set_reader(state, change),
     ForgetSnapshot: lambda state, *_: snapshots.without_snapshot(state),
     AddRunningNode: lambda state, change, _: _with_running_nodes(state, (change.incarnation,)),
-    RemoveRunningNode: _leave,
+    RemoveRunningNode: _remove_running_node,
     EndIncarnation: _end_incarnation,
     BeginSync: lambda state, change, _: begin_sync(state, change),
     Checkpoint: lambda state, change, _: note_checkpoint(state, change),
     EndSync: lambda state, change, _: end_sync(state, change),
     CancelScrub: lambda state, *_: cancel_scrub(state),
     BumpEventCount: lambda state, *_: state,
-    RestoreSuperblocks: _restore,
+    RestoreSuperblocks: _restore_superblocks,
     SetRaidDisks: lambda state, change, context: set_raid_disks(state, change, context.force),
     SetSize: lambda state, change, _: set_size(state, change),
-    CompleteResize: lambda state, *_: settle_size(state),
+    CompleteResize: lambda state, *_: complete_resize(state),
     SetBitmap: lambda state, change, _: set_bitmap(state, change),
-    TrustBitmap: lambda state, *_: settle_bitmap(state),
+    TrustBitmap: lambda state, *_: trust_bitmap(state),
     CancelRepair: lambda state, *_: crash_repair.cancel_repair(state),
     NoteBadSectors: lambda state, change, _: bad_sectors.note_bad_sectors(state, change),
     RaiseBlockSize: _raise_block_size,
     DeferFence: _defer_fence,
-    CompleteFence: lambda state, change, _: site_loss.settle_fence(state, change),
+    CompleteFence: lambda state, change, _: site_loss.complete_fence(state, change),
     CompactRoles: lambda state, *_: (
         compact_roles(state) if re_add.may_compact_roles(state) else state
     ),

@@ -13,7 +13,7 @@ from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.changes import SetBitmap
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.geometry import needs_sync, pages_needed
+from mdcluster.core.rules.geometry import bitmap_pages_needed, needs_sync
 from mdcluster.core.rules.hints import wait_for_sync_hint
 from mdcluster.core.rules.statecheck import bitmap_problem
 
@@ -46,7 +46,7 @@ def _chunk_problem(state: ArrayState) -> str:
     least = chunk = state.bitmap_chunk_sectors
     if problem := bitmap_problem(chunk):
         return problem
-    while pages_needed(replace(state, bitmap_chunk_sectors=least)) > state.slot_pages:
+    while bitmap_pages_needed(replace(state, bitmap_chunk_sectors=least)) > state.slot_pages:
         least *= 2
     if least != chunk:
         return (
@@ -56,7 +56,7 @@ def _chunk_problem(state: ArrayState) -> str:
     return "the bitmap chunk is too large; use at most 2G" if chunk > CHUNK_MAX_SECTORS else ""
 
 
-def settle_bitmap(state: ArrayState) -> ArrayState:
+def trust_bitmap(state: ArrayState) -> ArrayState:
     """Start to rely on newly added bitmaps. Every node must be recording its writes by now."""
     pending = state.bitmap is BitmapMode.PENDING
     return replace(state, bitmap=BitmapMode.INTERNAL) if pending else state

@@ -8,8 +8,8 @@ from mdcluster.core.model.changes import CreateArray, NewMember
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ARRAYS_MAX, MEMBERS_MAX, DeviceId
 from mdcluster.core.model.reasons import Code, Reason, prefixed
-from mdcluster.core.rules.geometry import mirror_sets, pages_needed, redundant
-from mdcluster.core.rules.hints import destroy_hint, end_snapshot, free_member_hint
+from mdcluster.core.rules.geometry import bitmap_pages_needed, mirror_sets, redundant
+from mdcluster.core.rules.hints import destroy_hint, end_snapshot_hint, free_member_hint
 from mdcluster.core.rules.site_loss import unfenced_problem
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 from mdcluster.core.rules.sync.bad_sectors import retry_unreadable
@@ -49,7 +49,7 @@ def create(change: CreateArray) -> ArrayState:
         bitmap=BitmapMode.INTERNAL if change.bitmap else BitmapMode.NONE,
         unreadable=change.unreadable,
     )
-    state = retry_unreadable(replace(state, slot_pages=pages_needed(state)))
+    state = retry_unreadable(replace(state, slot_pages=bitmap_pages_needed(state)))
     if change.assume_clean or not redundant(state):
         return state
     return replace(state, resync_sectors=0)
@@ -75,7 +75,7 @@ def creation_problem(change: CreateArray, others: Iterable[ArrayState], force: b
 def _problems(change: CreateArray, others: tuple[ArrayState, ...], force: bool) -> Iterator[str]:
     name = f"cannot create {change.name!r}"
     problem = name_problem(change.name) or name_problem(change.set_name or change.name)
-    if problem := problem or _shape_problem(change, force):
+    if problem := problem or _geometry_problem(change, force):
         yield prefixed(name, problem)
     if len(others) >= ARRAYS_MAX:
         yield Reason(
@@ -115,7 +115,7 @@ def _stopped_array_hint(state: ArrayState) -> str:
     )
 
 
-def _shape_problem(change: CreateArray, force: bool) -> str:
+def _geometry_problem(change: CreateArray, force: bool) -> str:
     shape = level_problem(change.level, change.layout, change.chunk_sectors, change.raid_disks)
     if problem := shape or bitmap_problem(change.bitmap_chunk_sectors):
         return problem
@@ -165,7 +165,7 @@ def erase_problem(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> 
     for state in arrays:
         if state.snapshot is not None and state.is_split(device):
             cause = f"{path} holds snapshot {state.snapshot.name} of array {state.name}"
-            return Reason(Code.CONFLICT, cause, end_snapshot(state.snapshot))
+            return Reason(Code.CONFLICT, cause, end_snapshot_hint(state.snapshot))
         if (member := state.member(device)) is not None:
             cause = f"{path} is a member of array {state.name} ({member.state.label})"
             return Reason(Code.CONFLICT, cause, free_member_hint(state, member))

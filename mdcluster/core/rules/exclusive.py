@@ -13,7 +13,7 @@ from mdcluster.core.model.changes import AddRunningNode, Change, SetExclusive, S
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.placement import without_node
+from mdcluster.core.rules.placement import mark_stopped_on
 
 OWNERS_MAX = 2
 
@@ -55,13 +55,13 @@ def nodes_to_stop(state: object, change: Change) -> tuple[Incarnation, ...]:
     return tuple(incarnation for incarnation in state.running if incarnation.node != change.node)
 
 
-def settle_owners(state: ArrayState) -> ArrayState:
+def restrict_to_owners(state: ArrayState) -> ArrayState:
     """Keep a single-node array started only where it runs, so that no other node starts it."""
     if not state.exclusive:
         marked = state.sync_only or state.kept_stopped
         return replace(state, sync_only=False, kept_stopped=False) if marked else state
     if not state.running:
-        return replace(without_node(state, None), sync_only=False)
+        return replace(mark_stopped_on(state, None), sync_only=False)
     return replace(
         state, started_on=tuple(incarnation.node for incarnation in state.running), stopped_on=()
     )

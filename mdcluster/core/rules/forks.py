@@ -35,11 +35,11 @@ def _diverged(one: Entry, other: Entry) -> bool:
     """Return whether `one` has dropped a member, while `other` still lists it as in sync."""
     assert isinstance(one.state, ArrayState) and isinstance(other.state, ArrayState)
     for member in other.state.in_sync:
-        known = _listed(one.state, member)
+        known = _member_or_removed(one.state, member)
         if known is None:
             dropped = member.number < one.state.next_dev_number < DEVICE_NUMBERS_MAX
         elif known.version_at_failure == member.version_at_failure == ZERO_VERSION:
-            dropped = known.state is MemberState.FAULTY and not _follows(other, one)
+            dropped = known.state is MemberState.FAULTY and not _descends_from(other, one)
         else:
             dropped = (
                 known.state is not MemberState.IN_SYNC
@@ -50,20 +50,20 @@ def _diverged(one: Entry, other: Entry) -> bool:
     return False
 
 
-def _follows(later: Entry, earlier: Entry) -> bool:
+def _descends_from(later: Entry, earlier: Entry) -> bool:
     """Return whether `later` records `earlier`'s last proposal, or a failure in its term or after.
 
     This orders two commits if a failure right after `--create` left `version_at_failure` at zero.
     """
     assert isinstance(later.state, ArrayState) and isinstance(earlier.state, ArrayState)
     knows = any(proposal in later.recent_proposals for proposal in earlier.recent_proposals[-1:])
-    listed = (_listed(later.state, member) for member in earlier.state.in_sync)
+    listed = (_member_or_removed(later.state, member) for member in earlier.state.in_sync)
     return any(
         knows or m.version_at_failure.term >= earlier.version.term for m in listed if m is not None
     )
 
 
-def _listed(state: ArrayState, member: Member) -> Member | None:
+def _member_or_removed(state: ArrayState, member: Member) -> Member | None:
     return state.member(member.device) or state.removed_member(member.device)
 
 
@@ -89,7 +89,7 @@ def fork_half(state: ArrayState, members: Iterable[Member]) -> ArrayState:
     )
 
 
-def keeps_other_half(change: AdoptArray) -> bool:
+def resolves_fork(change: AdoptArray) -> bool:
     """Return whether this adoption resolves a split brain, which a stopped `state` signals."""
     return not change.state.active
 

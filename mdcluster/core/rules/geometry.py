@@ -16,7 +16,7 @@ NEAR_LAYOUT_BASE = 0x100
 
 SLOT_PAGE_BITS = 8 * 4096
 """Bits in a 4 KiB page. Bitmap slots consist of whole pages (`metadata.bitmap.slot_bytes`)."""
-SLOT_HEAD_BITS = 8 * 256
+SLOT_HEADER_BITS = 8 * 256
 """The bits at the start of each bitmap slot that md takes for a header since Linux 6.18."""
 
 
@@ -37,17 +37,17 @@ def visible_array_sectors(state: ArrayState) -> int:
     return array_size_sectors(replace(state, size_sectors=state.visible_sectors))
 
 
-def pages_needed(state: ArrayState) -> int:
-    bits = SLOT_HEAD_BITS - (-array_size_sectors(state) // state.bitmap_chunk_sectors)
+def bitmap_pages_needed(state: ArrayState) -> int:
+    bits = SLOT_HEADER_BITS - (-array_size_sectors(state) // state.bitmap_chunk_sectors)
     return -(-bits // SLOT_PAGE_BITS)
 
 
-def size_limit_sectors(state: ArrayState, *, head_bits: int = 0) -> int:
+def size_limit_sectors(state: ArrayState, *, header_bits: int = 0) -> int:
     """Return the largest component size that the bitmap slots can cover.
 
-    The slots are adjacent on disk, so they cannot grow. `head_bits` of each slot are left unused.
+    The slots are adjacent on disk, so they cannot grow. `header_bits` of each slot are left unused.
     """
-    bits = state.slot_pages * SLOT_PAGE_BITS - head_bits
+    bits = state.slot_pages * SLOT_PAGE_BITS - header_bits
     array_limit = bits * state.bitmap_chunk_sectors
     if state.level == 1:
         return array_limit
@@ -70,7 +70,7 @@ def sync_end_sectors(state: ArrayState) -> int:
     return state.size_sectors
 
 
-def suspend_range(state: ArrayState, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
+def range_to_suspend(state: ArrayState, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
     """Return the array sectors to suspend while a sync copies this range of each member.
 
     For raid10 the range is widened to whole rows of chunks. An empty range gives (0, 0).
@@ -86,7 +86,7 @@ def suspend_range(state: ArrayState, lo_sectors: int, hi_sectors: int) -> tuple[
     return min(lo, size_sectors), min(hi, size_sectors)
 
 
-def positions_of(state: ArrayState, span: tuple[int, int]) -> tuple[int, int]:
+def sync_positions_of(state: ArrayState, span: tuple[int, int]) -> tuple[int, int]:
     """Convert array sectors to the offsets on each member that cover them, aligned to 64 KiB."""
     lo, hi = span
     if state.level == 10:
@@ -98,27 +98,29 @@ def positions_of(state: ArrayState, span: tuple[int, int]) -> tuple[int, int]:
 
 def mirror_sets(level: int, layout: int, raid_disks: int) -> tuple[frozenset[int], ...]:
     """Return the sets of roles that mirror the same data. The array needs one role of each set."""
-    return tuple(frozenset(roles) for roles in copy_orders(level, layout, raid_disks))
+    return tuple(frozenset(roles) for roles in ordered_mirror_sets(level, layout, raid_disks))
 
 
-def copy_orders(level: int, layout: int, raid_disks: int) -> tuple[tuple[int, ...], ...]:
+def ordered_mirror_sets(level: int, layout: int, raid_disks: int) -> tuple[tuple[int, ...], ...]:
     """Return each group of roles that mirror the same data, with md's sync source first."""
     if level == 1:
         return (tuple(range(raid_disks)),)
     copies = copies_of(layout)
-    firsts = sorted(copies * chunk % raid_disks for chunk in range(_cycle(copies, raid_disks)))
+    firsts = sorted(
+        copies * chunk % raid_disks for chunk in range(_layout_period_chunks(copies, raid_disks))
+    )
     return tuple(tuple((one + n) % raid_disks for n in range(copies)) for one in firsts)
 
 
 def resync_sources(state: ArrayState) -> frozenset[DeviceId]:
     """Return the members that md reads during a resync: the first in-sync copy of each block."""
     by_role = {m.role: m.device for m in state.in_sync}
-    orders = copy_orders(state.level, state.layout, state.raid_disks)
+    orders = ordered_mirror_sets(state.level, state.layout, state.raid_disks)
     copies = ([by_role[role] for role in roles if role in by_role] for roles in orders)
     return frozenset(devices[0] for devices in copies if devices)
 
 
-def _cycle(copies: int, raid_disks: int) -> int:
+def _layout_period_chunks(copies: int, raid_disks: int) -> int:
     """Return the number of chunks after which the raid10 layout repeats."""
     return raid_disks // gcd(copies, raid_disks)
 
@@ -131,9 +133,10 @@ def survives_without(state: ArrayState, *devices: DeviceId) -> bool:
 
 def redundant(state: ArrayState) -> bool:
     """Return whether any data has two in-sync copies, so that copies can differ at all."""
-    held = frozenset(m.role for m in state.in_sync)
+    in_sync_roles = frozenset(m.role for m in state.in_sync)
     return any(
-        len(held & roles) > 1 for roles in mirror_sets(state.level, state.layout, state.raid_disks)
+        len(in_sync_roles & roles) > 1
+        for roles in mirror_sets(state.level, state.layout, state.raid_disks)
     )
 
 
@@ -142,15 +145,17 @@ def shares_last_copy(state: ArrayState) -> bool:
 
     This happens only in a degraded raid10 whose disk count is not a multiple of its copy count.
     """
-    held = frozenset(m.role for m in state.in_sync)
-    sets = [held & roles for roles in mirror_sets(state.level, state.layout, state.raid_disks)]
+    in_sync_roles = frozenset(m.role for m in state.in_sync)
+    sets = [
+        in_sync_roles & roles for roles in mirror_sets(state.level, state.layout, state.raid_disks)
+    ]
     return any(last < other for last in sets if len(last) == 1 for other in sets)
 
 
 def vacant_roles(state: ArrayState) -> tuple[int, ...]:
     """Return the roles that have neither an in-sync nor a recovering member, lowest first."""
-    held = {m.role for m in state.members}
-    return tuple(role for role in range(state.raid_disks) if role not in held)
+    filled = {m.role for m in state.members}
+    return tuple(role for role in range(state.raid_disks) if role not in filled)
 
 
 def awaits_re_add(state: ArrayState) -> bool:

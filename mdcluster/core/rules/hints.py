@@ -35,7 +35,7 @@ def remove_command(state: ArrayState, *members: Member) -> Cure:
     return mdcadm(state.name, *failing, "--remove", *(member.device for member in members))
 
 
-def add_mirror(state: ArrayState) -> Cure:
+def add_mirror_command(state: ArrayState) -> Cure:
     if state.degraded:
         return mdcadm(state.name, "--add", DEVICE)
     return mdcadm("--grow", state.name, f"--raid-devices={state.raid_disks + 1}", "--add", DEVICE)
@@ -61,7 +61,7 @@ def free_member_hint(state: ArrayState, member: Member) -> Hint:
     )
 
 
-def already_member(state: ArrayState, member: Member, path: str) -> Hint:
+def already_member_hint(state: ArrayState, member: Member, path: str) -> Hint:
     """Return the refusal to add an existing member, with the command that was probably meant."""
     cause = f"{path} is already a member ({member.state.label})"
     if member.state is not MemberState.FAULTY:
@@ -71,11 +71,11 @@ def already_member(state: ArrayState, member: Member, path: str) -> Hint:
     return Hint(cause, "; run ", *again, anew)
 
 
-def end_snapshot(snapshot: Snapshot) -> Hint:
+def end_snapshot_hint(snapshot: Snapshot) -> Hint:
     return Hint(run_first("--rejoin", snapshot.name), ", or ", mdcadm("--forget", snapshot.name))
 
 
-def restore_mirror(state: ArrayState, absent: Container[DeviceId] | None = None) -> Hint:
+def restore_mirror_hint(state: ArrayState, absent: Container[DeviceId] | None = None) -> Hint:
     """Recommend a re-add or a new disk. `absent` lists the disks that are known to be gone.
 
     Without `absent`, the advice names one member, as `--re-add missing` succeeds without any disk.
@@ -85,6 +85,6 @@ def restore_mirror(state: ArrayState, absent: Container[DeviceId] | None = None)
         (m.device for m in former if m.device not in (() if absent is None else absent)), None
     )
     if device is None:
-        return Hint("run ", add_mirror(state))
+        return Hint("run ", add_mirror_command(state))
     again = mdcadm(state.name, "--re-add", device if absent is None else "missing")
-    return Hint("run ", again, ", or ", add_mirror(state))
+    return Hint("run ", again, ", or ", add_mirror_command(state))

@@ -29,7 +29,7 @@ def accept_old_copies(
     return replace(state, old_copies=accepted, forced_at=version)
 
 
-def settle_old_copies(state: ArrayState, on_members: CommitVersion) -> ArrayState:
+def expire_old_copies(state: ArrayState, on_members: CommitVersion) -> ArrayState:
     if not state.old_copies or on_members < state.forced_at:
         return state
     return replace(state, old_copies=(), forced_at=ZERO_VERSION)

@@ -11,7 +11,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import NodeId
 
 
-def with_node(state: ArrayState, node: NodeId | None) -> ArrayState:
+def mark_started_on(state: ArrayState, node: NodeId | None) -> ArrayState:
     """Mark the array as started on `node`. None means all nodes."""
     if node is None:
         limited = state.started_on or state.stopped_on or not state.active
@@ -23,7 +23,7 @@ def with_node(state: ArrayState, node: NodeId | None) -> ArrayState:
     return replace(state, stopped_on=tuple(x for x in state.stopped_on if x != node))
 
 
-def without_node(state: ArrayState, node: NodeId | None) -> ArrayState:
+def mark_stopped_on(state: ArrayState, node: NodeId | None) -> ArrayState:
     """Mark the array as stopped on `node`. None means all nodes."""
     if node is None or state.started_on == (node,):
         return replace(state, active=False, readonly=False, started_on=(), stopped_on=())

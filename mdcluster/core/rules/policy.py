@@ -13,15 +13,15 @@ from mdcluster.core.model import changes
 
 class Policy(Flag):
     NONE = 0
-    RECORD_NOOP = auto()
+    COMMIT_NOOP = auto()
     """Even a no-op is committed, so that a late retry cannot undo a later command."""
-    NO_RETRY_RECORD = auto()
+    SAFE_TO_REPEAT = auto()
     """The change is safe to repeat, so its ID takes no room in `Entry.recent_proposals`."""
     PROBE_FIRST = auto()
     """All nodes test the member before validation, since the fault may be the reporter's own."""
-    NEEDS_APPLIED = auto()
+    WAITS_FOR_APPLY = auto()
     """The change waits until every node has applied the array's earlier commits."""
-    NEEDS_SETTLED_SIZE = auto()
+    WAITS_FOR_GROW = auto()
     """The change waits until a resize or a new bitmap has reached every node."""
     CHANGES_VOTERS = auto()
     """The change waits until a quorum of the new voters has stored every committed entry."""
@@ -33,37 +33,39 @@ class Policy(Flag):
     """The change leads to a sync, so it is refused while the array is paused or read-only."""
     ALLOWED_IF_RELEASED = auto()
     """The change is accepted even while the array is being converted to plain md."""
-    NEEDS_IDLE = auto()
+    NEEDS_NO_SYNC = auto()
     """The change interrupts an automatic repair, and is refused during any other sync."""
 
 
-def _pause(change: changes.SetPaused) -> Policy:
+def _pause_policy(change: changes.SetPaused) -> Policy:
     on = Policy.STOPS_SYNC if change.on else Policy.NONE
-    return on | Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT
+    return on | Policy.COMMIT_NOOP | Policy.SAVES_CHECKPOINT
 
 
-def _readonly(change: changes.SetReadonly) -> Policy:
-    on = Policy.STOPS_SYNC | Policy.NEEDS_SETTLED_SIZE if change.on else Policy.NONE
-    return on | Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT
+def _readonly_policy(change: changes.SetReadonly) -> Policy:
+    on = Policy.STOPS_SYNC | Policy.WAITS_FOR_GROW if change.on else Policy.NONE
+    return on | Policy.COMMIT_NOOP | Policy.SAVES_CHECKPOINT
 
 
-def _fail(change: changes.FailMember) -> Policy:
-    origin = Policy.RECORD_NOOP if change.seen_by is None else Policy.PROBE_FIRST
+def _fail_policy(change: changes.FailMember) -> Policy:
+    origin = Policy.COMMIT_NOOP if change.seen_by is None else Policy.PROBE_FIRST
     return origin | Policy.ALLOWED_IF_RELEASED
 
 
-_RESHAPE: Final = Policy.RECORD_NOOP | Policy.NEEDS_APPLIED | Policy.CAUSES_SYNC | Policy.NEEDS_IDLE
+_RESHAPE: Final = (
+    Policy.COMMIT_NOOP | Policy.WAITS_FOR_APPLY | Policy.CAUSES_SYNC | Policy.NEEDS_NO_SYNC
+)
 
 POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.CreateArray: Policy.NONE,
-    changes.AdoptArray: Policy.NEEDS_APPLIED,
+    changes.AdoptArray: Policy.WAITS_FOR_APPLY,
     changes.ReleaseArray: Policy.ALLOWED_IF_RELEASED,
-    changes.StartArray: Policy.RECORD_NOOP,
-    changes.StopArray: Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT,
-    changes.SetExclusive: Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT,
-    changes.SetReadonly: _readonly,
-    changes.SetPaused: _pause,
-    changes.FailMember: _fail,
+    changes.StartArray: Policy.COMMIT_NOOP,
+    changes.StopArray: Policy.COMMIT_NOOP | Policy.SAVES_CHECKPOINT,
+    changes.SetExclusive: Policy.COMMIT_NOOP | Policy.SAVES_CHECKPOINT,
+    changes.SetReadonly: _readonly_policy,
+    changes.SetPaused: _pause_policy,
+    changes.FailMember: _fail_policy,
     changes.RemoveMember: Policy.NONE,
     changes.AddMember: Policy.NONE,
     changes.ReAddMember: Policy.CAUSES_SYNC,
@@ -71,37 +73,37 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.AddRunningNode: Policy.NONE,
     changes.RemoveRunningNode: Policy.ALLOWED_IF_RELEASED,
     changes.EndIncarnation: Policy.ALLOWED_IF_RELEASED | Policy.SAVES_CHECKPOINT,
-    changes.BeginSync: Policy.CAUSES_SYNC | Policy.NEEDS_SETTLED_SIZE | Policy.NEEDS_IDLE,
-    changes.Checkpoint: Policy.NO_RETRY_RECORD,
+    changes.BeginSync: Policy.CAUSES_SYNC | Policy.WAITS_FOR_GROW | Policy.NEEDS_NO_SYNC,
+    changes.Checkpoint: Policy.SAFE_TO_REPEAT,
     changes.EndSync: Policy.NONE,
-    changes.CancelScrub: Policy.RECORD_NOOP,
-    changes.BumpEventCount: Policy.RECORD_NOOP | Policy.NO_RETRY_RECORD,
+    changes.CancelScrub: Policy.COMMIT_NOOP,
+    changes.BumpEventCount: Policy.COMMIT_NOOP | Policy.SAFE_TO_REPEAT,
     changes.SetRaidDisks: _RESHAPE,
-    changes.SetSize: _RESHAPE | Policy.NEEDS_SETTLED_SIZE,
-    changes.CompleteResize: Policy.NEEDS_APPLIED,
-    changes.SetBitmap: _RESHAPE | Policy.NEEDS_SETTLED_SIZE,
-    changes.TrustBitmap: Policy.NEEDS_APPLIED,
-    changes.SplitMember: Policy.NEEDS_APPLIED | Policy.NEEDS_SETTLED_SIZE | Policy.NEEDS_IDLE,
-    changes.CompleteSplit: Policy.NEEDS_APPLIED,
-    changes.SetSnapshotReader: Policy.RECORD_NOOP,
+    changes.SetSize: _RESHAPE | Policy.WAITS_FOR_GROW,
+    changes.CompleteResize: Policy.WAITS_FOR_APPLY,
+    changes.SetBitmap: _RESHAPE | Policy.WAITS_FOR_GROW,
+    changes.TrustBitmap: Policy.WAITS_FOR_APPLY,
+    changes.SplitMember: Policy.WAITS_FOR_APPLY | Policy.WAITS_FOR_GROW | Policy.NEEDS_NO_SYNC,
+    changes.CompleteSplit: Policy.WAITS_FOR_APPLY,
+    changes.SetSnapshotReader: Policy.COMMIT_NOOP,
     changes.ForgetSnapshot: Policy.NONE,
-    changes.CancelRepair: Policy.NO_RETRY_RECORD,
+    changes.CancelRepair: Policy.SAFE_TO_REPEAT,
     changes.RaiseBlockSize: Policy.NONE,
-    changes.DeferFence: Policy.NO_RETRY_RECORD,
-    changes.CompleteFence: Policy.NO_RETRY_RECORD | Policy.ALLOWED_IF_RELEASED,
-    changes.CompactRoles: Policy.NO_RETRY_RECORD | Policy.NEEDS_APPLIED | Policy.CAUSES_SYNC,
-    changes.SetSites: Policy.NO_RETRY_RECORD,
-    changes.RestoreSuperblocks: Policy.RECORD_NOOP,
-    changes.NoteBadSectors: Policy.NO_RETRY_RECORD,
+    changes.DeferFence: Policy.SAFE_TO_REPEAT,
+    changes.CompleteFence: Policy.SAFE_TO_REPEAT | Policy.ALLOWED_IF_RELEASED,
+    changes.CompactRoles: Policy.SAFE_TO_REPEAT | Policy.WAITS_FOR_APPLY | Policy.CAUSES_SYNC,
+    changes.SetSites: Policy.SAFE_TO_REPEAT,
+    changes.RestoreSuperblocks: Policy.COMMIT_NOOP,
+    changes.NoteBadSectors: Policy.SAFE_TO_REPEAT,
     changes.BindVoter: Policy.CHANGES_VOTERS,
     changes.AddVoter: Policy.CHANGES_VOTERS,
     changes.RemoveVoter: Policy.CHANGES_VOTERS,
-    changes.SetWitness: Policy.CHANGES_VOTERS | Policy.NO_RETRY_RECORD,
+    changes.SetWitness: Policy.CHANGES_VOTERS | Policy.SAFE_TO_REPEAT,
     changes.ForgetArray: Policy.NONE,
-    changes.EraseDevice: Policy.RECORD_NOOP,
-    changes.Reconfigure: Policy.NO_RETRY_RECORD,
-    changes.ForgetWriter: Policy.NO_RETRY_RECORD,
-    changes.SetRestart: Policy.NO_RETRY_RECORD,
+    changes.EraseDevice: Policy.COMMIT_NOOP,
+    changes.Reconfigure: Policy.SAFE_TO_REPEAT,
+    changes.ForgetWriter: Policy.SAFE_TO_REPEAT,
+    changes.SetRestart: Policy.SAFE_TO_REPEAT,
     changes.TransferWriter: Policy.NONE,
 }
 

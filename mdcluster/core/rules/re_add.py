@@ -18,17 +18,17 @@ from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.geometry import copy_orders, needs_sync, vacant_roles
+from mdcluster.core.rules.geometry import needs_sync, ordered_mirror_sets, vacant_roles
 from mdcluster.core.rules.site_loss import unfenced_problem
 from mdcluster.core.rules.snapshots import free_roles
 from mdcluster.core.rules.sync import bad_sectors
 
-SITES_LEVEL = 5
+SITES_FEATURE_LEVEL = 5
 
 
 def with_re_add_fields(state: ArrayState, member: Member, change: FailMember, level: int) -> Member:
     resyncs, dirty = state.resync_sectors is not None, any(slot.dirty for slot in state.slots)
-    if level < SITES_LEVEL:
+    if level < SITES_FEATURE_LEVEL:
         # If no node runs the array, dirty slots count as one crash of all nodes at the same time.
         equal = member.state is MemberState.IN_SYNC and not (resyncs or (dirty and state.running))
         return replace(member, bitmap_covered=equal and not change.rewritten)
@@ -64,7 +64,7 @@ def version_at_failure(member: Member, on_members: CommitVersion) -> CommitVersi
     )
 
 
-def is_covered(state: ArrayState, member: Member) -> bool:
+def is_covered_by_bitmaps(state: ArrayState, member: Member) -> bool:
     """Return whether the bitmaps still record the writes that this faulty member misses."""
     vacant = vacant_roles(state)
     if not (state.trusts_bitmap and vacant):
@@ -74,7 +74,7 @@ def is_covered(state: ArrayState, member: Member) -> bool:
     return state.level == 1 or state.degraded == 1
 
 
-def needs_add_refusal(state: ArrayState, device: DeviceId, cause: str) -> Reason:
+def full_recovery_refusal(state: ArrayState, device: DeviceId, cause: str) -> Reason:
     remove = ("--remove", device) if state.member(device) else ()
     cure = mdcadm(state.name, *remove, "--add", DEVICE)
     return Reason(Code.CONFLICT, cause, Hint("for a full recovery, run ", cure))
@@ -83,20 +83,20 @@ def needs_add_refusal(state: ArrayState, device: DeviceId, cause: str) -> Reason
 def role_for(state: ArrayState, member: Member, refused: str) -> int | str:
     vacant = free_roles(state)
     if not vacant:
-        return needs_add_refusal(state, member.device, f"{refused}: its role was taken over")
+        return full_recovery_refusal(state, member.device, f"{refused}: its role was taken over")
     if not state.writes_bitmap:
-        return needs_add_refusal(state, member.device, f"{refused}: the array has no bitmap")
+        return full_recovery_refusal(state, member.device, f"{refused}: the array has no bitmap")
     if not member.bitmap_covered:
         cause = f"{refused}: the bitmaps do not cover all the writes it missed"
-        return needs_add_refusal(state, member.device, cause)
+        return full_recovery_refusal(state, member.device, cause)
     if why := unfenced_problem(state, member.device):
         return Reason(Code.BUSY, f"{refused} now: {why}")
     if member.unverified and must_compact_roles(state):
         return Reason(Code.BUSY, f"{refused} now: the roles are being renumbered; try again")
     if member.last_role >= 0:
         return member.last_role
-    behind = (role for role in vacant if member.unverified and _has_earlier_copy(state, role))
-    return next(behind, vacant[0])
+    later_roles = (role for role in vacant if member.unverified and _has_earlier_copy(state, role))
+    return next(later_roles, vacant[0])
 
 
 def on_return(state: ArrayState, member: Member) -> ArrayState:
@@ -111,9 +111,9 @@ def on_return(state: ArrayState, member: Member) -> ArrayState:
 
 def _has_earlier_copy(state: ArrayState, role: int) -> bool:
     """Return whether md would read all of this role's data from some other in-sync member first."""
-    held = {m.role for m in state.in_sync}
-    orders = copy_orders(state.level, state.layout, state.raid_disks)
-    return all(held.intersection(one[: one.index(role)]) for one in orders if role in one)
+    in_sync_roles = {m.role for m in state.in_sync}
+    orders = ordered_mirror_sets(state.level, state.layout, state.raid_disks)
+    return all(in_sync_roles.intersection(one[: one.index(role)]) for one in orders if role in one)
 
 
 def must_compact_roles(state: ArrayState) -> bool:
@@ -122,8 +122,8 @@ def must_compact_roles(state: ArrayState) -> bool:
         return False
     if any(m.state is MemberState.RECOVERING for m in state.members):
         return False
-    away = (m for m in (*state.members, *state.removed) if m.bitmap_covered)
-    return any(m.unverified and (m.resume_sectors or not m.full_recovery) for m in away)
+    absent = (m for m in (*state.members, *state.removed) if m.bitmap_covered)
+    return any(m.unverified and (m.resume_sectors or not m.full_recovery) for m in absent)
 
 
 def may_compact_roles(state: ArrayState) -> bool:

@@ -47,11 +47,11 @@ def _replacement_at(state: ArrayState, role: int) -> Member | None:
 
 def promote_replacement(state: ArrayState, gone: Member) -> ArrayState:
     """Turn the replacement of the failed member `gone`, if any, into an ordinary recovery."""
-    heir = _replacement_at(state, gone.role)
-    return state if heir is None else state.with_member(replace(heir, replacement=False))
+    successor = _replacement_at(state, gone.role)
+    return state if successor is None else state.with_member(replace(successor, replacement=False))
 
 
-def fail_replaced(state: ArrayState, new: Member) -> ArrayState:
+def fail_replaced_member(state: ArrayState, new: Member) -> ArrayState:
     old = next(m for m in state.in_sync if m.role == new.role)
     return state.with_member(replace(old, role=-1, state=MemberState.FAULTY))
 

@@ -18,7 +18,7 @@ from mdcluster.core.model.changes import SetRaidDisks, SetSize
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.geometry import (
-    SLOT_HEAD_BITS,
+    SLOT_HEADER_BITS,
     growth_resync_start,
     needs_sync,
     size_limit_sectors,
@@ -107,21 +107,21 @@ def _size_problem(state: ArrayState, size: int) -> str:
         return Reason(Code.BUSY, f"a sync ({due}) is pending", wait_for_sync_hint(state))
     if state.old_size_sectors is not None:
         return Reason(Code.BUSY, "the previous resize has not reached every node yet; try again")
-    grain = state.chunk_sectors or 8
-    if not grain <= size <= SECTORS_MAX or size % grain:
+    unit_sectors = state.chunk_sectors or 8
+    if not unit_sectors <= size <= SECTORS_MAX or size % unit_sectors:
         return Reason(
             Code.INVALID,
-            f"the size is out of range (minimum {grain // 2}K) or not a multiple of {grain // 2}K",
+            f"the size is out of range (minimum {unit_sectors // 2}K) or not a multiple of {unit_sectors // 2}K",
         )
     if small := [m for m in state.members if m.data_size_sectors < size]:
         least = min(small, key=lambda m: (m.role < 0, m.data_size_sectors))
-        cause = f"{least.device} has room for {least.data_size_sectors // grain * grain // 2}K"
+        cause = f"{least.device} has room for {least.data_size_sectors // unit_sectors * unit_sectors // 2}K"
         hint = "enlarge it and rescan it on every host, or replace it with a larger device"
         if least.role < 0:
             cure = mdcadm(state.name, "--remove", *(m.device for m in small))
             hint = Hint(f"it is {least.state.label}, so first run ", cure)
         return Reason(Code.CONFLICT, cause, hint)
-    limit = size_limit_sectors(state, head_bits=SLOT_HEAD_BITS)
+    limit = size_limit_sectors(state, header_bits=SLOT_HEADER_BITS)
     if size > limit:
         chunk_kib = state.bitmap_chunk_sectors // 2
         cause = f"the bitmaps cover at most {limit // 2}K (bitmap chunk {chunk_kib}K)"
@@ -131,5 +131,5 @@ def _size_problem(state: ArrayState, size: int) -> str:
     return ""
 
 
-def settle_size(state: ArrayState) -> ArrayState:
+def complete_resize(state: ArrayState) -> ArrayState:
     return state if state.old_size_sectors is None else replace(state, old_size_sectors=None)

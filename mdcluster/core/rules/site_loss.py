@@ -13,7 +13,7 @@ from mdcluster.core.model.changes import CompleteFence, DeferFence
 from mdcluster.core.model.ids import DeviceId, Incarnation
 
 
-def deferred_devices(state: ArrayState, incarnation: Incarnation) -> frozenset[DeviceId]:
+def unfenced_devices(state: ArrayState, incarnation: Incarnation) -> frozenset[DeviceId]:
     return frozenset(device for one, device in state.deferred_fences if one == incarnation)
 
 
@@ -23,7 +23,7 @@ def defer_fence(state: ArrayState, change: DeferFence) -> ArrayState:
     return state if same else replace(state, deferred_fences=tuple(sorted(pairs)))
 
 
-def settle_fence(state: ArrayState, change: CompleteFence) -> ArrayState:
+def complete_fence(state: ArrayState, change: CompleteFence) -> ArrayState:
     left = tuple(pair for pair in state.deferred_fences if pair[0] != change.incarnation)
     return state if left == state.deferred_fences else replace(state, deferred_fences=left)
 

@@ -24,7 +24,7 @@ def sites_of(members: Iterable[Member | NewMember]) -> frozenset[str]:
     return frozenset(m.site for m in members if m.site)
 
 
-def without_full_copy(state: ArrayState) -> tuple[str, ...]:
+def sites_without_full_copy(state: ArrayState) -> tuple[str, ...]:
     """Return the array's sites whose in-sync members lack some of its data."""
     sets = mirror_sets(state.level, state.layout, state.raid_disks)
     lacking = (

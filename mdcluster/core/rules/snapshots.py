@@ -27,7 +27,12 @@ from mdcluster.core.model.ids import NODES_MAX, ArrayId
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.creation import name_conflict
 from mdcluster.core.rules.geometry import needs_sync, vacant_roles
-from mdcluster.core.rules.hints import add_mirror, end_snapshot, restore_mirror, wait_for_sync_hint
+from mdcluster.core.rules.hints import (
+    add_mirror_command,
+    end_snapshot_hint,
+    restore_mirror_hint,
+    wait_for_sync_hint,
+)
 from mdcluster.core.rules.statecheck import name_problem
 
 _NO_SUCH_SNAPSHOT = Reason(Code.NOT_FOUND, "the snapshot no longer exists")
@@ -45,7 +50,7 @@ def new_snapshot(
         return f"{context}: {change.device} is not an active member; name one that is in sync"
     if state.raid_disks == 2 and not force:
         cause = f"{context}: it would have no redundancy until the rejoin is complete"
-        hint = Hint("add a third mirror with ", add_mirror(state), ", or use --force")
+        hint = Hint("add a third mirror with ", add_mirror_command(state), ", or use --force")
         return Reason(Code.NEEDS_FORCE, cause, hint)
     return Snapshot(change.snapshot, change.name, member.device, member.role, change.now_s)
 
@@ -58,9 +63,11 @@ def _array_problem(state: ArrayState) -> str:
     if kind := state.sync.kind if state.sync else needs_sync(state):
         return Reason(Code.BUSY, f"a sync ({kind}) is unfinished", wait_for_sync_hint(state))
     if state.degraded:
-        return Reason(Code.CONFLICT, "it is degraded", Hint("first ", restore_mirror(state)))
+        return Reason(Code.CONFLICT, "it is degraded", Hint("first ", restore_mirror_hint(state)))
     if state.raid_disks == 1:
-        return Reason(Code.LAST_COPY, "it has only one member", Hint("run ", add_mirror(state)))
+        return Reason(
+            Code.LAST_COPY, "it has only one member", Hint("run ", add_mirror_command(state))
+        )
     if not state.trusts_bitmap:
         return Reason(
             Code.CONFLICT, "it has no bitmap", run_first("--grow", state.name, "--bitmap=internal")
@@ -70,12 +77,12 @@ def _array_problem(state: ArrayState) -> str:
 
 def snapshot_conflict(snapshot: Snapshot) -> Reason:
     cause = f"{snapshot.device} is split off as snapshot {snapshot.name}"
-    return Reason(Code.CONFLICT, cause, end_snapshot(snapshot))
+    return Reason(Code.CONFLICT, cause, end_snapshot_hint(snapshot))
 
 
 def snapshot_refusal(state: ArrayState, change: ArrayChange, force: bool) -> str:
     if isinstance(change, ReAddMember | ForgetSnapshot) and change.snapshot is not None:
-        return _end_problem(state, change.snapshot, force)
+        return _snapshot_end_problem(state, change.snapshot, force)
     takes = isinstance(change, ReAddMember | RemoveMember) and state.is_split(change.device)
     reshapes = isinstance(change, ReleaseArray | SetSize | SetRaidDisks | SetBitmap)
     if state.snapshot is not None and (takes or reshapes):
@@ -83,7 +90,7 @@ def snapshot_refusal(state: ArrayState, change: ArrayChange, force: bool) -> str
     return ""
 
 
-def _end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> str:
+def _snapshot_end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> str:
     snapshot = state.snapshot
     if snapshot is None or snapshot.uuid != uuid:
         return _NO_SUCH_SNAPSHOT
@@ -99,7 +106,7 @@ def free_roles(state: ArrayState) -> tuple[int, ...]:
     return tuple(role for role in vacant_roles(state) if role != reserved)
 
 
-def settle_split(state: ArrayState, change: CompleteSplit) -> ArrayState:
+def complete_split(state: ArrayState, change: CompleteSplit) -> ArrayState:
     snapshot = state.snapshot
     if snapshot is None or snapshot.uuid != change.snapshot or snapshot.ready:
         return state

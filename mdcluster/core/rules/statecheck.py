@@ -20,7 +20,7 @@ from mdcluster.core.rules.sync import bad_sectors
 SLOTS_MAX = NODES_MAX + 8
 """Limit on assigned bitmap slots: one per running node, plus eight for slots awaiting a resync."""
 
-AREA_SLOTS_MAX = 64
+CLUSTER_AREA_SLOTS_MAX = 64
 """Number of bitmap slots that fit into the largest cluster area."""
 
 DEVICE_NUMBERS_MAX = 1920
@@ -105,7 +105,7 @@ def _size_problems(state: ArrayState) -> Iterator[str]:
         yield f"resync position {state.resync_sectors} lies outside of the array"
     if state.repair_sectors is not None and not 0 <= state.repair_sectors < sync_end_sectors(state):
         yield f"repair position {state.repair_sectors} lies outside of the array"
-    if len(state.suspect_ranges) > bad_sectors.SUSPECT_MAX or bad_sectors.overflow_problem(
+    if len(state.suspect_ranges) > bad_sectors.SUSPECT_RANGES_MAX or bad_sectors.overflow_problem(
         state.unreadable
     ):
         yield "too many bad sectors"
@@ -155,9 +155,9 @@ def _member_problems(state: ArrayState) -> Iterator[str]:
             f"removed {member.device}: {why}" for why in _single_member_problems(state, member)
         )
     yield from _snapshot_problems(state)
-    held = frozenset(m.role for m in state.in_sync)
+    in_sync_roles = frozenset(m.role for m in state.in_sync)
     for roles in mirror_sets(state.level, state.layout, state.raid_disks):
-        if not held & roles:
+        if not in_sync_roles & roles:
             yield f"no member in sync for the data of roles {sorted(roles)}"
 
 
@@ -234,8 +234,8 @@ def _slot_problems(state: ArrayState) -> Iterator[str]:
     yield from _duplicates("slot index", (slot.index for slot in state.slots))
     yield from _duplicates("slot of incarnation", (slot.incarnation for slot in state.slots))
     yield from _duplicates("kept slot", state.reserved_slots)
-    if not 1 <= state.slot_count <= AREA_SLOTS_MAX:
-        yield f"{state.slot_count} bitmap slots: there are 1 to {AREA_SLOTS_MAX}"
+    if not 1 <= state.slot_count <= CLUSTER_AREA_SLOTS_MAX:
+        yield f"{state.slot_count} bitmap slots: there are 1 to {CLUSTER_AREA_SLOTS_MAX}"
     for slot in state.slots:
         if not 0 <= slot.index < min(SLOTS_MAX, state.slot_count):
             yield f"slot index {slot.index} is out of range"
@@ -264,7 +264,7 @@ def _sync_problems(state: ArrayState) -> Iterator[str]:
     if not 0 <= sync.position_sectors <= sync_end_sectors(state):
         yield f"checkpoint {sync.position_sectors} lies outside of the array"
     ranged = bad_sectors.may_repair_range(state, during_recovery=True)
-    premise = {
+    has_work = {
         SyncKind.RESYNC: state.resync_sectors is not None,
         SyncKind.RECOVER: any(m.state is MemberState.RECOVERING for m in state.members),
         SyncKind.BITMAP: any(slot.dirty for slot in state.slots),
@@ -272,14 +272,14 @@ def _sync_problems(state: ArrayState) -> Iterator[str]:
         SyncKind.REPAIR: ranged if sync.span else may_scrub(state),
     }
     beside_recovery = sync.span or sync.kind in (SyncKind.RECOVER, SyncKind.BITMAP)
-    if premise[SyncKind.RECOVER] and not beside_recovery:
+    if has_work[SyncKind.RECOVER] and not beside_recovery:
         yield f"a sync of kind {sync.kind} while a member recovers"
     due = state.repair_sectors is not None or sync.span
     if sync.background and (sync.kind is not SyncKind.REPAIR or not due):
         yield f"a background sync of kind {sync.kind} that no crash has made due"
     if sync.span and (not sync.background or len(sync.span) > 1 or not _is_normalized(sync.span)):
         yield f"sync {sync.serial} has an invalid range"
-    if not premise[sync.kind]:
+    if not has_work[sync.kind]:
         yield f"a sync of kind {sync.kind} that has nothing to do"
 
 

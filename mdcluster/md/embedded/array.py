@@ -46,7 +46,7 @@ _LOG = logging.getLogger(__name__)
 _PIECES_AT_ONCE = 32
 _TRIM_STEP_SECTORS = 32768  # small, because suspending a range waits for any trim in flight
 _TRIM_CHUNKS = 16  # the number of bitmap chunks that a long trim marks dirty in one bitmap write
-_Submit = Callable[[AttachedMember, int, Piece], IoRequest]
+_SubmitWrite = Callable[[AttachedMember, int, Piece], IoRequest]
 """Submits the write of a range of array sectors to a member, starting at the given sector."""
 
 
@@ -56,7 +56,7 @@ class ArraySettings:
 
     slot_offset_sectors: int
     read_only: bool
-    clear_after_s: float
+    bitmap_clear_s: float
     report_failure: Callable[[DeviceId, str], None]
     report_bad_sectors: Callable[[Ranges], None] = lambda _: None
     report_refusal: Callable[[DeviceId, str], None] = lambda *_: None
@@ -70,7 +70,7 @@ class EmbeddedArray:
     ) -> None:
         self.name = state.name
         self.geometry: Geometry = geometry_of(state)
-        self.visible_sectors = state.exposed_sectors
+        self.visible_sectors = state.block_device_sectors
         self.writes = WriteTracker()
         self.members = MemberSet(
             state.name,
@@ -87,13 +87,13 @@ class EmbeddedArray:
         )
         self.avoided_members: frozenset[DeviceId] = frozenset()  # read only as a last resort
         self.resyncing = False
-        self.reads_until_ms: int | None = None  # the end of a spectator's read lease
+        self.read_lease_end_ms: int | None = None  # the end of a spectator's read lease
         self._has_torn_write = False
         self.slot_offset_sectors = settings.slot_offset_sectors
-        self._read_only = settings.read_only or settings.slot_offset_sectors < 0
+        self._is_spectator = settings.read_only or settings.slot_offset_sectors < 0
         self.admin_read_only = state.readonly
         self.has_bitmap = state.writes_bitmap
-        self._retrying = 0
+        self._read_retries = 0
         self._read_counter = itertools.count()
         self.align_bytes = max([state.block_bytes, *(one.io.align_bytes for one in self.members)])
         self.bitmap = SlotBitmap(
@@ -101,8 +101,8 @@ class EmbeddedArray:
             state.bitmap_chunk_sectors,
             state.slot_pages * PAGE_BYTES,
             self._write_slot,
-            self._prepare_clear,
-            settings.clear_after_s,
+            self._flush_before_clear,
+            settings.bitmap_clear_s,
         )
 
     # --- block device interface ------------------------------------------------------------
@@ -113,15 +113,15 @@ class EmbeddedArray:
 
     @property
     def read_only(self) -> bool:
-        return self._read_only or self.admin_read_only
+        return self._is_spectator or self.admin_read_only
 
     @property
     def is_spectator(self) -> bool:
-        return self._read_only
+        return self._is_spectator
 
     async def read(self, offset_bytes: int, length_bytes: int) -> memoryview:
         """Read a range whose offset and length are multiples of `align_bytes`."""
-        lo, hi = self._sectors(offset_bytes, length_bytes)
+        lo, hi = self._checked_sectors(offset_bytes, length_bytes)
         self.writes.refuse_if_closed()
         pieces = list(self.geometry.pieces(lo, hi))
         if len(pieces) == 1:
@@ -146,7 +146,7 @@ class EmbeddedArray:
         wanted: Callable[[], bool] = lambda: True,
     ) -> None:
         """Write whole blocks, and return once the application may be told of success."""
-        lo, hi = self._sectors(offset_bytes, len(data))
+        lo, hi = self._checked_sectors(offset_bytes, len(data))
         buffer = as_aligned(data)
 
         def submit(member: AttachedMember, at: int, piece: Piece) -> IoRequest:
@@ -158,7 +158,7 @@ class EmbeddedArray:
 
     async def flush(self) -> None:
         self.writes.refuse_if_closed()
-        if not self._read_only:
+        if not self._is_spectator:
             await self._flush_members()
             await self.writes.wait_until_unblocked()
 
@@ -170,7 +170,7 @@ class EmbeddedArray:
         self, offset_bytes: int, length_bytes: int, wanted: Callable[[], bool]
     ) -> None:
         """Trim the range in parts while `wanted()` is true. Each part is handled like a write."""
-        lo, end = self._sectors(offset_bytes, length_bytes)
+        lo, end = self._checked_sectors(offset_bytes, length_bytes)
 
         def submit(member: AttachedMember, at: int, piece: Piece) -> IoRequest:
             return member.io.start_punch(at, piece.length_sectors)
@@ -181,7 +181,7 @@ class EmbeddedArray:
             await self._write(lo, hi, dirty_hi, submit, wanted)
             lo = hi
 
-    def _sectors(self, offset_bytes: int, length_bytes: int) -> tuple[int, int]:
+    def _checked_sectors(self, offset_bytes: int, length_bytes: int) -> tuple[int, int]:
         if offset_bytes % self.align_bytes or length_bytes % self.align_bytes or length_bytes <= 0:
             raise OSError(errno.EINVAL, f"I/O must be aligned to {self.align_bytes} bytes")
         if offset_bytes < 0 or offset_bytes + length_bytes > self.size_bytes:
@@ -191,7 +191,7 @@ class EmbeddedArray:
     # --- write path ------------------------------------------------------------------------
 
     async def _write(
-        self, lo: int, hi: int, dirty_hi: int, submit: _Submit, wanted: Callable[[], bool]
+        self, lo: int, hi: int, dirty_hi: int, submit: _SubmitWrite, wanted: Callable[[], bool]
     ) -> None:
         """Wait until [lo, hi) is writable, mark [lo, dirty_hi) dirty, then write every copy."""
         if self.read_only:
@@ -221,7 +221,7 @@ class EmbeddedArray:
             if chunks:
                 self.bitmap.end_write(chunks, everywhere=everywhere)
 
-    async def _write_pieces(self, pieces: list[Piece], submit: _Submit) -> bool:
+    async def _write_pieces(self, pieces: list[Piece], submit: _SubmitWrite) -> bool:
         everywhere = True
         for batch in _batches(pieces):
             results = await asyncio.gather(
@@ -230,13 +230,13 @@ class EmbeddedArray:
             everywhere &= all(_raise_first_error(results))
         return everywhere
 
-    async def _write_piece(self, piece: Piece, submit: _Submit) -> bool:
+    async def _write_piece(self, piece: Piece, submit: _SubmitWrite) -> bool:
         """Write a range to all its mirrors, and return whether every role received the write.
 
         Raise OSError if no in-sync member took the write, or if the write failed on a member that
         stays in use as the last copy of other data, because other nodes still read that member.
         """
-        members = [(m, copy) for copy in piece.copies for m in self.members.of_role(copy.role)]
+        members = [(m, copy) for copy in piece.copies for m in self.members.in_role(copy.role)]
         requests = [submit(m, m.sector_of(copy), piece) for m, copy in members]
         if requests and await IoGroup(requests).succeeded:
             for member, _ in members:
@@ -283,7 +283,7 @@ class EmbeddedArray:
             return True
 
         members = [
-            m for role in range(self.geometry.raid_disks) for m in self.members.of_role(role)
+            m for role in range(self.geometry.raid_disks) for m in self.members.in_role(role)
         ]
         done = await asyncio.gather(*map(flush, members))
         self._require_good_copy("flush", members, done)
@@ -304,7 +304,7 @@ class EmbeddedArray:
             member, copy = found
             # Allocate outside the `try`, so that lack of memory is not taken for a member error.
             buffer = pooled_buffer(piece.length_sectors * SECTOR)
-            self._retrying += bool(tried)
+            self._read_retries += bool(tried)
             listed = self.bad_sectors.unreadable
             listed = listed if listed and self.bad_sectors.may_have_poison(piece) else ()
             try:
@@ -320,7 +320,7 @@ class EmbeddedArray:
                     return buffer
                 damaged += 1
             finally:
-                self._retrying -= bool(tried)
+                self._read_retries -= bool(tried)
                 tried.add(member.entry.device)
         if damaged > 1:  # The copies may be damaged in different sectors, so try to merge them.
             unit = self.align_bytes // SECTOR
@@ -333,7 +333,7 @@ class EmbeddedArray:
         raise OSError(errno.EIO, f"array {self.name}: no good member to read from")
 
     def _check_read_lease(self) -> None:
-        if self.reads_until_ms is not None and boottime_ms() >= self.reads_until_ms:
+        if self.read_lease_end_ms is not None and boottime_ms() >= self.read_lease_end_ms:
             raise OSError(errno.EIO, f"array {self.name}: this spectator's read lease has expired")
 
     def choose_source(
@@ -343,7 +343,7 @@ class EmbeddedArray:
         good = [
             (m, copy)
             for copy in piece.copies
-            for m in self.members.of_role(copy.role)
+            for m in self.members.in_role(copy.role)
             if m.readable and m.entry.device not in (tried or ())
         ]
         if not good:
@@ -367,7 +367,7 @@ class EmbeddedArray:
     @property
     def thread_idle(self) -> bool:
         """Whether no failed read is being retried. The kernel's md retries them in its thread."""
-        return not self._retrying
+        return not self._read_retries
 
     async def attach(self, member: AttachedMember) -> None:
         """Attach a member. If it has a role, it gets this node's bitmap and all later writes."""
@@ -381,7 +381,7 @@ class EmbeddedArray:
             )
         self.check_member(member)
         self.members.attach(member)
-        if entry.role < 0 or self._read_only:
+        if entry.role < 0 or self._is_spectator:
             return
         try:
             await self.bitmap.rewrite()
@@ -456,7 +456,7 @@ class EmbeddedArray:
             )
 
     def _block_writes(self) -> None:
-        if not self._read_only:
+        if not self._is_spectator:
             self.writes.failure_pending = True
             self.bitmap.mark_dirty_for_sync()
 
@@ -489,7 +489,7 @@ class EmbeddedArray:
 
     async def load_bits(self) -> None:
         """Load this node's bitmap slot from the members, and pin reads if any chunk is dirty."""
-        found = await self._raw_slots(self.slot_offset_sectors)
+        found = await self._read_slot_copies(self.slot_offset_sectors)
         self.bitmap.load(union(map(strip_header, found)))
         # Only the kernel driver puts a header in a bitmap slot. The members' copies of the slot
         # differ if a member was attached while this node was not running the array.
@@ -499,9 +499,9 @@ class EmbeddedArray:
 
     async def read_slot(self, offset_sectors: int) -> bytes:
         """Return a bitmap slot ORed over all members. Raise DriverError if none is readable."""
-        return union(map(strip_header, await self._raw_slots(offset_sectors)))
+        return union(map(strip_header, await self._read_slot_copies(offset_sectors)))
 
-    async def _raw_slots(self, offset_sectors: int) -> list[bytes]:
+    async def _read_slot_copies(self, offset_sectors: int) -> list[bytes]:
         """Read a bitmap slot from each active member. A read error on a last copy sets all bits."""
         found = []
         for member in self.members:
@@ -521,9 +521,9 @@ class EmbeddedArray:
             raise DriverError(f"array {self.name}: no member's bitmap can be read")
         return found
 
-    async def _prepare_clear(self) -> bool:
+    async def _flush_before_clear(self) -> bool:
         """Flush the members. Return whether all have every write, so that bits may be cleared."""
-        if self._read_only or self.members.degraded or self.members.failure_pending:
+        if self._is_spectator or self.members.degraded or self.members.failure_pending:
             return False
         try:
             missed = await self._flush_members()

@@ -25,28 +25,28 @@ class BadSectors:
         self._members = members
         self._report = report
         self.unreadable = unreadable
-        self._rewritten: Ranges = ()
-        self._reported: Ranges = ()
+        self._rewritten_ranges: Ranges = ()
+        self._reported_ranges: Ranges = ()
         self._reported_ms = 0
 
     def set_unreadable(self, unreadable: Ranges) -> None:
-        self.unreadable, self._rewritten = unreadable, ()
+        self.unreadable, self._rewritten_ranges = unreadable, ()
 
     def may_have_poison(self, piece: Piece) -> bool:
         return ranges.overlaps(self.unreadable, piece.lo_sectors, piece.hi_sectors)
 
     def note_read_error(self, piece: Piece) -> None:
         if boottime_ms() >= self._reported_ms + REPORT_AGAIN_MS:
-            self._reported, self._reported_ms = (), boottime_ms()
+            self._reported_ranges, self._reported_ms = (), boottime_ms()
         span = [(piece.lo_sectors, piece.hi_sectors)]
-        if not self.may_have_poison(piece) and ranges.difference(span, self._reported):
-            self._reported = ranges.union(self._reported, span)
+        if not self.may_have_poison(piece) and ranges.difference(span, self._reported_ranges):
+            self._reported_ranges = ranges.union(self._reported_ranges, span)
             self._report(tuple(span))
 
     def note_write(self, lo_sectors: int, hi_sectors: int) -> None:
         hit = ranges.intersection([(lo_sectors, hi_sectors)], self.unreadable)
-        if ranges.difference(hit, self._rewritten):
-            self._rewritten = ranges.union(self._rewritten, hit)
+        if ranges.difference(hit, self._rewritten_ranges):
+            self._rewritten_ranges = ranges.union(self._rewritten_ranges, hit)
             self._report(hit)
 
     async def read_copies(
@@ -58,7 +58,7 @@ class BadSectors:
         """
         found = []
         for copy in piece.copies:
-            for member in self._members.of_role(copy.role):
+            for member in self._members.in_role(copy.role):
                 if member.readable:
                     at = member.sector_of(copy)
                     span = piece.lo_sectors, piece.hi_sectors
@@ -76,7 +76,7 @@ class BadSectors:
             await self._members.read(member, at, buffer, purpose)
         except BadSectorError:
             if hi - lo <= unit:
-                return PartialRead.of(lo, hi)
+                return PartialRead.all_poison(lo, hi)
         else:
             return bytes(buffer)
         step = PAGE_SECTORS if hi - lo > PAGE_SECTORS else unit

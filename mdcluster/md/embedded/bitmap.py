@@ -34,22 +34,24 @@ class SlotBitmap:
         self.covered_sectors = covered_sectors
         self.chunk_sectors = chunk_sectors
         self.size_bytes = size_bytes
-        self._count = raw.chunk_count(covered_sectors, chunk_sectors)
+        self._chunk_count = raw.chunk_count(covered_sectors, chunk_sectors)
         self._bits = bytearray(self.size_bytes)  # the bitmap as it should be on disk
         self._durable = bytearray(self.size_bytes)  # the bits known to be set on all members
-        self._needed = bytearray(self.size_bytes)
-        self._writers: Counter[int] = Counter()
-        self._written_s: dict[int, float] = {}  # when each recently written chunk was last written
+        self._needs_sync = bytearray(self.size_bytes)
+        self._writes_by_chunk: Counter[int] = Counter()
+        self._last_write_s: dict[
+            int, float
+        ] = {}  # when each recently written chunk was last written
         self._idle = bytearray(self.size_bytes)  # dirty chunks without a current or recent write
-        self._pages: set[int] = set()
-        self._changes = 0
-        self._committed = 0
+        self._dirty_pages: set[int] = set()
+        self._change_count = 0
+        self._flushed_count = 0
         self._lock = asyncio.Lock()
-        self._clearing = asyncio.Lock()
+        self._clear_lock = asyncio.Lock()
         self._write = write
         self._prepare_clear = prepare_clear
         self._clear_after_s = clear_after_s
-        self._cleaner: asyncio.Task[None] | None = None
+        self._clear_task: asyncio.Task[None] | None = None
 
     # --- application writes -------------------------------------------------------------
 
@@ -57,11 +59,11 @@ class SlotBitmap:
         """Durably mark a write's chunks dirty, and return them for the later `end_write` call."""
         chunks = raw.chunks_covering(lo_sectors, hi_sectors, self.chunk_sectors)
         for chunk in chunks:
-            self._writers[chunk] += 1
-            self._written_s.pop(chunk, None)
+            self._writes_by_chunk[chunk] += 1
+            self._last_write_s.pop(chunk, None)
         raw.clear_range(self._idle, chunks.start, chunks.stop)
         try:
-            await self._set(chunks)
+            await self._set_durably(chunks)
         except BaseException:
             self.end_write(chunks, everywhere=True)
             raise
@@ -71,27 +73,27 @@ class SlotBitmap:
         """Finish a write. If some member missed it, mark its chunks for the next sync."""
         now_s = asyncio.get_running_loop().time()
         for chunk in chunks:
-            self._writers[chunk] -= 1
-            if not self._writers[chunk]:
-                del self._writers[chunk]
-                self._written_s[chunk] = now_s
+            self._writes_by_chunk[chunk] -= 1
+            if not self._writes_by_chunk[chunk]:
+                del self._writes_by_chunk[chunk]
+                self._last_write_s[chunk] = now_s
         if not everywhere:
-            raw.set_range(self._needed, chunks.start, chunks.stop)
-        self._clean_later()
+            raw.set_range(self._needs_sync, chunks.start, chunks.stop)
+        self._schedule_clear()
 
     # --- syncs and reshaping -------------------------------------------------------------
 
     async def mark_for_sync(self, lo_sectors: int, hi_sectors: int) -> None:
         """Durably set the bits of [lo, hi), and mark these chunks for the next sync."""
         chunks = raw.chunks_covering(lo_sectors, hi_sectors, self.chunk_sectors)
-        raw.set_range(self._needed, chunks.start, chunks.stop)
-        await self._set(chunks)
+        raw.set_range(self._needs_sync, chunks.start, chunks.stop)
+        await self._set_durably(chunks)
 
     async def merge(self, bits: bytes) -> None:
         self._mark_bits_for_sync(bits)
-        for first, end in raw.extents(bits, self._count):
-            self._change(range(first, end))
-        await self._commit()
+        for first, end in raw.extents(bits, self._chunk_count):
+            self._set_in_memory(range(first, end))
+        await self._flush()
 
     def mark_dirty_for_sync(self) -> None:
         """Mark all dirty chunks for a sync, since a failed member may have lost cached writes."""
@@ -100,10 +102,10 @@ class SlotBitmap:
     async def rewrite(self) -> None:
         """Durably write the whole slot again, for example for a new member."""
         self._mark_pages_dirty(0, 8 * self.size_bytes)
-        await self._commit()
+        await self._flush()
 
     async def with_chunk_size(self, chunk_sectors: int) -> "SlotBitmap":
-        async with self._clearing, self._lock:  # A cancelled bitmap write could still land later.
+        async with self._clear_lock, self._lock:  # A cancelled bitmap write could still land later.
             await self.close()
         return SlotBitmap(
             self.covered_sectors,
@@ -119,17 +121,17 @@ class SlotBitmap:
 
     def resize(self, covered_sectors: int) -> None:
         count = raw.chunk_count(covered_sectors, self.chunk_sectors)
-        if count < self._count:
+        if count < self._chunk_count:
             self.mark_synced(count * self.chunk_sectors, self.covered_sectors)
-        self.covered_sectors, self._count = covered_sectors, count
+        self.covered_sectors, self._chunk_count = covered_sectors, count
 
     def needs_sync(self) -> bool:
-        return any(self._needed)
+        return any(self._needs_sync)
 
     def load(self, bits: bytes) -> None:
         """Load the bits found on disk at assembly, and mark their chunks for the next sync."""
         self._mark_bits_for_sync(bits)
-        self._bits[:] = self._needed
+        self._bits[:] = self._needs_sync
         self._durable[:] = bytes(self.size_bytes)  # A loaded bit may be set on only some members.
 
     def mark_synced(self, lo_sectors: int, hi_sectors: int) -> None:
@@ -140,26 +142,26 @@ class SlotBitmap:
         """
         first = lo_sectors // self.chunk_sectors
         at_end = hi_sectors >= self.covered_sectors
-        end = self._count if at_end else hi_sectors // self.chunk_sectors
+        end = self._chunk_count if at_end else hi_sectors // self.chunk_sectors
         if first >= end:
             return
-        for one, after in raw.extents(self._needed, end, start=first):
+        for one, after in raw.extents(self._needs_sync, end, start=first):
             raw.set_range(self._idle, one, after)
-        for chunk in (*self._writers, *self._written_s):
+        for chunk in (*self._writes_by_chunk, *self._last_write_s):
             if first <= chunk < end:
                 raw.clear_range(self._idle, chunk, chunk + 1)
-        raw.clear_range(self._needed, first, end)
-        self._clean_later()
+        raw.clear_range(self._needs_sync, first, end)
+        self._schedule_clear()
 
     def extents_to_sync(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
-        bits = bytes(self._needed)
+        bits = bytes(self._needs_sync)
         return raw.sector_extents(bits, hi_sectors, self.chunk_sectors, lo_sectors=lo_sectors)
 
     # --- clearing bits -------------------------------------------------------------------
 
     async def clear_idle(self, *, all_idle: bool = False) -> None:
         """Clear the bits of idle, synced chunks. `all_idle` includes recently written chunks."""
-        async with self._clearing:  # No other call may add chunks to `_idle` while this flushes.
+        async with self._clear_lock:  # No other call may add chunks to `_idle` while this flushes.
             self._update_idle(all_idle)
             due = self._clearable_bits()
             if not raw.count(due) or not await self._prepare_clear():
@@ -169,24 +171,24 @@ class SlotBitmap:
                 raw.clear_range(self._idle, first, end)
                 raw.clear_range(self._bits, first, end)
                 self._mark_pages_dirty(first, end)
-            await self._commit()
+            await self._flush()
 
     def _update_idle(self, all_idle: bool) -> None:
         latest_s = asyncio.get_running_loop().time() - (0 if all_idle else self._clear_after_s)
-        for chunk in [chunk for chunk, at_s in self._written_s.items() if at_s <= latest_s]:
-            del self._written_s[chunk]
+        for chunk in [chunk for chunk, at_s in self._last_write_s.items() if at_s <= latest_s]:
+            del self._last_write_s[chunk]
             raw.set_range(self._idle, chunk, chunk + 1)
 
     def _clearable_bits(self) -> bytes:
-        word = int.from_bytes(self._idle, "little") & ~int.from_bytes(self._needed, "little")
+        word = int.from_bytes(self._idle, "little") & ~int.from_bytes(self._needs_sync, "little")
         return word.to_bytes(self.size_bytes, "little")
 
-    def _clean_later(self) -> None:
-        if self._cleaner is None or self._cleaner.done():
-            self._cleaner = asyncio.create_task(self._clean())
+    def _schedule_clear(self) -> None:
+        if self._clear_task is None or self._clear_task.done():
+            self._clear_task = asyncio.create_task(self._clear_periodically())
 
-    async def _clean(self) -> None:
-        while self._written_s or raw.count(self._clearable_bits()):
+    async def _clear_periodically(self) -> None:
+        while self._last_write_s or raw.count(self._clearable_bits()):
             await asyncio.sleep(self._clear_after_s)
             try:
                 await self.clear_idle()
@@ -194,48 +196,48 @@ class SlotBitmap:
                 return  # The member's error is already reported, and extra dirty bits are harmless.
 
     async def close(self) -> None:
-        if self._cleaner is not None:
-            self._cleaner.cancel()
-            await asyncio.wait([self._cleaner])
+        if self._clear_task is not None:
+            self._clear_task.cancel()
+            await asyncio.wait([self._clear_task])
 
     # --- writing the slot to the members --------------------------------------------------
 
     def _mark_bits_for_sync(self, bits: bytes) -> None:
-        for first, end in raw.extents(bits, self._count):
-            raw.set_range(self._needed, first, end)
+        for first, end in raw.extents(bits, self._chunk_count):
+            raw.set_range(self._needs_sync, first, end)
 
-    async def _set(self, chunks: range) -> None:
+    async def _set_durably(self, chunks: range) -> None:
         first, end = chunks.start, chunks.stop
-        if raw.are_set(self._durable, first, end) and raw.are_set(self._bits, first, end):
+        if raw.all_set(self._durable, first, end) and raw.all_set(self._bits, first, end):
             return
-        self._change(chunks)
-        await self._commit()
+        self._set_in_memory(chunks)
+        await self._flush()
 
-    def _change(self, chunks: range) -> None:
+    def _set_in_memory(self, chunks: range) -> None:
         raw.set_range(self._bits, chunks.start, chunks.stop)
         self._mark_pages_dirty(chunks.start, chunks.stop)
 
     def _mark_pages_dirty(self, first: int, end: int) -> None:
-        self._pages.update(range(first // 8 // PAGE_BYTES, (end - 1) // 8 // PAGE_BYTES + 1))
-        self._changes += 1
+        self._dirty_pages.update(range(first // 8 // PAGE_BYTES, (end - 1) // 8 // PAGE_BYTES + 1))
+        self._change_count += 1
 
-    async def _commit(self) -> None:
+    async def _flush(self) -> None:
         """Write the changed bitmap pages durably. Concurrent callers share one write."""
-        wanted = self._changes
+        wanted = self._change_count
         async with self._lock:
-            if self._committed >= wanted:
+            if self._flushed_count >= wanted:
                 return
-            target, pages = self._changes, self._pages
-            self._pages = set()
+            target, pages = self._change_count, self._dirty_pages
+            self._dirty_pages = set()
             try:
                 for first, end in _runs(pages):
-                    await self._commit_pages(first * PAGE_BYTES, end * PAGE_BYTES)
+                    await self._flush_pages(first * PAGE_BYTES, end * PAGE_BYTES)
             except BaseException:
-                self._pages |= pages
+                self._dirty_pages |= pages
                 raise
-            self._committed = target
+            self._flushed_count = target
 
-    async def _commit_pages(self, lo: int, hi: int) -> None:
+    async def _flush_pages(self, lo: int, hi: int) -> None:
         content = bytes(self._bits[lo:hi])
         # A bit that is being cleared on disk must stop counting as durable before the write starts.
         self._durable[lo:hi] = _bitwise_and(self._durable[lo:hi], content)

@@ -42,11 +42,11 @@ from mdcluster.md.nbd.server import NbdServer
 from mdcluster.md.raid import GeometryError, geometry_of
 from mdcluster.write_gate import GateCheck
 
-DRAIN_S: Final = 1.0
+STOP_DRAIN_S: Final = 1.0
 """How long stopping an array waits for the reads and flushes in flight."""
 SLOW_STOP_WARNING_S: Final = 5.0
 _LOG = logging.getLogger(__name__)
-_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:+-]{0,63}")
+_ARRAY_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:+-]{0,63}")
 
 
 @dataclass(eq=False, slots=True)
@@ -88,7 +88,7 @@ class EmbeddedDriver:
         self._gate_check = gate_check
         self._find_foreign_write: SourceCheck | None = None
         self._clear_after_s = bitmap_clear_ms / 1000
-        self._io = IoSettings(
+        self._io_settings = IoSettings(
             write_deadline_ms, TimedOutWrites(), injector, is_only_daemon, before_write
         )
         self._listeners: list[DriverEvents] = []
@@ -158,7 +158,7 @@ class EmbeddedDriver:
 
     def _socket_of(self, state: ArrayState) -> Path:
         socket = self._nbd_dir / f"{state.name}.sock"
-        if not _NAME.fullmatch(state.name) or len(str(socket).encode()) > 107:
+        if not _ARRAY_NAME_PATTERN.fullmatch(state.name) or len(str(socket).encode()) > 107:
             raise DriverError(f"{socket} is not a valid socket name; rename array {state.name!r}")
         if any(array.socket == socket for array in self._arrays.values()):
             raise DriverError(f"another array with the name {state.name} is assembled here")
@@ -167,7 +167,7 @@ class EmbeddedDriver:
     async def _open(
         self, entry: Member, path: str, read_only: bool, beside: Iterable[AttachedMember] = ()
     ) -> AttachedMember:
-        io = await MemberIo.open(path, self._io, read_only=read_only)
+        io = await MemberIo.open(path, self._io_settings, read_only=read_only)
         used = [*beside, *(m for r in self._arrays.values() for m in r.array.members)]
         for other in used:
             if other.io.identity == io.identity:
@@ -194,7 +194,7 @@ class EmbeddedDriver:
         reports = report, report_bad_sectors, report_refusal
         settings = ArraySettings(slot, read_only, self._clear_after_s, *reports)
         array = EmbeddedArray(state, members, settings)
-        array.reads_until_ms = self._read_leases.get(state.uuid)
+        array.read_lease_end_ms = self._read_leases.get(state.uuid)
         for member in members:
             array.check_member(member)
         good = {member.role for member in members if member.in_sync}
@@ -231,7 +231,7 @@ class EmbeddedDriver:
     async def why_in_use(self, array: ArrayId) -> str:
         assembled_array = self._assembled(array)
         if assembled_array.array.members.failure_pending and not assembled_array.array.is_spectator:
-            await asyncio.sleep(DRAIN_S)  # Give the cluster time to unblock the writes.
+            await asyncio.sleep(STOP_DRAIN_S)  # Give the cluster time to unblock the writes.
         try:
             _refuse_in_use(assembled_array)
         except ArrayBusyError as error:
@@ -246,7 +246,7 @@ class EmbeddedDriver:
 
     async def _shut_down(self, array: ArrayId, assembled_array: _AssembledArray) -> bool:
         """Quiesce the array and close its members. A cancelled call can safely be repeated."""
-        tell = asyncio.get_running_loop().call_later(
+        warning = asyncio.get_running_loop().call_later(
             SLOW_STOP_WARNING_S,
             _LOG.warning,
             "array %s: not stopped yet: I/O to a member is still in flight",
@@ -255,7 +255,7 @@ class EmbeddedDriver:
         try:
             await self._quiesce(assembled_array)
         finally:
-            tell.cancel()
+            warning.cancel()
         if self._arrays.get(array) is assembled_array:
             del self._arrays[array]
         await _close(assembled_array.array.members)
@@ -267,7 +267,7 @@ class EmbeddedDriver:
         target.writes.close()
         await target.writes.wait_until_finished()
         if array.server is not None:
-            await array.server.stop(DRAIN_S)
+            await array.server.stop(STOP_DRAIN_S)
         if array.sync is not None:
             await array.sync.stop()
         await target.bitmap.close()
@@ -373,7 +373,7 @@ class EmbeddedDriver:
             await tracker.drain()
 
     def write_count(self, array: ArrayId) -> int | None:
-        return self._assembled(array).array.writes.count
+        return self._assembled(array).array.writes.admitted_count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
         tracker = self._assembled(array).array.writes
@@ -391,11 +391,11 @@ class EmbeddedDriver:
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
         self._read_leases[array] = until_ms
         if assembled_array := self._arrays.get(array):
-            assembled_array.array.reads_until_ms = until_ms
+            assembled_array.array.read_lease_end_ms = until_ms
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         """Mark the chunks that overlap [lo, hi), in per-device sectors, for the next sync."""
-        target = self._writable(array)
+        target = self._writable_array(array)
         try:
             await target.bitmap.mark_for_sync(
                 *target.geometry.range_to_suspend(lo_sectors, hi_sectors)
@@ -404,7 +404,7 @@ class EmbeddedDriver:
             raise DriverError(f"array {target.name}: bits cannot be set: {error}") from error
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
-        target = self._writable(array)
+        target = self._writable_array(array)
         for offset in slot_offsets_sectors:
             bits = await target.read_slot(offset)
             try:
@@ -419,7 +419,7 @@ class EmbeddedDriver:
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         """Raise DriverError if the array is read-only, already syncing or needs recovery first."""
-        assembled_array, target = self._assembled(array), self._writable(array)
+        assembled_array, target = self._assembled(array), self._writable_array(array)
         if assembled_array.sync is not None:
             raise DriverError(
                 f"array {target.name}: a {assembled_array.sync.kind} was already started"
@@ -507,7 +507,7 @@ class EmbeddedDriver:
             raise DriverError(f"array {array} is not assembled on this node")
         return assembled_array
 
-    def _writable(self, array: ArrayId) -> EmbeddedArray:
+    def _writable_array(self, array: ArrayId) -> EmbeddedArray:
         target = self._assembled(array).array
         if target.read_only:
             raise DriverError(f"array {target.name} is read-only on this node")

@@ -45,7 +45,7 @@ class AttachedMember:
     faulty: bool = False  # the cluster has committed the failure, and this node has applied it
     blocked: bool = False
     unacknowledged_errors: int = 0
-    reported: bool = False
+    failure_reported: bool = False
     bad_ranges: Ranges = ()  # the member sectors whose reads have failed since `bad_since_ms`
     bad_since_ms: int = 0
 
@@ -74,20 +74,20 @@ class MemberSet:
         name: str,
         geometry: Geometry,
         members: Iterable[AttachedMember],
-        tracker: WriteTracker,
+        writes: WriteTracker,
         *,
         report_failure: Callable[[DeviceId, str], None],
         on_failure: Callable[[], None],
         report_refusal: Callable[[DeviceId, str], None] = lambda *_: None,
     ) -> None:
         self._report_refusal = report_refusal
-        self._report_refusal_ms = 0  # the earliest time for the next `report_refusal`
+        self._next_refusal_report_ms = 0  # the earliest time for the next `report_refusal`
         self.name = name
         self.geometry = geometry
         self._members = {member.entry.device: member for member in members}
-        self._writes = tracker
+        self._writes = writes
         self._detached: list[MemberIo] = []  # detached members that still have writes in flight
-        self._report = report_failure
+        self._report_failure = report_failure
         self._on_failure = on_failure
 
     def __iter__(self) -> Iterator[AttachedMember]:
@@ -119,7 +119,9 @@ class MemberSet:
         span = at, at + len(into) // SECTOR
         await self.await_access(member, reading, f"read of sector {at}", (span, purpose))
 
-    async def _has_bad_sector(self, member: AttachedMember, span: Range, purpose: Purpose) -> bool:
+    async def _tolerate_bad_sector(
+        self, member: AttachedMember, span: Range, purpose: Purpose
+    ) -> bool:
         try:
             await member.io.read(0, aligned_buffer(ALIGN_MAX_BYTES), purpose)
         except OSError:
@@ -135,7 +137,7 @@ class MemberSet:
                 hi - lo,
                 lo,
             )
-        member.bad_ranges = ranges.coarsened(
+        member.bad_ranges = ranges.merged_to_count(
             ranges.union(member.bad_ranges, [span]), BAD_RANGES_MAX + 1
         )
         # Bad sectors found by a sync never fail a member, as the sync repairs them or replaces it.
@@ -167,18 +169,18 @@ class MemberSet:
             if (
                 reads
                 and error.errno in MEDIUM_ERRORS
-                and await self._has_bad_sector(member, *reads)
+                and await self._tolerate_bad_sector(member, *reads)
             ):
                 raise BadSectorError(errno.EIO, why, member.io.path) from error
             if error.errno in _REQUEST_ERRORS and self.is_last_good(member):
-                if boottime_ms() >= self._report_refusal_ms:
-                    self._report_refusal_ms = boottime_ms() + REFUSAL_REPORT_MS
+                if boottime_ms() >= self._next_refusal_report_ms:
+                    self._next_refusal_report_ms = boottime_ms() + REFUSAL_REPORT_MS
                     self._report_refusal(member.entry.device, why)
             else:
                 self.note_error(member, why)
             raise
 
-    def of_role(self, role: int) -> list[AttachedMember]:
+    def in_role(self, role: int) -> list[AttachedMember]:
         """Return the working members in this role. There are two during a replacement."""
         return [m for m in self._members.values() if m.role == role and not m.failed]
 
@@ -234,11 +236,11 @@ class MemberSet:
         if not last:
             self._stop_using(member)
             member.unacknowledged_errors += 1
-        if not (last and member.reported):
-            member.reported = True
+        if not (last and member.failure_reported):
+            member.failure_reported = True
             kept = " (the last good member: kept)" if last else ""
             _LOG.warning("array %s: %s failed: %s%s", self.name, member.io.path, why, kept)
-            self._report(member.entry.device, why)
+            self._report_failure(member.entry.device, why)
 
     def _stop_using(self, member: AttachedMember) -> None:
         member.failed = True

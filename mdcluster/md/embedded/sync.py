@@ -31,7 +31,7 @@ from mdcluster.write_gate import GateCheck
 BATCH_SECTORS: Final = 2048
 PARALLEL_BATCHES: Final = 2
 BITMAP_KINDS: Final = (SyncKind.RESYNC, SyncKind.BITMAP)
-_EQUALIZING: Final = (SyncKind.RESYNC, SyncKind.BITMAP, SyncKind.REPAIR)
+_RESYNCING_KINDS: Final = (SyncKind.RESYNC, SyncKind.BITMAP, SyncKind.REPAIR)
 
 
 class SyncCopier:
@@ -47,7 +47,7 @@ class SyncCopier:
     ) -> None:
         self._find_foreign_write = find_foreign_write
         self._sources: set[DeviceId] = set()
-        self._checking = asyncio.Lock()
+        self._check_lock = asyncio.Lock()
         self._checks_begun = self._last_clean_check = 0
         self.kind = kind
         self.position_sectors = position_sectors
@@ -55,20 +55,20 @@ class SyncCopier:
         self._gate_check = gate_check
         self._stopping = False
         self._step_failed = False
-        self._running: asyncio.Task[SyncStep] | None = None
+        self._copy_task: asyncio.Task[SyncStep] | None = None
         self._written_members: set[MemberIo] = set()
-        self._copied = 0
-        self._mismatched = 0
+        self._copied_sectors = 0
+        self._mismatched_sectors = 0
         self._unreadable: Ranges = ()
-        array.resyncing = kind in _EQUALIZING
+        array.resyncing = kind in _RESYNCING_KINDS
 
     async def copy_up_to(self, hi_sectors: int) -> SyncStep:
         """Copy up to `hi_sectors`. Raise WriteGateClosedError, or DriverError on error or stop."""
-        if self._running is not None and not self._running.done():
+        if self._copy_task is not None and not self._copy_task.done():
             raise DriverError(f"array {self._array.name}: the sync is already running")
         hi_sectors = min(hi_sectors, self._array.geometry.size_sectors)
-        self._running = asyncio.create_task(self._copy_to(hi_sectors))
-        return await asyncio.shield(self._running)
+        self._copy_task = asyncio.create_task(self._copy_to(hi_sectors))
+        return await asyncio.shield(self._copy_task)
 
     def interrupt(self) -> None:
         """Make current and later `copy_up_to` calls raise. The caller must still call `stop`."""
@@ -77,8 +77,8 @@ class SyncCopier:
     async def stop(self) -> None:
         """Stop copying, and wait for all writes of the sync, including timed-out writes."""
         self._stopping = True
-        if self._running is not None:
-            await asyncio.gather(self._running, return_exceptions=True)
+        if self._copy_task is not None:
+            await asyncio.gather(self._copy_task, return_exceptions=True)
         for io in self._written_members:
             await io.wait_for_sync_writes()
         self._array.resyncing = False
@@ -86,12 +86,12 @@ class SyncCopier:
     def next_dirty(self, from_sectors: int) -> int:
         """Return the next per-device sector to copy, or the component size if there is none."""
         geometry = self._array.geometry
-        if not self.by_bitmap:
+        if not self.uses_bitmap:
             return min(from_sectors, geometry.size_sectors)
         return next_dirty(self._array, from_sectors)
 
     @property
-    def by_bitmap(self) -> bool:
+    def uses_bitmap(self) -> bool:
         """Whether the sync copies only the chunks that are dirty in this node's bitmap slot."""
         if self.kind is SyncKind.RECOVER:
             targets = self._array.members.recovering
@@ -107,14 +107,14 @@ class SyncCopier:
     async def _copy_to(self, hi_sectors: int) -> SyncStep:
         lo, hi = self._array.geometry.range_to_copy(self.position_sectors, hi_sectors)
         plan = list(self._extents(lo, hi))
-        planned = sum(_length(stretch) for stretch in self._batches(plan))
-        self._step_failed, self._copied, self._mismatched = False, 0, 0
+        planned = sum(_batch_sectors(stretch) for stretch in self._batches(plan))
+        self._step_failed, self._copied_sectors, self._mismatched_sectors = False, 0, 0
         self._unreadable = ()
         # Take the list now, as this window may skip a range that is listed while it is copied.
         listed = self._array.bad_sectors.unreadable
-        self._refuse_if_pending()
-        stretches = self._batches(plan)
-        await _gather_all(self._work(stretches) for _ in range(PARALLEL_BATCHES))
+        self._refuse_if_failure_pending()
+        batches = self._batches(plan)
+        await _gather_all(self._copy_batches(batches) for _ in range(PARALLEL_BATCHES))
         self._refuse_if_stopped()
         if self._writes_poison and difference(self._unreadable, listed):
             at = self.position_sectors
@@ -133,10 +133,17 @@ class SyncCopier:
         self.position_sectors = max(self.position_sectors, hi_sectors)
         position = self.position_sectors
         dirty = self.next_dirty(position)
-        return SyncStep(position, planned, self._copied, dirty, self._mismatched, self._unreadable)
+        return SyncStep(
+            position,
+            planned,
+            self._copied_sectors,
+            dirty,
+            self._mismatched_sectors,
+            self._unreadable,
+        )
 
     def _extents(self, lo: int, hi: int) -> Iterator[tuple[int, int]]:
-        if self.by_bitmap:
+        if self.uses_bitmap:
             yield from self._array.bitmap.extents_to_sync(lo, hi)
         elif lo < hi:
             yield lo, hi
@@ -147,29 +154,29 @@ class SyncCopier:
                 pieces = self._array.geometry.pieces(at, min(at + BATCH_SECTORS, hi))
                 # A repair also reads ranges that have no mirror left, to find their bad sectors.
                 every = self.kind is SyncKind.REPAIR
-                if stretch := [piece for piece in pieces if every or self._targets(piece)]:
-                    yield stretch
+                if batch := [piece for piece in pieces if every or self._targets(piece)]:
+                    yield batch
 
-    async def _work(self, stretches: Iterator[list[Piece]]) -> None:
+    async def _copy_batches(self, batches: Iterator[list[Piece]]) -> None:
         """Copy batches until none is left or one fails, which makes the buffer unsafe to reuse."""
         buffer = aligned_buffer(BATCH_SECTORS * SECTOR)
-        for stretch in stretches:
+        for batch in batches:
             if self._stopping or self._step_failed:
                 return
-            lo, hi = stretch[0].lo_sectors, stretch[-1].hi_sectors
+            lo, hi = batch[0].lo_sectors, batch[-1].hi_sectors
             try:
                 async with self._array.writes.locked(lo, hi):
-                    self._refuse_if_pending()
+                    self._refuse_if_failure_pending()
                     await _gather_all(
-                        self._sync(piece, buffer[(piece.lo_sectors - lo) * SECTOR :])
-                        for piece in stretch
+                        self._sync_piece(piece, buffer[(piece.lo_sectors - lo) * SECTOR :])
+                        for piece in batch
                     )
             except BaseException:
                 self._step_failed = True
                 raise
-            self._copied += _length(stretch)
+            self._copied_sectors += _batch_sectors(batch)
 
-    async def _sync(self, piece: Piece, buffer: memoryview) -> None:
+    async def _sync_piece(self, piece: Piece, buffer: memoryview) -> None:
         if not self._array.bad_sectors.may_have_poison(piece):
             with suppress(BadSectorError):
                 await (
@@ -188,10 +195,10 @@ class SyncCopier:
         except OSError as error:
             raise DriverError(f"array {array.name}: read near sector {lo}: {error}") from error
         self._sources.update(member.entry.device for member, *_ in copies)
-        self._refuse_if_pending()
+        self._refuse_if_failure_pending()
         listed = array.bad_sectors.unreadable
         found = salvage(lo, [data for *_, data in copies], self.kind, unit, listed)
-        self._mismatched += found.mismatched_sectors
+        self._mismatched_sectors += found.mismatched_sectors
         self._unreadable = union(self._unreadable, found.unreadable)
         if self._writes_poison and difference(found.unreadable, listed):
             return
@@ -203,7 +210,7 @@ class SyncCopier:
                 ranges_for_recovering_member(lo, found, self.kind, unit),
             )
             for copy in piece.copies
-            for member in array.members.of_role(copy.role)
+            for member in array.members.in_role(copy.role)
             if not member.in_sync
         ]
         await self._check_sources()
@@ -226,7 +233,7 @@ class SyncCopier:
         others = [(m, at, await self._read(m, at, piece)) for m, at in self._targets(piece)]
         for member, at, other in others:
             differing = differing_sectors(data, other)
-            self._mismatched += differing
+            self._mismatched_sectors += differing
             if differing and self.kind is SyncKind.REPAIR:
                 await self._check_sources()
                 await self._write(member, at, data)
@@ -234,7 +241,7 @@ class SyncCopier:
     async def _check_sources(self) -> None:
         """Raise DriverError if a source member was overwritten. Concurrent calls share a check."""
         needed = self._checks_begun + 1
-        async with self._checking:
+        async with self._check_lock:
             if self._find_foreign_write is not None and self._last_clean_check < needed:
                 self._checks_begun += 1
                 if why := await self._find_foreign_write(self._sources):
@@ -256,7 +263,7 @@ class SyncCopier:
         source = self._array.choose_source(piece, first=True)
         targets = []
         for copy in piece.copies:
-            for member in self._array.members.of_role(copy.role):
+            for member in self._array.members.in_role(copy.role):
                 if source and member is source[0]:
                     continue
                 if self.kind is SyncKind.RECOVER and member.in_sync:
@@ -296,7 +303,7 @@ class SyncCopier:
                 raise self._fail_member(member, "flush", error) from error
 
         await _gather_all(flush(member) for member in targets)
-        self._refuse_if_pending()
+        self._refuse_if_failure_pending()
         self._refuse_if_stopped()  # A member added meanwhile stops the sync, as it lacks this data.
 
     def _fail_member(self, member: AttachedMember, what: str, error: OSError) -> DriverError:
@@ -308,7 +315,7 @@ class SyncCopier:
         if self._stopping:
             raise DriverError(f"array {self._array.name}: the {self.kind} was stopped")
 
-    def _refuse_if_pending(self) -> None:
+    def _refuse_if_failure_pending(self) -> None:
         if self._array.members.failure_pending:
             raise DriverError(
                 f"array {self._array.name}: failure pending: copying resumes once every node has "
@@ -333,5 +340,5 @@ async def _gather_all(calls: Iterable[Coroutine[None, None, None]]) -> None:
             raise result
 
 
-def _length(stretch: list[Piece]) -> int:
-    return sum(piece.length_sectors for piece in stretch)
+def _batch_sectors(batch: list[Piece]) -> int:
+    return sum(piece.length_sectors for piece in batch)

@@ -31,16 +31,16 @@ class _Signal:
     """A notification that wakes the tasks that are currently waiting, and is not remembered."""
 
     def __init__(self) -> None:
-        self._given: asyncio.Event | None = None
+        self._event: asyncio.Event | None = None
 
     def notify(self) -> None:
-        if self._given is not None:
-            self._given.set()
-            self._given = None
+        if self._event is not None:
+            self._event.set()
+            self._event = None
 
     async def wait(self) -> None:
-        self._given = self._given or asyncio.Event()
-        await self._given.wait()
+        self._event = self._event or asyncio.Event()
+        await self._event.wait()
 
 
 class WriteTracker:
@@ -52,12 +52,14 @@ class WriteTracker:
         self.all_suspended = False
         self.failure_pending = False
         self.awaiting_activation = True
-        self.count = 0
+        self.admitted_count = 0
         self._closed = False
-        self._locked: set[tuple[int, int]] = set()
+        self._locked_ranges: set[tuple[int, int]] = set()
         self._in_flight: set[AdmittedWrite] = set()
-        self._changed = _Signal()
-        self._settled = _Signal()  # notified when a write finishes or a member failure blocks it
+        self._admission_changed = _Signal()
+        self._write_drained = (
+            _Signal()
+        )  # notified when a write finishes or a member failure blocks it
 
     @property
     def in_flight(self) -> int:
@@ -69,30 +71,30 @@ class WriteTracker:
 
         Overlapping writes are issued one at a time, or members could apply them in different order.
         """
-        while (shut := self._must_wait(lo_sectors, hi_sectors)) or self.overlaps_in_flight(
+        while (must_wait := self._must_wait(lo_sectors, hi_sectors)) or self.overlaps_in_flight(
             lo_sectors, hi_sectors
         ):
-            await (self._changed if shut else self._settled).wait()
+            await (self._admission_changed if must_wait else self._write_drained).wait()
         write = AdmittedWrite(lo_sectors, hi_sectors)
         self._in_flight.add(write)
-        self.count += 1
+        self.admitted_count += 1
         return write
 
     def finish(self, write: AdmittedWrite) -> None:
         self._in_flight.discard(write)
-        self._settled.notify()
+        self._write_drained.notify()
 
     async def wait_until_unblocked(self, write: AdmittedWrite | None = None) -> None:
         """Wait until no member failure is pending. A `write` that has to wait counts as drained."""
         if write is not None and self.failure_pending:
             write.blocked = True
-            self._settled.notify()
+            self._write_drained.notify()
         while self.failure_pending:
             self.refuse_if_closed()
-            await self._changed.wait()
+            await self._admission_changed.wait()
 
     def wake_waiters(self) -> None:
-        self._changed.notify()
+        self._admission_changed.notify()
 
     def suspend(self, lo_sectors: int, hi_sectors: int) -> None:
         """Suspend new writes to [lo, hi), replacing the previous suspended range."""
@@ -113,18 +115,18 @@ class WriteTracker:
             t for t in self._in_flight if hi_sectors is None or t.overlaps(lo_sectors, hi_sectors)
         }
         while any(not write.blocked for write in waiting & self._in_flight):
-            await self._settled.wait()
+            await self._write_drained.wait()
 
     @asynccontextmanager
     async def locked(self, lo_sectors: int, hi_sectors: int) -> AsyncIterator[None]:
         """Drain [lo, hi), and keep new writes out of the range until the context exits."""
-        stretch = (lo_sectors, hi_sectors)
-        self._locked.add(stretch)
+        span = (lo_sectors, hi_sectors)
+        self._locked_ranges.add(span)
         try:
             await self.drain(lo_sectors, hi_sectors)
             yield
         finally:
-            self._locked.discard(stretch)
+            self._locked_ranges.discard(span)
             self.wake_waiters()
 
     def close(self) -> None:
@@ -135,7 +137,7 @@ class WriteTracker:
     async def wait_until_finished(self) -> None:
         """Wait for all writes in flight. Call `close` first, or blocked writes never finish."""
         while self._in_flight:
-            await self._settled.wait()
+            await self._write_drained.wait()
 
     def refuse_if_closed(self) -> None:
         if self._closed:
@@ -148,4 +150,4 @@ class WriteTracker:
             return True
         if lo_sectors < self.suspend_hi_sectors and self.suspend_lo_sectors < hi_sectors:
             return True
-        return any(lo < hi_sectors and lo_sectors < hi for lo, hi in self._locked)
+        return any(lo < hi_sectors and lo_sectors < hi for lo, hi in self._locked_ranges)

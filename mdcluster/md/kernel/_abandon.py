@@ -18,13 +18,15 @@ from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir
 
 
 def gates_of(array: ArrayDir) -> list[GateDevice]:
-    return [_gate(member.block) for member in array.members() if is_error_gate(member.block)]
+    return [
+        _gate(member.block_dir) for member in array.members() if is_error_gate(member.block_dir)
+    ]
 
 
 def _gate(device: Path) -> GateDevice:
     major, minor = attribute(device, "dm/name").removeprefix(ERROR_GATE_PREFIX).split("_")
     gate = GateDevice((int(major), int(minor)))
-    gate.find()
+    gate.load_device_numbers()
     return gate
 
 
@@ -38,7 +40,7 @@ def blocks_io(array: ArrayDir) -> bool:
     members = [member for member in array.members() if member.slot >= 0]
     if any("blocked" in member.flags for member in members):
         return True
-    gated = (m.block for m in members if is_error_gate(m.block) and "faulty" not in m.flags)
+    gated = (m.block_dir for m in members if is_error_gate(m.block_dir) and "faulty" not in m.flags)
     return any(_gate(device).failed_paths()[0] for device in gated)
 
 
@@ -47,13 +49,13 @@ class ForcedIoFailure:
 
     def __init__(self, arrays: tuple[ArrayDir, ...]) -> None:
         self._arrays = arrays
-        self._steps: dict[tuple[Path, str], threading.Thread] = {}
+        self._write_threads: dict[tuple[Path, str], threading.Thread] = {}
         gates = []
         for array in arrays:
             with suppress(DriverError):  # The array has just been stopped.
                 gates += gates_of(array)
         # Close all error gates before failing any I/O, so that no unblocked write reaches a disk.
-        for step in (GateDevice.close, GateDevice.fail_io, GateDevice.drop_parked):
+        for step in (GateDevice.close, GateDevice.fail_io, GateDevice.fail_parked_io):
             for gate in gates:
                 with suppress(DriverError):
                     step(gate)
@@ -71,7 +73,7 @@ class ForcedIoFailure:
         for member in members:
             if "faulty" not in member.flags or "blocked" in member.flags:
                 self._start(member.path, "state", partial(_fail, array, member))
-        is_cut_off = all(is_error_gate(m.block) or "faulty" in m.flags for m in members)
+        is_cut_off = all(is_error_gate(m.block_dir) or "faulty" in m.flags for m in members)
         if is_cut_off and array.state == "write-pending":
             self._start(array.path, "array_state", partial(array.write, "array_state", "active"))
         if is_cut_off and array.suspended_sectors[1]:
@@ -83,10 +85,10 @@ class ForcedIoFailure:
             with suppress(DriverError):
                 step()
 
-        before = self._steps.get((directory, name))
+        before = self._write_threads.get((directory, name))
         if before is None or not before.is_alive():
-            self._steps[directory, name] = threading.Thread(target=attempt, daemon=True)
-            self._steps[directory, name].start()
+            self._write_threads[directory, name] = threading.Thread(target=attempt, daemon=True)
+            self._write_threads[directory, name].start()
 
 
 def _fail(array: ArrayDir, member: MemberDir) -> None:

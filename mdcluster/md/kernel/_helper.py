@@ -25,7 +25,7 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 IDLE_CHANNELS_MAX: Final = 8
-EXIT_S: Final = 1.0
+EXIT_WAIT_S: Final = 1.0
 """How long a stopping daemon waits for the helper process to exit and close the arrays."""
 
 
@@ -44,7 +44,7 @@ class _Helper:
             self.process = subprocess.Popen(
                 command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, start_new_session=True
             )
-        self._idle: list[socket.socket] = []
+        self._idle_channels: list[socket.socket] = []
         self._stopping = False
         if not self._control.recv(_syscalls.MESSAGE_BYTES):
             raise HelperLostError
@@ -68,8 +68,8 @@ class _Helper:
             raise OSError(errno.ECANCELED, "the daemon is stopping")
         if not reply:
             raise HelperLostError
-        if len(self._idle) < IDLE_CHANNELS_MAX:
-            self._idle.append(channel)
+        if len(self._idle_channels) < IDLE_CHANNELS_MAX:
+            self._idle_channels.append(channel)
         else:
             channel.close()
         number, result = marshal.loads(reply)
@@ -79,7 +79,7 @@ class _Helper:
 
     def _channel(self) -> socket.socket:
         with suppress(IndexError):
-            return self._idle.pop()
+            return self._idle_channels.pop()
         ours, theirs = _socket_pair()
         with theirs:
             socket.send_fds(self._control, [b"."], [theirs.fileno()])
@@ -89,9 +89,9 @@ class _Helper:
         self._stopping = True
         self.process.kill()
         with suppress(subprocess.TimeoutExpired):
-            self.process.wait(EXIT_S)
-        while self._idle:
-            self._idle.pop().close()
+            self.process.wait(EXIT_WAIT_S)
+        while self._idle_channels:
+            self._idle_channels.pop().close()
 
 
 def _socket_pair() -> tuple[socket.socket, socket.socket]:

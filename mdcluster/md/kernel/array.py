@@ -32,7 +32,7 @@ from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_dis
 from mdcluster.md.kernel.device.block_size import start_readonly
 from mdcluster.md.kernel.device.link import NameLink
 from mdcluster.md.kernel.device.member_table import MemberTable
-from mdcluster.md.kernel.device.takeover_file import TakeoverNotes
+from mdcluster.md.kernel.device.takeover_file import TakeoverFile
 from mdcluster.md.kernel.device.takeover_state import TakeoverState
 from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePolicy, GatePosition
@@ -95,9 +95,9 @@ class KernelArray:
             state, read_only=read_only, kernel_name=kernel_name, root=root, dev=dev
         )
         table = self.table = MemberTable(md, gates)
-        takeover_state = self.record = TakeoverState(md, table, notes_dir)
+        takeover_state = self.takeover = TakeoverState(md, table, notes_dir)
         admission = self.admission = WriteAdmission(md, table, takeover_state)
-        blocked = self.blocked = BlockedWrites(md, table)
+        blocked = self.blocked_writes = BlockedWrites(md, table)
         ranges = self.ranges = SuspendedRanges(md, table, admission, blocked)
         freezer = self.freezer = Freezer(md, table, blocked)
         reads = self.reads = ReadPolicy(md, table, admission, ranges, freezer)
@@ -157,37 +157,37 @@ class KernelArray:
     def _create(self) -> None:
         """Create the md device under the first free name of `kernel_names`. Raise DriverError if a
         running cluster array has one of these names, because it could be this same array."""
-        places = [ArrayDir(name, self.md.root) for name in kernel_names(self.md.name)]
-        taken = [place for place in places if not _is_free(place)]
-        free = [place for place in places if place not in taken]
-        for place in taken:
-            if not free or place.read("metadata_version") == f"external:{METADATA_TYPE}":
+        array_dirs = [ArrayDir(name, self.md.root) for name in kernel_names(self.md.name)]
+        taken = [place for place in array_dirs if not _is_free(place)]
+        free = [place for place in array_dirs if place not in taken]
+        for array_dir in taken:
+            if not free or array_dir.read("metadata_version") == f"external:{METADATA_TYPE}":
                 raise DriverError(
-                    f"array {self.md.name}: the kernel already has an array {place.name}, in state "
-                    f"{place.state}; stop it (mdadm --stop {self.md.dev / place.name})"
+                    f"array {self.md.name}: the kernel already has an array {array_dir.name}, in state "
+                    f"{array_dir.state}; stop it (mdadm --stop {self.md.dev / array_dir.name})"
                 )
             log.warning(
                 "array %s: %s is a local array on this host; the cluster array is %s here",
-                *(self.md.name, place.name, self.md.dev / free[0].name),
+                *(self.md.name, array_dir.name, self.md.dev / free[0].name),
             )
         self.md.dir = free[0]
         self._clear()
         try:
-            write_attribute(self._parameters / "new_array", self.md.dir.name)
+            write_attribute(self._module_parameters / "new_array", self.md.dir.name)
         except SysfsError as error:  # Newer kernels keep a stopped array under its name.
             if error.errno != errno.EEXIST or not _is_free(self.md.dir):
                 raise
 
     @property
-    def _parameters(self) -> Path:
+    def _module_parameters(self) -> Path:
         return self.md.root / "module/md_mod/parameters"
 
     def _configure(self) -> None:
         state, put = self.md.state, self.md.dir.write
         put("metadata_version", f"external:{METADATA_TYPE}")
-        wants_head = not self.md.read_only and not (self.md.dir.path / "bitmap").is_dir()
-        self._adds_bitmap_after_start = wants_head and state.writes_bitmap
-        if wants_head:  # With the default version, 0.90, md fixes the location of the bitmap.
+        needs_header = not self.md.read_only and not (self.md.dir.path / "bitmap").is_dir()
+        self._adds_bitmap_after_start = needs_header and state.writes_bitmap
+        if needs_header:  # With the default version, 0.90, md fixes the location of the bitmap.
             with MdDevice(self.md.device_path) as array:
                 array.set_version(1, 2)
         put("raid_disks", state.raid_disks)  # From now on, mdadm sees that the name is taken.
@@ -215,17 +215,17 @@ class KernelArray:
             self.md.dir, self.md.state.block_bytes, (path for _, path in self._deferred_members)
         )
         if self.md.read_only:
-            self._set_up()
+            self._finish_start()
         else:
             with self.ranges.all_suspended():
                 if self._adds_bitmap_after_start:
                     self._add_bitmap()
-                self._set_up()
+                self._finish_start()
                 self.md.dir.write("safe_mode_delay", 0)
-                self.prepare_syncs()
+                self.unthrottle_syncs()
                 if not self.md.rejects_writes and self.md.dir.state == "readonly":
                     self.md.dir.write("array_state", "active")
-        self.md.thread = self.md.find_thread()
+        self.md.raid_thread = self.md.find_thread()
         if not self.md.read_only and self.md.dir.state == "broken":
             log.error(
                 "array %s: md still refuses writes because of an earlier failure of its last "
@@ -253,13 +253,13 @@ class KernelArray:
                 partial(self.md.dir.write, "array_state", "readonly"), CLOSE_WAIT_S
             )
 
-    def _set_up(self) -> None:
+    def _finish_start(self) -> None:
         """Freeze the started array, attach the remaining members, and set size and read policy."""
         self.freezer.freeze()
         for entry, path in self._deferred_members:
             self.roles.attach(entry, path)
         if self._adds_bitmap_after_start and self.bitmap.slot is not None:
-            self.bitmap.slot.mark_needed_again()
+            self.bitmap.slot.restore_resync_bits()
         self.reads.clear_resync_start()  # Otherwise a raid1 may read from a recovering member.
         for member in self.table.members.values():
             if member.entry.state is MemberState.RECOVERING:
@@ -269,13 +269,13 @@ class KernelArray:
         self.reads.apply()
 
     def drop_page_cache(self) -> None:
-        if (opened := self.md.opened) is not None:
+        if (opened := self.md.handle) is not None:
             opened.drop_page_cache()
 
     def close_device(self) -> None:
         self.md.close()
 
-    def prepare_syncs(self) -> None:
+    def unthrottle_syncs(self) -> None:
         """Let syncs run at full speed, without waiting for other arrays on the same disks."""
         self.md.dir.write("sync_speed_max", UNTHROTTLED_SPEED_KIB)
         self.md.dir.write("sync_speed_min", UNTHROTTLED_SPEED_KIB)
@@ -290,7 +290,7 @@ class KernelArray:
         if not on:
             with self.admission.activation_lock:
                 self.md.rejects_writes = False
-                again = self.admission.activated and not self.table.pending_failure()
+                again = self.admission.writes_allowed and not self.table.pending_failure()
                 if again and self.md.dir.state == "readonly":
                     self.md.dir.write("array_state", "active")
             return
@@ -323,7 +323,7 @@ class KernelArray:
             self.md.keep_open()
             raise
         self.link.remove()
-        self.record.path.unlink(missing_ok=True)
+        self.takeover.path.unlink(missing_ok=True)
         self._remove_gates()
         return clean
 
@@ -338,30 +338,30 @@ class KernelArray:
                 member.gate.pause(on)
 
     @property
-    def keeps_broken_flag(self) -> bool:
+    def stays_broken_until_reboot(self) -> bool:
         """Whether md would refuse writes until a reboot after losing its last member. Newer kernels
         reuse a stopped array together with its MD_BROKEN flag (md.c, md_clean)."""
-        return attribute(self._parameters, "legacy_async_del_gendisk") == "Y"
+        return attribute(self._module_parameters, "legacy_async_del_gendisk") == "Y"
 
     def fail_all_io(self) -> bool:
         """Make all further I/O fail, so that programs can close the array. Return False until all
         writes have drained, because md would acknowledge a write that reached only one member."""
         if (
-            not self.ranges.all_requested
+            not self.ranges.suspend_all_requested
             or not self.ranges.is_all_suspended()
             or self.md.dir.writes_in_flight
         ):
             return False
         for member in self.table.members.values():
-            if member.entry.role >= 0 and not member.failed and not member.in_outage:
-                flush_disk(member.path, member.number)
+            if member.entry.role >= 0 and not member.failed and not member.has_path_outage:
+                flush_disk(member.path, member.disk_number)
         for member in self.table.members.values():
             member.failed = True
             if member.entry.role >= 0:
                 set_faulty(self.md, member.dir, member.md_number)
             if member.gate:
                 member.gate.release()
-        self.ranges.all_requested, self.ranges.requested_sectors = False, (0, 0)
+        self.ranges.suspend_all_requested, self.ranges.requested_sectors = False, (0, 0)
         self.admission.activate()
         self.ranges.suspend()
         return True
@@ -414,8 +414,8 @@ class KernelArray:
                 with self.freezer.expecting_unfreeze():
                     return step()
             except SysfsError as error:
-                passing = error.errno == errno.EBUSY and not self._is_open_exclusively()
-                if not passing or time.monotonic() >= end_s:
+                transient = error.errno == errno.EBUSY and not self._is_open_exclusively()
+                if not transient or time.monotonic() >= end_s:
                     raise ArrayBusyError(
                         f"array {self.md.name} is in use on this node (mounted, or open by a "
                         f"program): {error}"
@@ -434,41 +434,43 @@ class KernelArray:
         state only if it was made inactive first (md.c, md_clean and mddev_unlock)."""
         if not self.md.dir.exists():
             return
-        if (self._parameters / "legacy_async_del_gendisk").exists():
+        if (self._module_parameters / "legacy_async_del_gendisk").exists():
             self.md.dir.write("array_state", "inactive")
         self.md.dir.write("array_state", "clear")
 
     # --- takeover from an earlier daemon -------------------------------------------------------
 
-    def inherit(self, notes: TakeoverNotes) -> None:
+    def inherit(self, notes: TakeoverFile) -> None:
         """Rebuild the driver's state of an array that is already running. Call `quiesce` next."""
         self._read_geometry()
-        for place in self.md.dir.members():
-            if place.name not in notes.members:
-                if place.slot < 0:
+        for member_dir in self.md.dir.members():
+            if member_dir.name not in notes.members:
+                if member_dir.slot < 0:
                     continue  # An interrupted `attach` or stock mdadm has left an unused spare.
                 raise DriverError(
-                    f"array {self.md.name}: {place.name} is attached in the kernel, but the daemon "
+                    f"array {self.md.name}: {member_dir.name} is attached in the kernel, but the daemon "
                     "has no record of it; stop the array by hand (mdadm --stop "
                     f"{self.md.device_path})"
                 )
-            number, device, path = notes.members[place.name]
-            member = self._inherited_member(device, path, number, place)
-            member.blocked_as_proxy = device in notes.blocked_as_proxy
-            if place.name in notes.gated:
+            number, device, path = notes.members[member_dir.name]
+            member = self._inherited_member(device, path, number, member_dir)
+            member.blocked_for_other = device in notes.blocked_for_other
+            if member_dir.name in notes.gated:
                 self.table.gates = self.table.gates or ErrorGates(GatePolicy(), enabled=False)
-                member.gate = self.table.gates.adopt(member.disk, faulty="faulty" in place.flags)
+                member.gate = self.table.gates.adopt(
+                    member.disk, faulty="faulty" in member_dir.flags
+                )
             self.table.add(member)
-        self.table.just_failed = tuple(
-            m for m in self.table.members.values() if m.device in notes.just_failed
+        self.table.failed_since_unblock = tuple(
+            m for m in self.table.members.values() if m.device in notes.failed_since_unblock
         )
         if not self.md.read_only and (self.md.state.trusts_bitmap or self.bitmap.is_in_use()):
             raw = self.md.dir.read("bitmap/metadata") == "external"
             self.bitmap.slot = LocalBitmapSlot(self, notes.slot_offset_sectors, has_header=not raw)
-            self.record.slot_offset_sectors = notes.slot_offset_sectors
+            self.takeover.slot_offset_sectors = notes.slot_offset_sectors
         self.bad_blocks.unreadable = ()  # The next commit then refills md's bad block lists.
         self.table.was_degraded = True  # The array's history is unknown, so assume the worst.
-        self.record.full_sync = notes.full_sync
+        self.takeover.full_sync = notes.full_sync
         self.md.rejects_writes = not self.md.read_only and self.md.dir.state == "readonly"
         self.ranges.requested_sectors = (0, self.md.geometry.array_sectors)
         self.quiesced = False
@@ -482,7 +484,7 @@ class KernelArray:
             # If md is blocking writes, they stay blocked until `activate`, which suspends first.
             with suppress(WritesBlockedError):
                 # Suspend before freezing, because md can enter write-pending when its sync ends.
-                self.ranges.suspend_unless_pending()
+                self.ranges.suspend_unless_blocked()
         self.freezer.freeze()
         self.reads.apply()
         self.quiesced = True
@@ -502,10 +504,10 @@ class KernelArray:
             self.md.visible_sectors = self.md.geometry.sync_position(2 * int(shown))
 
     def _inherited_member(
-        self, device: DeviceId, path: str, number: tuple[int, int], place: MemberDir
+        self, device: DeviceId, path: str, number: tuple[int, int], member_dir: MemberDir
     ) -> AttachedMember:
         """Build a member's record. It counts as in sync only if md and the last commit agree."""
-        flags, slot = place.flags, place.slot
+        flags, slot = member_dir.flags, member_dir.slot
         listed = self.md.state.member(device)
         entry = replace(
             listed or Member(device, 0, slot, MemberState.IN_SYNC, 0, self.md.state.size_sectors),
@@ -513,14 +515,15 @@ class KernelArray:
         )
         good = "in_sync" in flags and entry.state is MemberState.IN_SYNC
         failed = "faulty" in flags and "blocked" not in flags
-        return AttachedMember(entry, path, number, place, good, failed)
+        return AttachedMember(entry, path, number, member_dir, good, failed)
 
 
-def _is_free(place: ArrayDir) -> bool:
+def _is_free(array_dir: ArrayDir) -> bool:
     """Return whether no array has this name, other than an inactive one left by a killed daemon."""
 
-    if not place.exists() or place.state == "clear":
+    if not array_dir.exists() or array_dir.state == "clear":
         return True
     return (
-        place.state == "inactive" and place.read("metadata_version") == f"external:{METADATA_TYPE}"
+        array_dir.state == "inactive"
+        and array_dir.read("metadata_version") == f"external:{METADATA_TYPE}"
     )

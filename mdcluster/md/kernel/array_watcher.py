@@ -57,33 +57,33 @@ class ArrayWatcher:
         self._report = report
         self._reported: dict[DeviceId, tuple[FailureKind, int]] = {}
         self._closing = threading.Event()
-        self._wrote = False
-        self._sentinel = thread or PollThread()
+        self._had_first_write = False
+        self._poll_thread = thread or PollThread()
         self._health_files = _HealthFiles(array)
-        self._watcher = _Job(f"watch {array.md.dir.name}", self._watch)
-        self._responder = _Job(f"answer {array.md.dir.name}", self._respond)
-        self._refreezer = _Job(f"refreeze {array.md.dir.name}", self._refreeze)
+        self._failure_job = _Job(f"watch {array.md.dir.name}", self._check_members)
+        self._write_pending_job = _Job(f"answer {array.md.dir.name}", self._handle_write_pending)
+        self._refreeze_job = _Job(f"refreeze {array.md.dir.name}", self._refreeze)
 
     def start(self) -> None:
         """Start watching the array. Calling this again only makes `PollThread` check it now."""
-        self._array.table.on_members_changed = self._array.table.on_failure_due = self.wake
-        self._sentinel.add(self)
+        self._array.table.on_members_changed = self._array.table.on_member_failing = self.wake
+        self._poll_thread.add(self)
         if self._closing.is_set():
-            self._sentinel.remove(self)
+            self._poll_thread.remove(self)
 
     def stop(self) -> None:
         """Stop watching, without waiting for the jobs that are still running."""
         self._closing.set()
-        self._sentinel.remove(self)
+        self._poll_thread.remove(self)
 
     def wake(self) -> None:
-        self._sentinel.wake(self)
+        self._poll_thread.wake(self)
 
     def check(self, subscribe: Subscribe) -> bool:
         """Start the jobs that are due. Return True to be polled again, even if md is silent."""
         array = self._array
         members = array.table.members
-        troubled = (
+        may_have_failed = (
             self._health_files.may_have_failed(members, subscribe)
             or any(member.held_at_gate for member in members.values())
             or bool(self._reported or array.bad_blocks.unreadable)
@@ -92,34 +92,34 @@ class ArrayWatcher:
         pending = unfrozen = False
         with contextlib.suppress(OSError, DriverError):  # The array is being stopped.
             pending, unfrozen = self._health_files.is_write_pending, array.freezer.was_unfrozen
-        if troubled:
-            self._watcher.run()
-        if pending and array.admission.activated:
-            self._responder.run()
+        if may_have_failed:
+            self._failure_job.run()
+        if pending and array.admission.writes_allowed:
+            self._write_pending_job.run()
         if unfrozen:
-            self._refreezer.run()
+            self._refreeze_job.run()
         # md sends no notification when it counts a read error of its own sync.
         unannounced = array.freezer.syncing or not self._health_files.has_notifications
-        return troubled or pending or unfrozen or unannounced
+        return may_have_failed or pending or unfrozen or unannounced
 
     def close(self) -> None:
         self._health_files.close()
 
     # --- failures ------------------------------------------------------------------------------
 
-    def _watch(self) -> None:
+    def _check_members(self) -> None:
         if not self._closing.is_set():
             self.report_failures()
-            self._check_rewritten()
+            self._report_rewritten_sectors()
             self._array.link.claim_if_free()
 
-    def _check_rewritten(self) -> None:
+    def _report_rewritten_sectors(self) -> None:
         if not self._array.bad_blocks.unreadable:
             return
         with contextlib.suppress(DriverError):  # A member is being removed.
             marks = [member.dir.bad_blocks for member in self._array.table.members.values()]
             if marks != self._last_bad_blocks and (
-                rewritten := self._array.bad_blocks.rewritten_ranges()
+                rewritten := self._array.bad_blocks.overwritten_unreadable()
             ):
                 self._report_bad_sectors(rewritten, None)
             self._last_bad_blocks = marks
@@ -136,11 +136,11 @@ class ArrayWatcher:
         for member in members.values():
             count = member.unblock_count + (member.gate.report_count if member.gate else 0)
             why, kind = self._why_failed(member)
-            told = (kind, count)
+            report = (kind, count)
             if not why:
                 self._reported.pop(member.device, None)
-            elif self._reported.get(member.device) != told:
-                self._reported[member.device] = told
+            elif self._reported.get(member.device) != report:
+                self._reported[member.device] = report
                 # Behind an error gate, only a bad sector can make md fail a member by itself.
                 if kind is FailureKind.MISSED_WRITES and member.gate:
                     self._report_failed_reads(member)
@@ -148,7 +148,7 @@ class ArrayWatcher:
 
     def _report_failed_reads(self, member: AttachedMember) -> None:
         """Report the sectors of failed reads. `failfast` logs none, so use the sync window then."""
-        window = self._array.bad_blocks.window
+        window = self._array.bad_blocks.sync_window
         found = failed_reads(kernel_log(), self._array.md.dir.name, member.dir.name)
         if not found and window and self._array.reads.uses_failfast:
             found = (window,)
@@ -174,14 +174,14 @@ class ArrayWatcher:
             return text, FailureKind.REWRITTEN
         if status.faulty:
             return "the kernel has set it faulty", FailureKind.MISSED_WRITES
-        if member.gate and member.gate.state.reported:
+        if member.gate and member.gate.state.failure_reported:
             text = f"its I/O has failed for {member.gate.state.policy.retry_ms / 1000:g} s"
             return (
                 text,
                 FailureKind.UNREACHABLE if member.gate.state.policy.queue else FailureKind.NONE,
             )
         if status.blocked or status.unacknowledged_errors:
-            answers = member.gate is not None and member.phase is not GatePhase.FAILING
+            answers = member.gate is not None and member.gate_phase is not GatePhase.FAILING
             refused = answers and self._array.table.is_last_good(member)
             return (
                 "a write failed and is blocked",
@@ -193,10 +193,12 @@ class ArrayWatcher:
 
     # --- write-pending -------------------------------------------------------------------------
 
-    def _respond(self) -> None:
+    def _handle_write_pending(self) -> None:
         retry_ms = RETRY_MS
         with contextlib.suppress(OSError, DriverError):  # The next `check` restarts this job.
-            while self._array.admission.activated and self._array.md.dir.state == "write-pending":
+            while (
+                self._array.admission.writes_allowed and self._array.md.dir.state == "write-pending"
+            ):
                 self._end_write_pending()
                 if self._closing.wait(retry_ms / 1000):
                     return
@@ -204,10 +206,10 @@ class ArrayWatcher:
 
     def _end_write_pending(self) -> None:
         """End write-pending unless a write may be failing. The array's first write needs no gap."""
-        if not self._is_quiet_for(SAMPLE_GAP_S if self._wrote else 0.0):
+        if not self._is_quiet_for(SAMPLE_GAP_S if self._had_first_write else 0.0):
             return
         self._array.admission.end_write_pending()
-        self._wrote = True
+        self._had_first_write = True
 
     def _is_quiet_for(self, gap_s: float) -> bool:
         """Return whether two samples, `gap_s` apart, show no failure, retry or write in flight."""
@@ -259,13 +261,15 @@ class _HealthFiles:
         try:
             if members is not self._members:
                 self._open(members, subscribe)
-            for member, fd, well in self._files:
-                if not (member.failed or well.match(os.pread(fd, READ_BYTES_MAX, 0))):
+            for member, fd, healthy in self._files:
+                if not (member.failed or healthy.match(os.pread(fd, READ_BYTES_MAX, 0))):
                     return True
         except OSError:  # A member is being removed.
             self.close()
             return True
-        return not all(m.failed or os.access(_disk_of(m), os.F_OK) for m in members.values())
+        return not all(
+            m.failed or os.access(_disk_sysfs_path(m), os.F_OK) for m in members.values()
+        )
 
     @property
     def is_write_pending(self) -> bool:
@@ -278,9 +282,9 @@ class _HealthFiles:
         for name in ("array_state", "sync_action"):
             self._fds.append(os.open(self._array.md.dir.path / name, os.O_RDONLY | os.O_CLOEXEC))
         for member in members.values():
-            for name, well in _HEALTHY_PATTERNS.items():
+            for name, healthy in _HEALTHY_PATTERNS.items():
                 self._fds.append(os.open(member.dir.path / name, os.O_RDONLY | os.O_CLOEXEC))
-                self._files.append((member, self._fds[-1], well))
+                self._files.append((member, self._fds[-1], healthy))
         self.has_notifications = all(map(subscribe, self._fds))
         self._members = members
 
@@ -290,10 +294,10 @@ class _HealthFiles:
         self._members, self._fds, self._files = None, [], []
 
 
-def _disk_of(member: AttachedMember) -> str:
+def _disk_sysfs_path(member: AttachedMember) -> str:
     if member.gate:
-        return f"/sys/dev/block/{member.number[0]}:{member.number[1]}"
-    return os.fspath(member.dir.block)
+        return f"/sys/dev/block/{member.disk_number[0]}:{member.disk_number[1]}"
+    return os.fspath(member.dir.block_dir)
 
 
 def _corrected_errors(member: AttachedMember) -> int:

@@ -40,7 +40,7 @@ from mdcluster.md.kernel.array import CLOSE_RETRY_S, CLOSE_WAIT_S, METADATA_TYPE
 from mdcluster.md.kernel.array_watcher import ArrayWatcher, FailureCallback
 from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, kernel_version
 from mdcluster.md.kernel.device.block_size import block_bytes_of
-from mdcluster.md.kernel.device.takeover_file import read_notes
+from mdcluster.md.kernel.device.takeover_file import read_takeover_file
 from mdcluster.md.kernel.error_gates.device import remove_unused_gates
 from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePhase, GatePolicy
@@ -59,26 +59,26 @@ from mdcluster.write_gate import GateCheck
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
-SYNC_DEADLINE_MS: Final = 24 * 3_600_000
+SYNC_STEP_DEADLINE_MS: Final = 24 * 3_600_000
 """The deadline of one `limit_sync` call. It is practically unlimited, as `stop_sync` can end it."""
-CALLS_MAX: Final = 8
+THREADS_PER_ARRAY: Final = 8
 """The worker threads allowed per array. Sync steps, suspended ranges, error gates and member checks
 each have their own. One hanging disk can block them all, and no call may be refused."""
 POLL_S: Final = 0.02
 DRAIN_S: Final = 1.0
 """How long a node that has lost its I/O lease lets writes finish before it closes error gates."""
-ADD_GATE_MS: Final = 60_000
+REATTACH_DEADLINE_MS: Final = 60_000
 STOP_RETRY_S: Final = 0.5
 STOP_RETRY_MAX_S: Final = 16.0
 MODULES: Final = ("md_mod", "raid1", "raid10")
-_REFUSED: Final = "the last copy has refused a write"
-_BROKEN: Final = "md has given up on the last copy; restart the array on this node"
+_REFUSED_MESSAGE: Final = "the last copy has refused a write"
+_BROKEN_MESSAGE: Final = "md has given up on the last copy; restart the array on this node"
 
 
 @dataclass(eq=False, slots=True)
 class _RunningArray:
     array: KernelArray
-    watch: ArrayWatcher
+    watcher: ArrayWatcher
     sync: KernelSync | None = None
     paused: bool = False  # This node has no I/O lease, so the error gates must hold all I/O.
     after_crash: bool = False  # The current sync operation is the repair after a node's crash.
@@ -105,7 +105,7 @@ class KernelDriver:
         *,
         write_deadline_ms: int = 10_000,
         suspend_deadline_ms: int = 5_000,
-        notes_dir: Path = Path("/run/mdcluster"),
+        takeover_dir: Path = Path("/run/mdcluster"),
         root: Path = SYS,
         gates: ErrorGates | None = None,
     ) -> None:
@@ -113,21 +113,21 @@ class KernelDriver:
         self._gate_check = gate_check
         self._deadline_ms = write_deadline_ms
         self._suspend_deadline_ms = suspend_deadline_ms
-        self._notes_dir, self._root = notes_dir, root
-        self._workers = Workers(CALLS_MAX * ARRAYS_MAX)
+        self._takeover_dir, self._root = takeover_dir, root
+        self._workers = Workers(THREADS_PER_ARRAY * ARRAYS_MAX)
         self._arrays: dict[ArrayId, _RunningArray] = {}
         self._read_leases: dict[ArrayId, int] = {}
         self._unknown_arrays: tuple[ArrayDir, ...] = ()
         self._listeners: list[DriverEvents] = []
-        self._unwatched: list[ArrayWatcher] = []
+        self._unstarted_watchers: list[ArrayWatcher] = []
         self._tasks: set[asyncio.Task[None]] = set()
-        self._sentinel = PollThread()
-        self._closes = CloseWatch()
-        self._flushes = FlushMonitor(
+        self._poll_thread = PollThread()
+        self._close_watch = CloseWatch()
+        self._flush_monitor = FlushMonitor(
             lambda: (running.array for running in self._arrays.values()),
-            lambda array, device, why: self._reporter(array)(device, why, FailureKind.NONE),
+            lambda array, device, why: self._failure_callback(array)(device, why, FailureKind.NONE),
             write_deadline_ms,
-            lambda array: self._run(array, array.shape.reload_gates),
+            lambda array: self._in_worker(array, array.shape.reload_gates),
         )
 
     @property
@@ -159,43 +159,43 @@ class KernelDriver:
     def in_use_by(self, array: ArrayId) -> dict[DeviceId, DiskIdentity]:
         running = self._arrays.get(array)
         members = running.array.table.members.values() if running else ()
-        return {m.device: (0, os.makedev(*m.number)) for m in members if not m.failed}
+        return {m.device: (0, os.makedev(*m.disk_number)) for m in members if not m.failed}
 
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
         """Take over the running arrays in `states`, and only log the others. Raise DriverError if
         an array has no takeover file in /run, as its UUID is unknown and it would seem stopped."""
         known = {state.uuid: state for state in states}
-        for place in external_arrays(METADATA_TYPE, self._root):
-            if place.state in ("clear", "inactive"):
+        for array_dir in external_arrays(METADATA_TYPE, self._root):
+            if array_dir.state in ("clear", "inactive"):
                 continue
-            notes = read_notes(self._notes_dir / f"{place.name}.json")
+            notes = read_takeover_file(self._takeover_dir / f"{array_dir.name}.json")
             if notes is None:
                 raise DriverError(
-                    f"the kernel runs cluster array {place.name}, but {self._notes_dir} has no "
-                    f"record of it; stop it (mdadm --stop /dev/{place.name})"
+                    f"the kernel runs cluster array {array_dir.name}, but {self._takeover_dir} has no "
+                    f"record of it; stop it (mdadm --stop /dev/{array_dir.name})"
                 )
             state = known.get(notes.array)
             if state is None:
                 log.error(
                     "the kernel runs cluster array %s, which this node has no record of; stop it "
                     "(mdadm --stop /dev/%s), or restore the state directory",
-                    place.name,
-                    place.name,
+                    array_dir.name,
+                    array_dir.name,
                 )
-                self._unknown_arrays += (place,)
+                self._unknown_arrays += (array_dir,)
                 continue
-            array = self._array(state, notes.read_only, place.name)
+            array = self._new_array(state, notes.read_only, array_dir.name)
             needs_bitmap = state.trusts_bitmap and not notes.read_only
-            if needs_bitmap and not (place.path / "bitmap/metadata").exists():
+            if needs_bitmap and not (array_dir.path / "bitmap/metadata").exists():
                 # The previous daemon died before adding the bitmap, so the array had no writes.
-                await self._run(array, array.stop)
+                await self._in_worker(array, array.stop)
                 continue
-            await self._run(array, partial(array.inherit, notes))
-            running = _RunningArray(array, self._watch(array))
+            await self._in_worker(array, partial(array.inherit, notes))
+            running = _RunningArray(array, self._new_watcher(array))
             self._arrays[state.uuid] = running
-            self._unwatched.append(running.watch)
-            self._closes.watch(array.md.device_path, running.drop_shared_cache)
-            self._flushes.start()
+            self._unstarted_watchers.append(running.watcher)
+            self._close_watch.watch(array.md.device_path, running.drop_shared_cache)
+            self._flush_monitor.start()
         if self._gates.enabled:
             await asyncio.to_thread(remove_unused_gates)
         await asyncio.gather(
@@ -209,7 +209,7 @@ class KernelDriver:
         try:
             await self._workers.run(_quiesce_key(target), self._suspend_deadline_ms, target.quiesce)
         except IoTimeoutError:
-            if not target.table.is_delay_explained:
+            if not target.table.waits_for_disk_or_failure:
                 raise
             log.warning(
                 "array %s: taken over, but md is waiting for an unresponsive or failed disk; "
@@ -238,56 +238,58 @@ class KernelDriver:
             raise DriverError(f"array {state.name} is already assembled")
         read_only = read_only or slot_offset_sectors < 0
         try:
-            array = self._array(state, read_only)
+            array = self._new_array(state, read_only)
         except GeometryError as error:
             raise DriverError(f"array {state.name} cannot be assembled: {error}") from error
-        await self._run(array, lambda: _assemble(array, paths, slot_offset_sectors, self._root))
-        running = _RunningArray(array, self._watch(array))
+        await self._in_worker(
+            array, lambda: _assemble(array, paths, slot_offset_sectors, self._root)
+        )
+        running = _RunningArray(array, self._new_watcher(array))
         self._arrays[state.uuid] = running
         # A failure must start the watcher early, since `run` blocks if an error gate closes.
-        array.table.on_failure_due = running.watch.start
+        array.table.on_member_failing = running.watcher.start
 
-    def _array(self, state: ArrayState, read_only: bool, kernel_name: str = "") -> KernelArray:
+    def _new_array(self, state: ArrayState, read_only: bool, kernel_name: str = "") -> KernelArray:
         return KernelArray(
             state,
             read_only=read_only,
             kernel_name=kernel_name,
-            notes_dir=self._notes_dir,
+            notes_dir=self._takeover_dir,
             root=self._root,
             gates=self._gates,
         )
 
-    def _watch(self, target: KernelArray) -> ArrayWatcher:
+    def _new_watcher(self, target: KernelArray) -> ArrayWatcher:
         loop, array = asyncio.get_running_loop(), target.md.state.uuid
 
-        def tell(found: Ranges, device: DeviceId | None) -> None:
+        def notify(found: Ranges, device: DeviceId | None) -> None:
             for listener in list(self._listeners):
                 if isinstance(listener, BadSectorEvents):
                     listener.bad_sectors(array, found, device)
 
         return ArrayWatcher(
             target,
-            self._reporter(array),
-            lambda *report: _in_loop(loop, partial(tell, *report)),
-            self._sentinel,
+            self._failure_callback(array),
+            lambda *report: _in_loop(loop, partial(notify, *report)),
+            self._poll_thread,
         )
 
-    def _reporter(self, array: ArrayId) -> FailureCallback:
+    def _failure_callback(self, array: ArrayId) -> FailureCallback:
         loop = asyncio.get_running_loop()
 
-        def tell(device: DeviceId, why: str, kind: FailureKind) -> None:
+        def notify(device: DeviceId, why: str, kind: FailureKind) -> None:
             for listener in list(self._listeners):
                 listener.member_failed(array, device, why, kind)
 
-        return lambda device, why, kind: _in_loop(loop, partial(tell, device, why, kind))
+        return lambda device, why, kind: _in_loop(loop, partial(notify, device, why, kind))
 
     async def run(self, array: ArrayId) -> None:
         running = self._running_array(array)
-        await self._run(running.array, running.array.run)
-        self._flushes.start()
-        self._closes.watch(running.array.md.device_path, running.drop_shared_cache)
-        running.watch.start()
-        await self._pause_gates(running)
+        await self._in_worker(running.array, running.array.run)
+        self._flush_monitor.start()
+        self._close_watch.watch(running.array.md.device_path, running.drop_shared_cache)
+        running.watcher.start()
+        await self._apply_gate_pause(running)
         if self._read_leases.get(array) == 0:
             await self._block_reads(running.array)
 
@@ -297,8 +299,8 @@ class KernelDriver:
         if target.md.read_only or target.md.rejects_writes == on:
             return
         if on and running.sync is not None:
-            await self._run(target, running.sync.interrupt)
-        await self._run(target, lambda: target.set_read_only(on, self._close_wait_s))
+            await self._in_worker(target, running.sync.interrupt)
+        await self._in_worker(target, lambda: target.set_read_only(on, self._close_wait_s))
 
     async def why_in_use(self, array: ArrayId) -> str:
         """Return why `stop` would be refused, or ''. Give udev time to close the array first."""
@@ -317,7 +319,9 @@ class KernelDriver:
         self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
     ) -> None:
         target = self._running_array(array).array
-        await self._run(target, lambda: target.shape.set_bitmap(slot_offset_sectors, chunk_sectors))
+        await self._in_worker(
+            target, lambda: target.shape.set_bitmap(slot_offset_sectors, chunk_sectors)
+        )
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
         """Stop the array. `force` suspends new writes, drains those in flight, and then fails all
@@ -332,26 +336,28 @@ class KernelDriver:
             await self.stop_sync(array)
         if force:
             await self._suspend_for_stop(running)
-        again_s = STOP_RETRY_S
+        retry_s = STOP_RETRY_S
         stop = partial(self._stop, running, 0 if force else self._close_wait_s)
-        cut_off = target.md.read_only or target.md.rejects_writes or target.keeps_broken_flag
+        io_fails = (
+            target.md.read_only or target.md.rejects_writes or target.stays_broken_until_reboot
+        )
         while True:
             try:
-                clean = await self._run(target, stop)
+                clean = await self._in_worker(target, stop)
                 break
             except ArrayBusyError as error:
                 if not force:
                     raise
-                if again_s == STOP_RETRY_S:
+                if retry_s == STOP_RETRY_S:
                     await self._try_block_reads(target)
                     log.warning(
                         "%s; its I/O fails or waits, and it will be stopped once it is closed",
                         error,
                     )
-                cut_off = cut_off or await self._fail_all_io(running)
-                await asyncio.sleep(again_s)  # Back off, because the kernel logs each attempt.
-                again_s = min(2 * again_s, STOP_RETRY_MAX_S)
-        running.watch.stop()
+                io_fails = io_fails or await self._fail_all_io(running)
+                await asyncio.sleep(retry_s)  # Back off, because the kernel logs each attempt.
+                retry_s = min(2 * retry_s, STOP_RETRY_MAX_S)
+        running.watcher.stop()
         del self._arrays[array]
         return clean
 
@@ -367,11 +373,11 @@ class KernelDriver:
             raise
 
     async def _fail_all_io(self, running: _RunningArray) -> bool:
-        running.array.ranges.all_requested = True
-        if not running.array.table.waits_at_gate:
+        running.array.ranges.suspend_all_requested = True
+        if not running.array.table.io_waits_at_gate:
             self._suspend_in_background(running.array)
         try:
-            return await self._run(running.array, running.array.fail_all_io)
+            return await self._in_worker(running.array, running.array.fail_all_io)
         except DriverError as error:
             log.error("array %s: cannot make its I/O fail: %s", running.array.md.name, error)
             return False
@@ -380,10 +386,10 @@ class KernelDriver:
         target = running.array
         for member in target.table.members.values():
             if member.gate:
-                member.gate.stop_proposing()
+                member.gate.stop_reporting_failure()
         # I/O at a closed error gate may never drain, and an unused array can stop without that.
-        if target.table.waits_at_gate:
-            target.ranges.all_requested = True
+        if target.table.io_waits_at_gate:
+            target.ranges.suspend_all_requested = True
             self._suspend_in_background(target)
             return
         try:
@@ -397,11 +403,11 @@ class KernelDriver:
         leased = [one.array for array, one in self._arrays.items() if array in self._read_leases]
         await asyncio.gather(*map(self._try_block_reads, leased))
         for running in self._arrays.values():
-            running.watch.stop()
+            running.watcher.stop()
         arrays = [running.array for running in self._arrays.values()]
         self._arrays.clear()
-        self._flushes.stop()
-        self._closes.close()
+        self._flush_monitor.stop()
+        self._close_watch.close()
         self._gates.close()
         await asyncio.gather(*(asyncio.to_thread(array.close_device) for array in arrays))
 
@@ -415,19 +421,21 @@ class KernelDriver:
             running.exclusive = state.exclusive
             running.after_crash = is_repairing(state) and not range_in_repair(state)
             running.array.bad_blocks.repair_pending = bool(state.suspect_ranges)
-            running.array.failures.close_dropped_gates(state)
+            running.array.failures.close_gates_of_dropped(state)
 
     async def release_gates(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         target = self._running_array(array).array
         members = (target.table.members.get(device) for device in devices)
-        if held := [m.device for m in members if m and m.failed and m.held_at_gate]:
+        if waiting := [m.device for m in members if m and m.failed and m.held_at_gate]:
             key = f"release of {target.md.dir.name}"  # `hasten` may still block its own thread.
-            release = partial(target.failures.fail_early, frozenset(held), applied_everywhere=True)
+            release = partial(
+                target.failures.stop_waiting_for, frozenset(waiting), applied_everywhere=True
+            )
             await self._workers.run(key, self._deadline_ms, release, _extend_for_range_move(target))
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
         target = self._running_array(array).array
-        await self._run(target, lambda: target.failures.fail(device, DISK_TIMEOUT_S))
+        await self._in_worker(target, lambda: target.failures.fail(device, DISK_TIMEOUT_S))
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
         """Drain all writes, then fail the member. Otherwise md would acknowledge a write that was
@@ -440,13 +448,13 @@ class KernelDriver:
                     suspended.enter_context(target.ranges.all_suspended())
                 target.failures.fail(device, DISK_TIMEOUT_S)
 
-        await self._run(target, drain_and_fail)
+        await self._in_worker(target, drain_and_fail)
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
         target, failed = self._running_array(array).array, frozenset(failed)
         if free:
-            target.blocked.add_failed(failed)
-        hasten = partial(target.failures.fail_early, failed, applied_everywhere=free)
+            target.blocked_writes.add_unblockable(failed)
+        hasten = partial(target.failures.stop_waiting_for, failed, applied_everywhere=free)
         key = f"hasten {target.md.dir.name}"
         if self._workers.is_overdue(key):
             # The previous call is still blocked, and does not know of members that failed since.
@@ -456,16 +464,16 @@ class KernelDriver:
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None:
         target = self._running_array(array).array
-        await self._run(target, lambda: target.failures.unblock(device))
+        await self._in_worker(target, lambda: target.failures.unblock(device))
 
     async def activate(self, array: ArrayId) -> None:
         """Let writes proceed, after starting to suspend any range that a member failure delayed."""
         target = self._running_array(array).array
         self._suspend_in_background(target)
-        await self._run(target, target.admission.activate)
+        await self._in_worker(target, target.admission.activate)
         for member in target.roles.replaced_members():
             with suppress(WritesBlockedError):  # The next `activate` tries again.
-                await self._run(target, partial(target.roles.vacate_role, member))
+                await self._in_worker(target, partial(target.roles.vacate_role, member))
         await self.add_gates(array)
 
     async def add_gates(self, array: ArrayId) -> None:
@@ -476,52 +484,61 @@ class KernelDriver:
             due += [m for m in target.bad_blocks.members_with_stale_entries() if m not in due]
         for member in due:
             busy = running.sync or target.table.recovering or target.table.in_outage
-            if busy or running.paused or target.md.rejects_writes or not target.admission.activated:
+            if (
+                busy
+                or running.paused
+                or target.md.rejects_writes
+                or not target.admission.writes_allowed
+            ):
                 return
             try:
-                await self._run(target, partial(target.roles.reattach, member), ADD_GATE_MS)
+                await self._in_worker(
+                    target, partial(target.roles.reattach, member), REATTACH_DEADLINE_MS
+                )
             except DriverError as error:
                 log.warning("%s could not be attached again yet: %s", member.path, error)
                 return
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
         target = self._running_array(array).array
-        await self._run(target, lambda: target.roles.remove(device))
+        await self._in_worker(target, lambda: target.roles.remove(device))
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
         running = self._running_array(array)
         target = running.array
         if running.sync is not None:
-            await self._run(target, running.sync.interrupt)
-        await self._run(target, lambda: target.roles.add(member, path))
+            await self._in_worker(target, running.sync.interrupt)
+        await self._in_worker(target, lambda: target.roles.add(member, path))
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
         target = self._running_array(array).array
         for member in [*target.table.members.values()]:
             if target.table.is_last_good(member) and member.is_gone:
                 return LAST_COPY_GONE_MESSAGE.format(member.path)
-        if target.md.is_old_md and not reshape:
+        if target.md.is_linux_6_1 and not reshape:
             return ""
         key = f"members of {target.md.dir.name}"  # Its own thread keeps other calls from waiting.
-        return await self._workers.run(key, self._deadline_ms, target.table.why_not_change)
+        return await self._workers.run(
+            key, self._deadline_ms, target.table.why_members_cannot_change
+        )
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         target, devices = self._running_array(array).array, tuple(devices)
-        await self._run(target, lambda: target.roles.mark_in_sync(devices))
+        await self._in_worker(target, lambda: target.roles.mark_in_sync(devices))
 
     async def set_raid_disks(self, array: ArrayId, raid_disks: int) -> None:
         target = self._running_array(array).array
-        await self._run(target, lambda: target.shape.set_raid_disks(raid_disks))
+        await self._in_worker(target, lambda: target.shape.set_raid_disks(raid_disks))
 
     async def set_size(self, array: ArrayId, size_sectors: int, visible_sectors: int) -> None:
         target = self._running_array(array).array
-        await self._run(target, lambda: target.shape.set_size(size_sectors, visible_sectors))
+        await self._in_worker(target, lambda: target.shape.set_size(size_sectors, visible_sectors))
 
     # --- suspended ranges, reads and bitmaps -----------------------------------------------------
 
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
         target = self._running_array(array).array
-        await self._run(target, lambda: target.bad_blocks.set_unreadable(unreadable))
+        await self._in_worker(target, lambda: target.bad_blocks.set_unreadable(unreadable))
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         target = self._running_array(array).array
@@ -542,17 +559,17 @@ class KernelDriver:
         running = self._running_array(array)
         running.paused = on
         if not on:
-            await self._pause_gates(running)
-        holding = asyncio.create_task(self._suspend_all_writes(running.array, on))
+            await self._apply_gate_pause(running)
+        suspending = asyncio.create_task(self._suspend_all_writes(running.array, on))
         if on:
-            await asyncio.wait([holding], timeout=DRAIN_S)
-            await self._pause_gates(running)
-        if holding.done() or not running.array.table.waits_at_gate:
-            await holding
+            await asyncio.wait([suspending], timeout=DRAIN_S)
+            await self._apply_gate_pause(running)
+        if suspending.done() or not running.array.table.io_waits_at_gate:
+            await suspending
         else:  # Draining the writes ends only when a later call opens the error gates.
-            self._in_background(running.array, holding)
+            self._in_background(running.array, suspending)
 
-    async def _pause_gates(self, running: _RunningArray) -> None:
+    async def _apply_gate_pause(self, running: _RunningArray) -> None:
         """Pause or resume the error gates. Skip an inactive array, which must read its bitmap."""
         target = running.array
         if any(m.gate for m in target.table.members.values()) and target.md.dir.state != "inactive":
@@ -562,7 +579,7 @@ class KernelDriver:
             )
 
     async def _suspend_all_writes(self, target: KernelArray, on: bool) -> None:
-        target.ranges.all_requested = on
+        target.ranges.suspend_all_requested = on
         if not target.admission.why_writes_wait:  # If md blocks writes, `activate` suspends later.
             await self._suspend(target)
 
@@ -614,10 +631,10 @@ class KernelDriver:
         target = self._running_array(array).array
         target.reads.pinned = on
         if target.md.dir.state != "inactive":
-            await self._run(target, target.reads.apply)
+            await self._in_worker(target, target.reads.apply)
 
     def avoid_reads(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        self._running_array(array).array.reads.avoided = frozenset(devices)
+        self._running_array(array).array.reads.avoided_members = frozenset(devices)
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
         self._read_leases[array] = until_ms
@@ -641,7 +658,7 @@ class KernelDriver:
             log.error("array %s: cannot block its reads: %s", target.md.name, error)
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        target = self._writable(array)
+        target = self._writable_array(array)
         lo, hi = target.md.geometry.range_to_suspend(lo_sectors, hi_sectors)
         slot = target.bitmap.slot
         assert slot is not None
@@ -649,34 +666,34 @@ class KernelDriver:
         def mark() -> None:
             with target.roles.setting_bits():
                 slot.set(lo, hi)
-                target.bitmap.mark_implicit_chunks()
+                target.bitmap.mark_chunks_md_will_copy()
 
-        await self._run(target, mark)
+        await self._in_worker(target, mark)
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
         """Set the bits of these bitmap slots in ours, and those of any other chunk md will copy."""
-        target = self._writable(array)
+        target = self._writable_array(array)
         slot = target.bitmap.slot
         assert slot is not None
 
         def merge() -> None:
             with target.roles.setting_bits():
                 slot.merge(slot_offsets_sectors)
-                target.bitmap.mark_implicit_chunks()
+                target.bitmap.mark_chunks_md_will_copy()
 
-        await self._run(target, merge)
+        await self._in_worker(target, merge)
 
     # --- syncs -----------------------------------------------------------------------------------
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
-        running, target = self._running_array(array), self._writable(array)
+        running, target = self._running_array(array), self._writable_array(array)
         if running.sync is not None:
             raise DriverError(f"array {target.md.name}: a {running.sync.kind} was already started")
         if not 0 <= position_sectors <= target.md.geometry.size_sectors:
             raise DriverError(f"array {target.md.name}: invalid sync position {position_sectors}")
         sync = KernelSync(target, kind, position_sectors, self._gate_check)
         sync.after_crash = running.after_crash
-        await self._run(target, sync.start)
+        await self._in_worker(target, sync.start)
         running.sync = sync
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
@@ -690,7 +707,7 @@ class KernelDriver:
             )
         key = f"copying of {self._running_array(array).array.md.dir.name}"
         return await self._workers.run(
-            key, SYNC_DEADLINE_MS, lambda: sync.copy_up_to(hi_sectors, lead_sectors)
+            key, SYNC_STEP_DEADLINE_MS, lambda: sync.copy_up_to(hi_sectors, lead_sectors)
         )
 
     async def stop_sync(self, array: ArrayId) -> None:
@@ -705,12 +722,12 @@ class KernelDriver:
     async def _stop_copying(self, target: KernelArray, sync: KernelSync) -> None:
         """Stop the sync. Raise HungError if md hangs, because all other nodes are waiting."""
         try:
-            await self._run(target, sync.stop)
+            await self._in_worker(target, sync.stop)
         except IoTimeoutError as error:
             if not await self._wait_for_late_call(target.md.dir.name):
                 text = f"array {target.md.name}: md hung while stopping a sync: {error}"
                 raise HungError(text) from None
-            await self._run(target, sync.stop)
+            await self._in_worker(target, sync.stop)
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
         running = self._running_array(array)
@@ -735,7 +752,7 @@ class KernelDriver:
             suspend_hi_sectors=hi,
             sync_kind=sync.kind if sync else None,
             sync_completed_sectors=sync.position_sectors if sync else 0,
-            openers=target.md.holders,
+            openers=target.md.holder_count,
             raid_disks=target.md.state.raid_disks,
             size_sectors=target.md.state.size_sectors,
             visible_sectors=target.md.visible_sectors,
@@ -751,7 +768,7 @@ class KernelDriver:
             (array, member.device)
             for array, running in self._arrays.items()
             for member in running.array.table.members.values()
-            if member.in_outage or member.phase is GatePhase.FAILING
+            if member.has_path_outage or member.gate_phase is GatePhase.FAILING
         ]
 
     def ungated(self) -> list[tuple[ArrayId, DeviceId]]:
@@ -761,16 +778,18 @@ class KernelDriver:
         for array, running in [*self._arrays.items()]:
             for member in [*running.array.table.members.values()]:
                 errors = member.gate.path_errors if member.gate else 0
-                yield array, member.device, disk_counters(member.number, errors)
+                yield array, member.device, disk_counters(member.disk_number, errors)
 
     def activity(self, array: ArrayId) -> ActivitySample:
         """Return request counts. They omit failed application reads, which md does not count."""
         target = self._running_array(array).array
-        place, members = target.md.dir, [*target.table.members.values()]
-        counts = RequestCounts(*place.request_counts, target.failures.refused_writes, _REFUSED)
-        is_broken = not target.md.read_only and place.state == "broken"
-        counters = {m.device: disk_counters(m.number, 0) for m in members if not m.failed}
-        return ActivitySample(counts, counters, _BROKEN * is_broken)
+        array_dir, members = target.md.dir, [*target.table.members.values()]
+        counts = RequestCounts(
+            *array_dir.request_counts, target.failures.refused_writes, _REFUSED_MESSAGE
+        )
+        is_broken = not target.md.read_only and array_dir.state == "broken"
+        counters = {m.device: disk_counters(m.disk_number, 0) for m in members if not m.failed}
+        return ActivitySample(counts, counters, _BROKEN_MESSAGE * is_broken)
 
     def arrays(self) -> tuple[ArrayId, ...]:
         return tuple(self._arrays)
@@ -778,9 +797,9 @@ class KernelDriver:
     def listen(self, events: DriverEvents) -> None:
         """Add a listener. Inherited arrays are watched only from now on, so no report is lost."""
         self._listeners.append(events)
-        unwatched, self._unwatched = self._unwatched, []
-        for watch in unwatched:
-            watch.start()
+        watchers, self._unstarted_watchers = self._unstarted_watchers, []
+        for watcher in watchers:
+            watcher.start()
 
     def device_path(self, array: ArrayId) -> str:
         return self._running_array(array).array.md.device_path
@@ -793,13 +812,13 @@ class KernelDriver:
             raise DriverError(f"array {array} is not assembled on this node")
         return running
 
-    def _writable(self, array: ArrayId) -> KernelArray:
+    def _writable_array(self, array: ArrayId) -> KernelArray:
         target = self._running_array(array).array
         if target.md.read_only or target.md.rejects_writes:
             raise DriverError(f"array {target.md.name} is read-only on this node")
         return target
 
-    async def _run(
+    async def _in_worker(
         self, target: KernelArray, call: Callable[[], T], deadline_ms: int | None = None
     ) -> T:
         key, extend = target.md.dir.name, _extend_for_slow_disks(target)
@@ -815,7 +834,8 @@ def _extend_for_slow_disks(target: KernelArray) -> Callable[[], bool]:
     md for minutes on all hosts, and each host that reported md as hung would be fenced."""
     end_s = time.monotonic() + DISK_TIMEOUT_S
     return lambda: (
-        target.table.waits_at_gate or (time.monotonic() < end_s and target.table.waits_for_devices)
+        target.table.io_waits_at_gate
+        or (time.monotonic() < end_s and target.table.waits_for_devices)
     )
 
 
@@ -824,21 +844,23 @@ def _extend_for_range_move(target: KernelArray) -> Callable[[], bool]:
     moving. Any reply would let the next node move its range, and two blocked nodes deadlock."""
     end_s = time.monotonic() + DISK_TIMEOUT_S
     return lambda: (
-        target.table.waits_at_gate
+        target.table.io_waits_at_gate
         or (
             time.monotonic() < end_s
             and (
                 target.table.waits_for_devices
-                or (target.blocked.md_waits and bool(target.table.pending_failure()))
+                or (target.blocked_writes.md_waits and bool(target.table.pending_failure()))
             )
         )
     )
 
 
-def _assemble(array: KernelArray, paths: dict[DeviceId, str], slot: int, root: Path) -> None:
+def _assemble(
+    array: KernelArray, paths: dict[DeviceId, str], slot_offset_sectors: int, root: Path
+) -> None:
     if not _md_is_loaded(root / "module/md_mod"):
         _load_modules()  # modprobe also waits for a load that another caller has begun.
-    array.assemble(paths, slot)
+    array.assemble(paths, slot_offset_sectors)
 
 
 def _md_is_loaded(module: Path) -> bool:

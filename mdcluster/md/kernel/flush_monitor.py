@@ -68,14 +68,14 @@ class FlushMonitor:
             for member, sectors in written.items():
                 is_due = sectors is None or sectors != self._flushed_sectors[member]
                 if is_due and member not in self._flushing:
-                    check = self._check(members[member], member, sectors or 0)
+                    check = self._flush_member(members[member], member, sectors or 0)
                     self._flushing[member] = asyncio.create_task(check)
 
-    async def _check(self, array: KernelArray, member: AttachedMember, sectors: int) -> None:
+    async def _flush_member(self, array: KernelArray, member: AttachedMember, sectors: int) -> None:
         try:
             why = await self._workers.run(member.path, self._deadline_ms, partial(_flush, member))
             if not why:
-                await self._check_gate(array, member)
+                await self._reload_gate_if_stale(array, member)
         except IoTimeoutError:
             return  # A timeout is no proof of failure. A hanging disk is handled elsewhere.
         finally:
@@ -87,9 +87,9 @@ class FlushMonitor:
         if array in self._arrays() and not (status.faulty or status.blocked):
             self._report(array.md.state.uuid, member.device, why)
 
-    async def _check_gate(self, array: KernelArray, member: AttachedMember) -> None:
+    async def _reload_gate_if_stale(self, array: KernelArray, member: AttachedMember) -> None:
         gate, reload = member.gate, self._reload_gates
-        if not (gate and reload) or array.table.waits_at_gate:
+        if not (gate and reload) or array.table.io_waits_at_gate:
             return
         if await self._workers.run(
             member.path, self._deadline_ms, lambda: gate.device.drops_flushes
@@ -128,7 +128,9 @@ class _WriteCounters:
     def _sectors(self, member: AttachedMember) -> int | None:
         if member not in self._fds:
             try:
-                self._fds[member] = os.open(member.dir.block / "stat", os.O_RDONLY | os.O_CLOEXEC)
+                self._fds[member] = os.open(
+                    member.dir.block_dir / "stat", os.O_RDONLY | os.O_CLOEXEC
+                )
             except FileNotFoundError:
                 return None
         text = os.pread(self._fds[member], READ_BYTES_MAX, 0)
@@ -144,5 +146,5 @@ def _flush(member: AttachedMember) -> str:
     """Flush the disk directly, since a daemon that blocked in the error gate could not exit. With
     an error gate, ignore path errors: the gate already delays md's own flushes during those."""
     return flush_disk(
-        member.path, member.number, only_errnos=WRITE_REJECTED_ERRNOS if member.gate else None
+        member.path, member.disk_number, only_errnos=WRITE_REJECTED_ERRNOS if member.gate else None
     )

@@ -21,7 +21,7 @@ POLL_MS: Final = 200
 """The time between two checks of an array whose changes md may not signal."""
 ROUND_MS: Final = 1000
 ARRAYS_PER_ROUND: Final = 4
-MD_MESSAGE: Final = b";md/raid"
+MD_LOG_PREFIX: Final = b";md/raid"
 _NETLINK_KOBJECT_UEVENT: Final = 15  # linux/netlink.h
 _KERNEL_GROUP: Final = 1
 _RECORD_BYTES: Final = 8192
@@ -76,27 +76,27 @@ class PollThread:
             stack.callback(os.close, wake_fd)
             poller = _Poller(stack, wake_fd)
             notified: set[Watched] = set()
-            restless: set[Watched] = set()
-            look_ms = round_ms = 0
+            polled: set[Watched] = set()
+            poll_at_ms = round_ms = 0
             sweeps = 0
-            while (watched := self._take_changes(notified)) is not None:
+            while (watched := self._collect_woken(notified)) is not None:
                 now_ms = monotonic_ms()
-                if now_ms >= look_ms and (restless or sweeps):
-                    notified |= watched if sweeps else restless
-                    look_ms, sweeps = now_ms + POLL_MS, max(sweeps - 1, 0)
+                if now_ms >= poll_at_ms and (polled or sweeps):
+                    notified |= watched if sweeps else polled
+                    poll_at_ms, sweeps = now_ms + POLL_MS, max(sweeps - 1, 0)
                 if now_ms >= round_ms:
-                    notified.update(self._next_in_round())
+                    notified.update(self._next_round_robin())
                     round_ms = now_ms + ROUND_MS
-                restless = (restless - notified) & watched
-                restless |= {one for one in notified & watched if poller.check(one)}
+                polled = (polled - notified) & watched
+                polled |= {one for one in notified & watched if poller.check(one)}
                 if not poller.has_kernel_events:
                     sweeps = 1
-                until_ms = min(look_ms, round_ms) if restless or sweeps else round_ms
-                notified, is_news = poller.wait(until_ms - monotonic_ms())
-                if is_news:
+                until_ms = min(poll_at_ms, round_ms) if polled or sweeps else round_ms
+                notified, had_event = poller.wait(until_ms - monotonic_ms())
+                if had_event:
                     sweeps = 2  # Check all twice: raid10 logs a rewrite before counting it.
 
-    def _take_changes(self, due: set[Watched]) -> set[Watched] | None:
+    def _collect_woken(self, due: set[Watched]) -> set[Watched] | None:
         """Add the arrays passed to `wake` to `due`. Return all watched arrays, or None if none."""
         with self._lock:
             while self._removed:
@@ -107,7 +107,7 @@ class PollThread:
                 self._wake_fd = None
             return set(self._watched) or None
 
-    def _next_in_round(self) -> list[Watched]:
+    def _next_round_robin(self) -> list[Watched]:
         with self._lock:
             self._watched.rotate(ARRAYS_PER_ROUND)
             return list(self._watched)[:ARRAYS_PER_ROUND]
@@ -118,14 +118,14 @@ class _Poller:
         self._epoll = stack.enter_context(select.epoll())
         self._wake_fd = wake_fd
         self._epoll.register(wake_fd, select.EPOLLIN)
-        self._owners: dict[int, Watched] = {}
+        self._arrays_by_fd: dict[int, Watched] = {}
         self._event_streams: dict[int, bytes] = {}  # the text to match, by kmsg or uevent fd
         self.has_kernel_events = False
         with suppress(OSError):
             log_fd = os.open(KMSG, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
             stack.callback(os.close, log_fd)
             os.lseek(log_fd, 0, os.SEEK_END)
-            self._listen(log_fd, MD_MESSAGE)
+            self._listen(log_fd, MD_LOG_PREFIX)
             kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
             events = socket.socket(socket.AF_NETLINK, kind, _NETLINK_KOBJECT_UEVENT)
             stack.enter_context(events).bind((0, _KERNEL_GROUP))
@@ -142,22 +142,22 @@ class _Poller:
                 self._epoll.register(fd, select.EPOLLPRI | select.EPOLLET)
             except OSError:
                 return False
-            self._owners[fd] = one
+            self._arrays_by_fd[fd] = one
             return True
 
         return one.check(subscribe)
 
     def wait(self, limit_ms: int) -> tuple[set[Watched], bool]:
         """Return the arrays that md has signalled, and whether kmsg or a uevent had a match."""
-        notified, is_news = set(), False
+        notified, had_event = set(), False
         for fd, _ in self._epoll.poll(max(limit_ms, 0) / 1000):
             if fd == self._wake_fd:
                 os.eventfd_read(fd)
             elif fd in self._event_streams:
-                is_news |= _has_matching_event(fd, self._event_streams[fd])
+                had_event |= _has_matching_event(fd, self._event_streams[fd])
             else:
-                notified.add(self._owners[fd])
-        return notified, is_news
+                notified.add(self._arrays_by_fd[fd])
+        return notified, had_event
 
 
 def _has_matching_event(fd: int, text: bytes) -> bool:

@@ -26,7 +26,7 @@ from mdcluster.md.kernel.selftest_fixtures import (
     BITMAP_CHUNK_SECTORS,
     BLOCK,
     DATA_OFFSET_SECTORS,
-    SLOT_SECTORS,
+    SLOT_OFFSET_SECTORS,
     Fault,
     ParallelWrites,
     TrialDisks,
@@ -77,8 +77,8 @@ def self_test() -> Iterator[Outcome]:
     if why := _missing_prerequisite():
         yield Outcome("ground", False, why)
         return
-    for name, check, breaks in CHECKS:
-        if breaks and not is_installed("dmsetup"):
+    for name, check, injects_errors in CHECKS:
+        if injects_errors and not is_installed("dmsetup"):
             yield Outcome(name, None, "dmsetup is not installed, so disk errors cannot be injected")
             continue
         if check is gate_holds_errors and not has_multipath():
@@ -148,18 +148,18 @@ class TrialArray:
     def second_member(self) -> AttachedMember:
         return list(self.array.table.members.values())[1]
 
-    def data(self, number: int, offset_bytes: int, length_bytes: int) -> bytes:
+    def read_data(self, number: int, offset_bytes: int, length_bytes: int) -> bytes:
         """Read from the data area of disk `number`, bypassing md."""
         at = DATA_OFFSET_SECTORS + offset_bytes // SECTOR
         return self.disks.read_image(number, at, length_bytes)
 
-    def put(self, number: int, offset_bytes: int, data: bytes) -> None:
+    def write_data(self, number: int, offset_bytes: int, data: bytes) -> None:
         self.disks.write_image(number, DATA_OFFSET_SECTORS + offset_bytes // SECTOR, data)
 
-    def writes(self, offsets: Iterable[int], fill: bytes) -> ParallelWrites:
+    def start_writes(self, offsets: Iterable[int], fill: bytes) -> ParallelWrites:
         return ParallelWrites(self.array.md.device_path, offsets, fill * BLOCK)
 
-    def mark_all(self) -> None:
+    def set_all_bits(self) -> None:
         slot = self.array.bitmap.slot
         assert slot is not None
         slot.set(0, self.array.md.geometry.array_sectors)
@@ -200,7 +200,7 @@ def start(
     state = trial_state(size, level=level, disks=disks.count, name=f"trial{os.getpid()}")
     state = replace(state, bitmap=bitmap)
     array = KernelArray(state, read_only=False, notes_dir=folder / "notes", gates=gates)
-    array.assemble({m.device: disks.path(m.number) for m in state.members}, SLOT_SECTORS)
+    array.assemble({m.device: disks.path(m.number) for m in state.members}, SLOT_OFFSET_SECTORS)
     array.run()
     array.admission.activate()
     first = ParallelWrites(array.md.device_path, [0], b"\0" * BLOCK)
@@ -221,7 +221,7 @@ def stop(array: KernelArray, disks: TrialDisks) -> None:
         for number in range(disks.count):
             disks.set_faults(number)
     resolve_failures(array)
-    array.ranges.requested_sectors, array.ranges.all_requested = (0, 0), False
+    array.ranges.requested_sectors, array.ranges.suspend_all_requested = (0, 0), False
     array.ranges.suspend()
     end_s = time.monotonic() + STOP_LIMIT_S
     while True:
@@ -250,9 +250,9 @@ def resolve_failures(array: KernelArray) -> None:
 # --- the checks --------------------------------------------------------------------------------
 
 
-def external_metadata(array: TrialArray) -> str:
+def writes_no_superblock(array: TrialArray) -> str:
     """Check that md writes no superblock for an array with external metadata."""
-    area = array.disks.read_image(0, 0, SLOT_SECTORS * SECTOR)
+    area = array.disks.read_image(0, 0, SLOT_OFFSET_SECTORS * SECTOR)
     if area != bytes(len(area)):
         raise UnexpectedBehaviourError("md has written into the area of the superblock")
     kind = array.array.md.dir.read("metadata_version")
@@ -260,10 +260,10 @@ def external_metadata(array: TrialArray) -> str:
 
 
 def frozen_stays_frozen(array: TrialArray) -> str:
-    array.mark_all()
-    array.put(1, 2 * CHUNK_BYTES, b"d" * BLOCK)
+    array.set_all_bits()
+    array.write_data(1, 2 * CHUNK_BYTES, b"d" * BLOCK)
     time.sleep(OBSERVE_S)
-    if array.data(1, 2 * CHUNK_BYTES, BLOCK) != b"d" * BLOCK:
+    if array.read_data(1, 2 * CHUNK_BYTES, BLOCK) != b"d" * BLOCK:
         raise UnexpectedBehaviourError("md started a resync of a frozen array by itself")
     return f"nothing copied within {OBSERVE_S:g} s although every chunk is dirty"
 
@@ -274,13 +274,13 @@ def suspended_range_blocks_writes(trial_array: TrialArray) -> str:
     began_s = time.monotonic()
     trial_array.suspend(inside // SECTOR, (inside + BLOCK) // SECTOR)
     took_ms = (time.monotonic() - began_s) * 1000
-    writes = trial_array.writes([inside, outside], b"h")
+    writes = trial_array.start_writes([inside, outside], b"h")
     array.md.wait_until(
         lambda: outside in writes.acknowledged, "a write outside the suspended range was blocked"
     )
     read(array.md.device_path, inside, BLOCK)
     time.sleep(OBSERVE_S)
-    if inside in writes.acknowledged or trial_array.data(0, inside, 1) == b"h":
+    if inside in writes.acknowledged or trial_array.read_data(0, inside, 1) == b"h":
         raise UnexpectedBehaviourError("a write entered the suspended range")
     trial_array.suspend(0, 0)
     if not writes.join(TIMEOUT_S):
@@ -294,12 +294,13 @@ def suspended_range_blocks_writes(trial_array: TrialArray) -> str:
 def marked_chunks_are_copied(trial_array: TrialArray) -> str:
     array, chunks = trial_array.array, (3, 4, 17)
     for number in range(SIZE_SECTORS // BITMAP_CHUNK_SECTORS):
-        trial_array.put(1, number * CHUNK_BYTES, b"d" * BLOCK)
+        trial_array.write_data(1, number * CHUNK_BYTES, b"d" * BLOCK)
     assert array.bitmap.slot is not None
     for chunk in chunks:
         array.bitmap.slot.set(chunk * BITMAP_CHUNK_SECTORS, (chunk + 1) * BITMAP_CHUNK_SECTORS)
     slots = [
-        strip_header(trial_array.disks.read_image(number, SLOT_SECTORS, BLOCK)) for number in (0, 1)
+        strip_header(trial_array.disks.read_image(number, SLOT_OFFSET_SECTORS, BLOCK))
+        for number in (0, 1)
     ]
     on_disk = [list(raw.extents(bits, 4096)) for bits in slots]
     if not all({c for lo, hi in found for c in range(lo, hi)} >= set(chunks) for found in on_disk):
@@ -311,7 +312,7 @@ def marked_chunks_are_copied(trial_array: TrialArray) -> str:
     copied = tuple(
         number
         for number in range(SIZE_SECTORS // BITMAP_CHUNK_SECTORS)
-        if trial_array.data(1, number * CHUNK_BYTES, 1) == b"\0"
+        if trial_array.read_data(1, number * CHUNK_BYTES, 1) == b"\0"
     )
     if set(copied) - {0} != set(chunks):  # The array's first write has marked chunk 0.
         raise UnexpectedBehaviourError(f"chunks {chunks} were marked, but {copied} were copied")
@@ -320,18 +321,18 @@ def marked_chunks_are_copied(trial_array: TrialArray) -> str:
 
 def failed_writes_wait(array: TrialArray) -> str:
     """Check that all writes that fail on a member wait until the member is unblocked."""
-    array.mark_all()  # Avoid bitmap writes, whose failure would let the data writes complete.
+    array.set_all_bits()  # Avoid bitmap writes, whose failure would let the data writes complete.
     disks, until = array.disks, array.array.md.wait_until
     second_chunk = DATA_OFFSET_SECTORS + BITMAP_CHUNK_SECTORS
     dead = Fault(DATA_OFFSET_SECTORS, second_chunk, dead=True)
     disks.set_faults(1, dead, Fault(second_chunk, disks.sectors, writes_fail=True))
     # Keep writes in flight until after the first error, since only those could complete too early.
     with disks.errors_postponed():
-        late = array.writes(FAILING_OFFSETS[1:], b"f")
+        late = array.start_writes(FAILING_OFFSETS[1:], b"f")
         until(
             lambda: array.second_member.dir.writes_in_flight >= WRITES - 1, "writes were not sent"
         )
-        first = array.writes(FAILING_OFFSETS[:1], b"f")
+        first = array.start_writes(FAILING_OFFSETS[:1], b"f")
         _await_failure(array)
     _expect_blocked(array, first, late)
     return f"{WRITES} of {WRITES} failing writes waited until the member was unblocked"
@@ -340,7 +341,7 @@ def failed_writes_wait(array: TrialArray) -> str:
 def gate_holds_errors(array: TrialArray) -> str:
     """Check that an error gate holds failed writes even if the bitmap write fails first."""
     array.disks.set_faults(1, Fault(0, array.disks.sectors, writes_fail=True))
-    _expect_blocked(array, array.writes(FAILING_OFFSETS, b"f"))
+    _expect_blocked(array, array.start_writes(FAILING_OFFSETS, b"f"))
     return f"{WRITES} of {WRITES} writes waited behind a failing bitmap write"
 
 
@@ -369,12 +370,12 @@ def _expect_blocked(trial_array: TrialArray, *batches: ParallelWrites) -> None:
         raise UnexpectedBehaviourError(
             f"{left} writes did not succeed after the member was unblocked"
         )
-    if any(trial_array.data(0, offset, BLOCK) != b"f" * BLOCK for offset in FAILING_OFFSETS):
+    if any(trial_array.read_data(0, offset, BLOCK) != b"f" * BLOCK for offset in FAILING_OFFSETS):
         raise UnexpectedBehaviourError("an acknowledged write is missing on the working member")
 
 
 CHECKS: Final[tuple[tuple[str, Check, bool], ...]] = (
-    ("external metadata", external_metadata, False),
+    ("external metadata", writes_no_superblock, False),
     ("frozen stays frozen", frozen_stays_frozen, False),
     ("holds hold", suspended_range_blocks_writes, False),
     ("marked is copied", marked_chunks_are_copied, False),

@@ -25,9 +25,9 @@ from mdcluster.metadata.superblock import SECTOR
 
 BLOCK: Final = 4096
 DATA_OFFSET_SECTORS: Final = 2048
-SLOT_SECTORS: Final = 1024
+SLOT_OFFSET_SECTORS: Final = 1024
 BITMAP_CHUNK_SECTORS: Final = 128
-TOOL_LIMIT_S: Final = 30.0
+TOOL_TIMEOUT_S: Final = 30.0
 PATH: Final = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
 
 
@@ -42,7 +42,7 @@ def run_tool(*words: str, stdin: str | None = None) -> str:
             input=stdin,
             capture_output=True,
             text=True,
-            timeout=TOOL_LIMIT_S,
+            timeout=TOOL_TIMEOUT_S,
             check=False,
             env={**os.environ, "PATH": PATH},
         )
@@ -59,8 +59,8 @@ class Fault:
     hi_sectors: int
     reads_fail: bool = False
     writes_fail: bool = False
-    reads_ms: int = 0
-    writes_ms: int = 0
+    read_delay_ms: int = 0
+    write_delay_ms: int = 0
     dead: bool = False  # All requests fail at once, even during `errors_postponed`.
 
 
@@ -139,7 +139,7 @@ class TrialDisks:
                 lines.append(f"{at} {lo - at} linear {loop} {at}")
             reads = bad if fault.reads_fail else loop
             writes = bad if fault.writes_fail else loop
-            delay = f"delay {reads} {lo} {fault.reads_ms} {writes} {lo} {fault.writes_ms}"
+            delay = f"delay {reads} {lo} {fault.read_delay_ms} {writes} {lo} {fault.write_delay_ms}"
             lines.append(f"{lo} {hi - lo} {'error' if fault.dead else delay}")
             at = hi
         if at < self.sectors:
@@ -233,21 +233,21 @@ class ParallelWrites:
         self.failed: list[int] = []
         offsets = list(offsets_bytes)
         self._count = len(offsets)
-        gate = threading.Barrier(len(offsets) + 1)
+        barrier = threading.Barrier(len(offsets) + 1)
         self.threads = [
-            threading.Thread(target=self._write, args=(gate, path, offset, data), daemon=True)
+            threading.Thread(target=self._write, args=(barrier, path, offset, data), daemon=True)
             for offset in offsets
         ]
         for thread in self.threads:
             thread.start()
-        gate.wait(TOOL_LIMIT_S)
+        barrier.wait(TOOL_TIMEOUT_S)
 
-    def _write(self, gate: threading.Barrier, path: str, offset: int, data: bytes) -> None:
+    def _write(self, barrier: threading.Barrier, path: str, offset: int, data: bytes) -> None:
         with mmap.mmap(-1, len(data)) as buffer:
             buffer[:] = data
             fd = os.open(path, os.O_WRONLY | os.O_DIRECT | os.O_CLOEXEC)
             try:
-                gate.wait(TOOL_LIMIT_S)
+                barrier.wait(TOOL_TIMEOUT_S)
                 os.pwrite(fd, buffer, offset)
                 self.acknowledged.append(offset)
             except OSError:

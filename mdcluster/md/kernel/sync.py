@@ -48,9 +48,9 @@ from mdcluster.write_gate import GateCheck
 
 POLL_MIN_MS: Final = 20
 """The first polling interval, in case md does not signal `sync_completed`. Later intervals grow to
-`CHECK_S`, because each poll takes CPU time from the sync."""
-CHECK_S: Final = 0.2
-LAST_PIECE_SECTORS: Final = 128
+`FAILURE_CHECK_S`, because each poll takes CPU time from the sync."""
+FAILURE_CHECK_S: Final = 0.2
+REPLACE_TAIL_SECTORS: Final = 128
 """For `--replace`, the driver copies at least this much at the end, so that md never finishes."""
 _ACTIONS: Final = {
     SyncKind.RESYNC: "resync",
@@ -59,7 +59,7 @@ _ACTIONS: Final = {
     SyncKind.CHECK: "check",
     SyncKind.REPAIR: "repair",
 }
-_BY_BITMAP: Final = (SyncKind.RESYNC, SyncKind.BITMAP)
+_RESYNC_KINDS: Final = (SyncKind.RESYNC, SyncKind.BITMAP)
 
 
 class KernelSync:
@@ -73,28 +73,28 @@ class KernelSync:
         self.after_crash = False
         self._array = array
         self._gate_check = gate_check
-        self._end = array.md.geometry.size_sectors
+        self._end_sectors = array.md.geometry.size_sectors
         # This is md's position in array sectors. Everything below it is complete.
         self._position_array_sectors = array.md.geometry.range_to_suspend(
-            position_sectors, self._end
+            position_sectors, self._end_sectors
         )[0]
         # The source of a recovery has been checked for unreadable sectors up to here.
-        self._read_sectors = self._position_array_sectors
+        self._readable_up_to_sectors = self._position_array_sectors
         self._mismatched_sectors = 0
         # The members' I/O count from which the next window is measured, if md may be copying ahead.
         self._io_baseline_sectors: int | None = None
         self._stopping = False
         self._finished = False
         # The members in use at the start of a user-space copy. It is empty if md does the copying.
-        self._userspace_members: frozenset[DeviceId] = frozenset()
-        self._copying = threading.Lock()  # This is locked while the driver copies in user space.
+        self._userspace_copy_members: frozenset[DeviceId] = frozenset()
+        self._copy_lock = threading.Lock()  # This is locked while the driver copies in user space.
 
     @property
     def by_bitmap(self) -> bool:
         if self.kind is SyncKind.RECOVER:
             recovering = self._array.table.recovering
             return bool(recovering) and all(m.entry.bitmap_covered for m in recovering)
-        return self.kind in _BY_BITMAP and self._array.bitmap.slot is not None
+        return self.kind in _RESYNC_KINDS and self._array.bitmap.slot is not None
 
     def start(self) -> None:
         """Start the sync. md's thread advances to the start position and sleeps there."""
@@ -107,19 +107,19 @@ class KernelSync:
         self._set_recovery_start()
         if self.kind is SyncKind.RECOVER and array.bitmap.slot is not None and self.by_bitmap:
             with array.roles.setting_bits():
-                array.bitmap.slot.merge_own()  # Make md copy the writes that the members missed.
-        here = self._needs_userspace_copy()
-        if self._would_copy_below_start(by_md=not here):
+                array.bitmap.slot.resync_own_bits()  # Make md copy the writes that the members missed.
+        in_userspace = self._needs_userspace_copy()
+        if self._would_copy_below_start(by_md=not in_userspace):
             raise DriverError(
                 f"array {array.md.name}: the bitmap has dirty chunks below position "
                 f"{self.position_sectors} of the {self.kind}"
             )
         array.freezer.syncing = True
-        if here:
-            self._userspace_members = self._active_devices()
+        if in_userspace:
+            self._userspace_copy_members = self._active_devices()
             return
         try:
-            self._begin()
+            self._start_in_md()
         except DriverError:
             self.stop()
             raise
@@ -141,21 +141,25 @@ class KernelSync:
         if self.kind is SyncKind.RECOVER:
             takes_spare = has_spare and bool(array.table.vacant_roles)
             careful = array.md.geometry.level == 10 or array.bad_blocks.repair_pending
-            return takes_spare or (self.by_bitmap and careful) or array.bad_blocks.source_failed
+            return (
+                takes_spare
+                or (self.by_bitmap and careful)
+                or array.bad_blocks.recovery_source_failed
+            )
         short = bool(array.table.vacant_roles) and (array.md.geometry.level == 10 or has_spare)
         return short or bool(array.table.recovering)
 
     def _active_devices(self) -> frozenset[DeviceId]:
         return frozenset(member.device for member in self._array.table.with_role)
 
-    def _begin(self) -> None:
-        self._array.freezer.announce_sync()
+    def _start_in_md(self) -> None:
+        self._array.freezer.suspend_refreeze()
         self._array.roles.prevent_auto_recovery()
         put = self._array.md.dir.write
         at = (
             self.position_sectors if self.kind is SyncKind.RECOVER else self._position_array_sectors
         )
-        if self.kind in _BY_BITMAP:
+        if self.kind in _RESYNC_KINDS:
             # A resync without a bitmap begins at `resync_start`.
             put("resync_start", 0 if self.by_bitmap else at)
         else:
@@ -203,40 +207,40 @@ class KernelSync:
         array, at = self._array, self._position_array_sectors
         if array.bitmap.slot is None or not self.by_bitmap:
             return False
-        return array.bitmap.slot.needed_sectors(0, at) > 0 or (
-            by_md and array.record.full_sync and at > 0
+        return array.bitmap.slot.sectors_to_copy(0, at) > 0 or (
+            by_md and array.takeover.full_sync and at > 0
         )
 
     def copy_up_to(self, hi_sectors: int, lead_sectors: int = 0) -> SyncStep:
         """Copy up to `hi_sectors`. md may copy ahead to `lead_sectors`, the next call's limit.
         Raise DriverError on a failure or a stop, and GateShutError if the write gate is closed."""
-        array, lo, hi = self._array, self.position_sectors, min(hi_sectors, self._end)
+        array, lo, hi = self._array, self.position_sectors, min(hi_sectors, self._end_sectors)
         self._raise_if_failure_pending()
         self._raise_if_stopped()
         if self._finished or hi <= lo:
             self.position_sectors = at = max(lo, hi)
             return SyncStep(at, 0, 0, self.next_dirty(at))
-        end_sectors = self._copy_range(lo, hi)[1]
-        if self._userspace_members:
+        end_sectors = self._array_range(lo, hi)[1]
+        if self._userspace_copy_members:
             return self._userspace_step(hi, end_sectors)
         planned = self._planned_sectors(lo, hi, end_sectors)
         before = (
             self._io_sectors() if self._io_baseline_sectors is None else self._io_baseline_sectors
         )
-        slides = hi < lead_sectors and self.next_dirty(lead_sectors) < self._end
+        slides = hi < lead_sectors and self.next_dirty(lead_sectors) < self._end_sectors
         allowed, uncounted = lead_sectors if slides else hi, 0
-        allowed_sectors = self._copy_range(lo, allowed)[1]
+        allowed_sectors = self._array_range(lo, allowed)[1]
         self._verify_source_readable(allowed_sectors)
         self._gate_check()
-        array.bad_blocks.window = self._position_array_sectors, allowed_sectors
-        if hi < self._end:
+        array.bad_blocks.sync_window = self._position_array_sectors, allowed_sectors
+        if hi < self._end_sectors:
             self._let_md_copy(hi, allowed)
         elif any(m.entry.replacement for m in self._array.table.recovering):
             uncounted = self._finish_replacement(lo)
         else:
             self._run_to_end()
         # Subtract what md has copied ahead, or it could hide sectors skipped in this window.
-        in_lead = self._copied_in_lead(hi, allowed) if slides else 0
+        in_lead = self._sectors_copied_ahead(hi, allowed) if slides else 0
         after, copies = self._io_sectors(), self._copies()
         self._flush()
         self._raise_if_failure_pending()
@@ -260,14 +264,17 @@ class KernelSync:
         """Before md overwrites a re-added member, raise DriverError if the source is unreadable."""
         array, slot = self._array, self._array.bitmap.slot
         returns = any(m.entry.bitmap_covered for m in array.table.recovering)
-        if not returns or end_sectors <= self._read_sectors:
+        if not returns or end_sectors <= self._readable_up_to_sectors:
             return
-        window, self._read_sectors = (self._read_sectors, end_sectors), end_sectors
+        window, self._readable_up_to_sectors = (
+            (self._readable_up_to_sectors, end_sectors),
+            end_sectors,
+        )
         spans: Ranges = (window,)
         if slot is not None and self.by_bitmap:
-            spans = union(slot.needed_ranges(*window), slot.dirty_ranges(*window))
+            spans = union(slot.ranges_to_copy(*window), slot.dirty_ranges(*window))
         if not all(is_readable(array.table, span) for span in spans):
-            array.bad_blocks.source_failed = True
+            array.bad_blocks.recovery_source_failed = True
             raise DriverError(f"array {array.md.name}: a read failed in the {self.kind}")
 
     def _next_position_to_copy(self, position: int) -> int:
@@ -287,26 +294,28 @@ class KernelSync:
 
     def _userspace_step(self, hi: int, end_sectors: int) -> SyncStep:
         slot = self._array.bitmap.slot
-        if self._active_devices() != self._userspace_members:
+        if self._active_devices() != self._userspace_copy_members:
             raise DriverError(
                 f"array {self._array.md.name}: the members changed during the {self.kind}"
             )
         extents = [(self._position_array_sectors, end_sectors)]
         if slot is not None and self.by_bitmap:
-            extents = list(slot.needed_ranges(*extents[0]))
-        listed = self._array.bad_blocks.unreadable  # A commit may add ranges during the copy.
+            extents = list(slot.ranges_to_copy(*extents[0]))
+        known_unreadable = (
+            self._array.bad_blocks.unreadable
+        )  # A commit may add ranges during the copy.
         copied, found, unreadable = self._copy_in_userspace(extents)
         self._raise_if_stopped()
         self._raise_if_failure_pending()
         recovering = bool(self._array.table.recovering)
-        if recovering and self.kind not in SCRUB_KINDS and difference(unreadable, listed):
+        if recovering and self.kind not in SCRUB_KINDS and difference(unreadable, known_unreadable):
             at = self.position_sectors
             return SyncStep(at, copied, 0, at, unreadable=unreadable)
         partial_repair = recovering and self.kind is SyncKind.REPAIR
         if slot is not None and self.kind is not SyncKind.CHECK and not partial_repair:
             slot.mark_copied(self._position_array_sectors, end_sectors)
-        if self.kind is SyncKind.RECOVER and hi == self._end:
-            self._array.bad_blocks.source_failed = False
+        if self.kind is SyncKind.RECOVER and hi == self._end_sectors:
+            self._array.bad_blocks.recovery_source_failed = False
         self.position_sectors, self._position_array_sectors = hi, end_sectors
         return SyncStep(hi, copied, copied, self.next_dirty(hi), found, unreadable)
 
@@ -315,16 +324,16 @@ class KernelSync:
         suspended the window. A member whose I/O fails is reported as failed, as md would do."""
         array = self._array
         try:
-            with array.ranges.all_suspended(), self._copying:
+            with array.ranges.all_suspended(), self._copy_lock:
                 # While a failed write is blocked, the member that is read could lack its data.
                 self._raise_if_failure_pending()
-                listed = array.bad_blocks.unreadable
+                known_unreadable = array.bad_blocks.unreadable
                 steps = [
-                    copy_range(array.table, x, self._check_may_copy, self.kind, listed)
+                    copy_range(array.table, x, self._check_may_copy, self.kind, known_unreadable)
                     for x in extents
                 ]
         except MemberIoError as error:
-            array.failures.report(error.member)
+            array.failures.report_io_error(error.member)
             raise DriverError(f"array {array.md.name}: the {self.kind}: {error}") from error
         copied, found = sum(step[0] for step in steps), sum(step[1] for step in steps)
         return copied, found, union(*(step[2] for step in steps))
@@ -334,14 +343,14 @@ class KernelSync:
         self._gate_check()
 
     def _let_md_copy(self, hi: int, allowed: int) -> None:
-        limit, end = self._md_position(hi), self._md_position(self._end)
+        limit, end = self._md_position(hi), self._md_position(self._end_sectors)
         self._array.md.dir.write("sync_max", self._md_position(allowed))
         self._wait(limit)
         done = self._array.md.dir.sync_completed_sectors
         if done is not None and limit <= done < end:
             return
         self._raise_if_stopped()
-        if limit < end and self.next_dirty(hi) < self._end:
+        if limit < end and self.next_dirty(hi) < self._end_sectors:
             raise DriverError(
                 f"array {self._array.md.name}: md has ended the {self.kind} before {hi}"
             )
@@ -351,18 +360,22 @@ class KernelSync:
         """Let md copy most of the last window of a `--replace`, and copy the rest in user space.
         Return the sectors that bypassed the error gates and so are missing from the I/O counts."""
         array = self._array
-        last = self._end - max(LAST_PIECE_SECTORS, array.md.geometry.chunk_sectors)
+        last = self._end_sectors - max(REPLACE_TAIL_SECTORS, array.md.geometry.chunk_sectors)
         if last > lo:
             self._let_md_copy(last, last)
         array.freezer.freeze()
         *_, unreadable = self._copy_in_userspace(
-            [array.md.geometry.range_to_suspend(max(lo, last), self._end)]
+            [array.md.geometry.range_to_suspend(max(lo, last), self._end_sectors)]
         )
         if unreadable:
             # Known bad blocks make the next attempt at this window copy in user space.
             array.bad_blocks.add_to_all_members(unreadable)
         self._finished = True
-        return self._end - max(lo, last) if any(m.gate for m in self._measured_members()) else 0
+        return (
+            self._end_sectors - max(lo, last)
+            if any(m.gate for m in self._measured_members())
+            else 0
+        )
 
     def _run_to_end(self) -> None:
         """Let md finish the sync, after which md treats the recovered members as in sync."""
@@ -377,7 +390,7 @@ class KernelSync:
 
     def _check_complete(self) -> None:
         array = self._array
-        if self.kind in _BY_BITMAP:
+        if self.kind in _RESYNC_KINDS:
             complete = array.md.dir.resync_start_sectors is None
         elif self.kind is SyncKind.RECOVER:
             complete = all("in_sync" in m.dir.flags for m in self._array.table.recovering)
@@ -386,10 +399,10 @@ class KernelSync:
         if not complete:
             self._finished = False
             raise DriverError(f"array {array.md.name}: md ended the {self.kind} early")
-        if self.kind in _BY_BITMAP:
-            array.record.mark_resynced()
+        if self.kind in _RESYNC_KINDS:
+            array.takeover.mark_resynced()
         elif self.kind is SyncKind.RECOVER:
-            array.record.set_full_sync(False)
+            array.takeover.set_full_sync(False)
 
     def interrupt(self) -> None:
         """Make any running or later `copy_up_to` raise. The caller must still call `stop`."""
@@ -397,47 +410,49 @@ class KernelSync:
         self._array.freezer.freeze()
         # Wait for a user-space copy to end. One that is still draining writes has not taken the
         # lock yet. That is deliberate, as the caller may have to unblock those writes first.
-        with self._copying:
+        with self._copy_lock:
             pass
 
     def stop(self) -> None:
         """Stop the sync and freeze the array. Nothing is copied after this returns."""
         self.interrupt()
         self._array.bad_blocks.clear_sync_read_errors()
-        self._array.bad_blocks.window = None
+        self._array.bad_blocks.sync_window = None
         self._array.freezer.syncing = False
         self._array.reads.apply()
 
     def next_dirty(self, from_sectors: int) -> int:
         if self._array.bitmap.slot is None or not self.by_bitmap:
-            return min(from_sectors, self._end)
+            return min(from_sectors, self._end_sectors)
         return next_dirty(self._array, from_sectors)
 
     # --- waiting for md -----------------------------------------------------------------------
 
     def _wait(self, md_sectors: int | None) -> None:
         """Wait until md's sync has ended, or has reached `md_sectors` if that is not None."""
-        place = self._array.md.dir.path / "sync_completed"
-        fd = os.open(place, os.O_RDONLY | os.O_CLOEXEC)
+        path = self._array.md.dir.path / "sync_completed"
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             poller = select.poll()
             poller.register(fd, select.POLLPRI | select.POLLERR)
             began_s = time.monotonic()
-            check_s = began_s + CHECK_S
+            check_s = began_s + FAILURE_CHECK_S
             while True:
                 done = os.pread(fd, 64, 0).split()[0]  # The read also rearms the poll.
                 on_the_way = done.isdigit() and (md_sectors is None or int(done) < md_sectors)
                 if not on_the_way or self._stopping or time.monotonic() >= check_s:
-                    if self._is_at(md_sectors):
+                    if self._has_reached(md_sectors):
                         return
                     self._raise_if_stopped()
                     self._raise_if_failure_pending()
-                    check_s = time.monotonic() + CHECK_S
-                poller.poll(max(POLL_MIN_MS, 1000 * min(time.monotonic() - began_s, CHECK_S)))
+                    check_s = time.monotonic() + FAILURE_CHECK_S
+                poller.poll(
+                    max(POLL_MIN_MS, 1000 * min(time.monotonic() - began_s, FAILURE_CHECK_S))
+                )
         finally:
             os.close(fd)
 
-    def _is_at(self, md_sectors: int | None) -> bool:
+    def _has_reached(self, md_sectors: int | None) -> bool:
         done = self._array.md.dir.sync_completed_sectors
         running = self._array.md.dir.read("sync_action") == _ACTIONS[self.kind]
         if md_sectors is None:
@@ -488,31 +503,31 @@ class KernelSync:
         """Return the sectors to copy, counted per member in a full recovery, else in the array."""
         slot = self._array.bitmap.slot
         if slot is not None and self.by_bitmap:
-            return slot.needed_sectors(self._position_array_sectors, end_sectors)
+            return slot.sectors_to_copy(self._position_array_sectors, end_sectors)
         return (
             hi - lo if self.kind is SyncKind.RECOVER else end_sectors - self._position_array_sectors
         )
 
-    def _copied_in_lead(self, hi: int, allowed: int) -> int:
+    def _sectors_copied_ahead(self, hi: int, allowed: int) -> int:
         lo, slot = self._md_position(hi), self._array.bitmap.slot
         done = min(self._array.md.dir.sync_completed_sectors or 0, self._md_position(allowed))
         if done <= lo:
             return 0
-        return slot.needed_sectors(lo, done) if slot is not None and self.by_bitmap else done - lo
+        return slot.sectors_to_copy(lo, done) if slot is not None and self.by_bitmap else done - lo
 
-    def _copy_range(self, lo: int, hi: int) -> tuple[int, int]:
+    def _array_range(self, lo: int, hi: int) -> tuple[int, int]:
         return self._array.md.geometry.range_to_copy(lo, hi)
 
     def _md_position(self, position: int) -> int:
         """Convert a sync position to md's unit: device sectors for recovery, else array sectors."""
         if self.kind is SyncKind.RECOVER:
             return position
-        return self._copy_range(0, position)[1]
+        return self._array_range(0, position)[1]
 
 
 def next_dirty(array: KernelArray, from_sectors: int) -> int:
     """Return the next sync position that the bitmap marks, or the member size if there is none."""
     size = array.md.geometry.size_sectors
     lo, _ = array.md.geometry.range_to_copy(from_sectors, size)
-    found = array.bitmap.slot.next_needed(lo) if array.bitmap.slot is not None else None
+    found = array.bitmap.slot.next_to_copy(lo) if array.bitmap.slot is not None else None
     return size if found is None else max(from_sectors, array.md.geometry.sync_position(found))

@@ -35,7 +35,7 @@ _OPTIONS_MAX: Final = 256
 class BlockBackend(Protocol):
     """The block device that the server exports.
 
-    Calls may run concurrently. They raise OSError with an errno, which `error_of` maps to an NBD
+    Calls may run concurrently. They raise OSError with an errno, which `nbd_error_of` maps to an NBD
     error. A call is cancelled only if it is still running when `NbdServer.stop` times out.
     """
 
@@ -170,7 +170,7 @@ class Negotiation:
                 )
             data = await stream.receive(option.length_bytes)
             if option.option == Option.EXPORT_NAME:
-                await self._export_name(proto.decode_name(data), flags)
+                await self._answer_export_name(proto.decode_name(data), flags)
                 return True
             if option.option == Option.ABORT:
                 with suppress(ConnectionError):  # The client may close before it reads the ACK.
@@ -180,35 +180,35 @@ class Negotiation:
                 return True
         raise NbdProtocolError(f"more than {_OPTIONS_MAX} options")
 
-    async def _export_name(self, name: str, flags: HandshakeFlag) -> None:
-        if not self._is_named(name):
+    async def _answer_export_name(self, name: str, flags: HandshakeFlag) -> None:
+        if not self._serves_export(name):
             raise NbdProtocolError(f"there is no export {name!r}")  # EXPORT_NAME has no error reply
         padding = b"" if flags & HandshakeFlag.NO_ZEROES else bytes(proto.EXPORT_PADDING_BYTES)
         await self._stream.send(self._export.describe().pack(), padding)
 
     async def _answer(self, option: OptionHeader, data: bytes) -> bool:
         if option.option == Option.LIST:
-            await self._list(option, data)
+            await self._answer_list(option, data)
         elif option.option in (Option.INFO, Option.GO):
-            return await self._info(option, data) and option.option == Option.GO
+            return await self._answer_info(option, data) and option.option == Option.GO
         else:
             await self._reply(option, OptionReply.ERR_UNSUP)
         return False
 
-    async def _list(self, option: OptionHeader, data: bytes) -> None:
+    async def _answer_list(self, option: OptionHeader, data: bytes) -> None:
         if data:
             await self._reply(option, OptionReply.ERR_INVALID, b"LIST takes no data")
             return
         await self._reply(option, OptionReply.SERVER, proto.encode_server_name(self._export.name))
         await self._reply(option, OptionReply.ACK)
 
-    async def _info(self, option: OptionHeader, data: bytes) -> bool:
+    async def _answer_info(self, option: OptionHeader, data: bytes) -> bool:
         try:
             wanted = proto.decode_info_request(data)
         except NbdProtocolError as error:
             await self._reply(option, OptionReply.ERR_INVALID, str(error).encode())
             return False
-        if not self._is_named(wanted.name):
+        if not self._serves_export(wanted.name):
             text = f"no such export; this socket serves {self._export.name!r}"
             await self._reply(option, OptionReply.ERR_UNKNOWN, text.encode())
             return False
@@ -228,5 +228,5 @@ class Negotiation:
     async def _reply(self, option: OptionHeader, reply: OptionReply, data: bytes = b"") -> None:
         await self._stream.send(proto.encode_option_reply(option.option, reply, data))
 
-    def _is_named(self, name: str) -> bool:
+    def _serves_export(self, name: str) -> bool:
         return name in ("", self._export.name)

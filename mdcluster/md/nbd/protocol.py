@@ -266,7 +266,7 @@ _ERRORS: Final = {
 }
 
 
-def error_of(error: OSError) -> int:
+def nbd_error_of(error: OSError) -> int:
     """Map an OSError to an NBD error. The protocol requires ENOSPC for EDQUOT and EFBIG."""
     return _ERRORS.get(error.errno or errno.EIO, errno.EIO)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-_PARTS_MAX: Final = 1024  # IOV_MAX
+_IOV_MAX: Final = 1024  # IOV_MAX
 
 
 class ReplyQueue:
@@ -23,17 +23,17 @@ class ReplyQueue:
         self._on_done = on_done
         self._on_error = on_error
         self._loop = asyncio.get_running_loop()
-        self._parts: deque[bytes | memoryview] = deque()  # header, body, header, body, ...
-        self._costs: deque[int] = deque()
+        self._unsent_buffers: deque[bytes | memoryview] = deque()  # header, body, header, body, ...
+        self._costs_bytes: deque[int] = deque()
         self._blocked = False
         self.empty = asyncio.Event()
         self.empty.set()
 
     def put(self, header: bytes, body: bytes | memoryview, cost: int, *, more: bool) -> None:
         """Queue a reply. `more` delays sending by one event loop iteration, to batch replies."""
-        first = not self._parts
-        self._parts += (header, body)
-        self._costs.append(cost)
+        first = not self._unsent_buffers
+        self._unsent_buffers += (header, body)
+        self._costs_bytes.append(cost)
         if first:
             self.empty.clear()
             if more:
@@ -43,28 +43,28 @@ class ReplyQueue:
 
     def drop(self) -> None:
         """Discard the unsent replies. The connection must not be used afterwards."""
-        self._advance(sum(map(len, self._parts)))
+        self._consume_sent(sum(map(len, self._unsent_buffers)))
 
     def _send(self) -> None:
-        if not self._parts:
+        if not self._unsent_buffers:
             return
         try:
-            self._advance(self._sock.sendmsg(islice(self._parts, _PARTS_MAX)))
+            self._consume_sent(self._sock.sendmsg(islice(self._unsent_buffers, _IOV_MAX)))
         except BlockingIOError:
             pass
         except OSError as error:
             self._on_error(error)
             self.drop()
-        if self._parts and not self._blocked:
+        if self._unsent_buffers and not self._blocked:
             self._blocked = True
             self._loop.add_writer(self._sock.fileno(), self._send)
 
-    def _advance(self, sent_bytes: int) -> None:
-        parts = self._parts
+    def _consume_sent(self, sent_bytes: int) -> None:
+        parts = self._unsent_buffers
         while parts and len(parts[0]) <= sent_bytes:
             sent_bytes -= len(parts.popleft())
             if not len(parts) % 2:
-                self._on_done(self._costs.popleft())
+                self._on_done(self._costs_bytes.popleft())
         if parts:
             parts[0] = memoryview(parts[0])[sent_bytes:]
             return

@@ -38,7 +38,7 @@ from mdcluster.md.nbd.socket import StreamSocket, accept
 
 _LOG = logging.getLogger(__name__)
 _ACCEPT_PAUSE_S: Final = 0.5
-_CANCEL_S: Final = 1.0
+_CANCEL_WAIT_S: Final = 1.0
 _NO_PAYLOAD: Final = memoryview(b"")
 
 
@@ -72,7 +72,7 @@ class _Budget:
         self._payload_bytes = 0
         self._freed = asyncio.Event()
 
-    def take(self, payload_bytes: int) -> bool:
+    def try_reserve(self, payload_bytes: int) -> bool:
         if (
             self._requests >= self._limits.requests_max
             or self._payload_bytes + payload_bytes > self._limits.payload_max_bytes
@@ -105,13 +105,13 @@ class _Connection:
         self._replies = ReplyQueue(sock, self._budget.release, self._send_failed)
         self._requests: dict[int, asyncio.Task[None]] = {}
         self._reader: asyncio.Task[None] | None = None
-        self._ending = False
+        self._reading_stopped = False
         self.saw_shutdown_error = False
 
     async def run(self) -> None:
         """Serve until a disconnect or `stop_reading`, then finish the requests in flight."""
         try:
-            if not self._ending:
+            if not self._reading_stopped:
                 self._reader = asyncio.create_task(self._read())
                 await asyncio.wait([self._reader])
             if self._requests:
@@ -125,7 +125,7 @@ class _Connection:
 
     def stop_reading(self) -> None:
         """Stop reading requests. Requests in flight are still answered."""
-        self._ending = True
+        self._reading_stopped = True
         if self._reader is not None:
             self._reader.cancel()
 
@@ -166,7 +166,7 @@ class _Connection:
             if request.command == Command.DISCONNECT:
                 return
             cost_bytes = _in_flight_bytes(request)
-            while not self._budget.take(cost_bytes):
+            while not self._budget.try_reserve(cost_bytes):
                 await self._budget.wait_for_room()
             payload = _NO_PAYLOAD
             if cost_bytes and request.command == Command.WRITE:
@@ -197,7 +197,7 @@ class _Connection:
                 self.saw_shutdown_error = True
                 self.stop_reading()
                 return
-            error = proto.error_of(failure)
+            error = proto.nbd_error_of(failure)
             if failure.errno == errno.EIO:  # Other errors are the client's fault, not the array's.
                 self._counts.note_failure(failure.strerror or "I/O error")
             _LOG.debug("NBD %s: %s answered: %s", self._export.name, request, failure)
@@ -249,7 +249,7 @@ class NbdServer:
         self._limits = limits or NbdLimits()
         self._listener: socket.socket | None = None
         self._inode: tuple[int, int] | None = None
-        self._accepting: asyncio.Task[None] | None = None
+        self._accept_task: asyncio.Task[None] | None = None
         self._connections: dict[asyncio.Task[None], _Connection] = {}
 
     @property
@@ -273,7 +273,7 @@ class NbdServer:
             listener.close()
             raise NbdServerError(f"cannot serve NBD on {self.path}: {error}") from error
         self._listener, self._inode = listener, (status.st_dev, status.st_ino)
-        self._accepting = asyncio.create_task(self._accept(listener))
+        self._accept_task = asyncio.create_task(self._accept(listener))
         _LOG.info("NBD %s: serving on %s", self._export.name, self.path)
 
     async def stop(self, drain_s: float = 5.0) -> None:
@@ -286,16 +286,16 @@ class NbdServer:
         if listener is None:
             return
         self._unlink()
-        if self._accepting is not None:
-            self._accepting.cancel()
-            await asyncio.wait([self._accepting])
+        if self._accept_task is not None:
+            self._accept_task.cancel()
+            await asyncio.wait([self._accept_task])
         listener.close()
         for connection in self._connections.values():
             connection.stop_reading()
         await self._wait_connections(drain_s)
         for connection in self._connections.values():
             connection.cancel()
-        await self._wait_connections(_CANCEL_S)
+        await self._wait_connections(_CANCEL_WAIT_S)
         if self._connections:
             _LOG.error("NBD %s: the array did not cancel the requests of %d connections",
                        self._export.name, len(self._connections))  # fmt: skip
@@ -325,16 +325,16 @@ class NbdServer:
                 sock.close()
                 continue
             connection = _Connection(self._export, self._limits, sock, self.counts)
-            self._pipeline(connection, connection.run())
+            self._start_connection(connection, connection.run())
 
-    def _pipeline(self, connection: _Connection, run: Coroutine[None, None, None]) -> None:
+    def _start_connection(self, connection: _Connection, run: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(run)
         self._connections[task] = connection
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_connection_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        if self._connections.pop(task).saw_shutdown_error and self._accepting is not None:
-            self._accepting.cancel()  # The array is stopping, so clients must not reconnect.
+    def _on_connection_done(self, task: asyncio.Task[None]) -> None:
+        if self._connections.pop(task).saw_shutdown_error and self._accept_task is not None:
+            self._accept_task.cancel()  # The array is stopping, so clients must not reconnect.
         if not task.cancelled() and (failure := task.exception()) is not None:
             _LOG.error(
                 "NBD %s: internal error in a connection", self._export.name, exc_info=failure

@@ -12,8 +12,8 @@ from typing import Final
 
 from mdcluster.md.buffers import aligned_buffer
 
-_AHEAD_BYTES: Final = 64 << 10  # the read-ahead size; at most this much of a payload is copied
-_BURST_BYTES: Final = 1 << 20
+_READ_AHEAD_BYTES: Final = 64 << 10  # the read-ahead size; at most this much of a payload is copied
+_YIELD_AFTER_BYTES: Final = 1 << 20
 _SEND_BUFFER_BYTES: Final = 2 << 20  # SO_SNDBUF for large read replies; capped by net.core.wmem_max
 
 
@@ -39,22 +39,24 @@ class StreamSocket:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
         self._sock = sock
         self._loop = asyncio.get_running_loop()
-        self._read_ahead = aligned_buffer(_AHEAD_BYTES)  # Pages are allocated only on first use.
-        self._ahead_lo = self._ahead_hi = 0
-        self._burst_bytes = 0
-        self._sending = asyncio.Lock()
+        self._read_ahead = aligned_buffer(
+            _READ_AHEAD_BYTES
+        )  # Pages are allocated only on first use.
+        self._buffered_lo = self._buffered_hi = 0
+        self._bytes_since_yield = 0
+        self._send_lock = asyncio.Lock()
         self._drained = False
-        self._watching = self._woke = False
+        self._reader_registered = self._skip_next_event = False
         self._readable: asyncio.Future[None] | None = None
-        self._hangup = select.poll()
-        self._hangup.register(sock, 0)  # poll() always reports POLLHUP and POLLERR.
+        self._hangup_poll = select.poll()
+        self._hangup_poll.register(sock, 0)  # poll() always reports POLLHUP and POLLERR.
 
     def take_buffered(self, length_bytes: int) -> memoryview | None:
         """Consume already buffered bytes, or return None. The next receive overwrites the view."""
-        lo = self._ahead_lo
-        if lo + length_bytes > self._ahead_hi:
+        lo = self._buffered_lo
+        if lo + length_bytes > self._buffered_hi:
             return None
-        self._ahead_lo = hi = lo + length_bytes
+        self._buffered_lo = hi = lo + length_bytes
         return self._read_ahead[lo:hi]
 
     async def receive(self, length_bytes: int) -> bytes:
@@ -67,25 +69,29 @@ class StreamSocket:
         """Fill `target`, or raise IncompleteReadError at the end of the stream."""
         filled = 0
         while filled < len(target):
-            if self._ahead_lo == self._ahead_hi:
-                if len(target) - filled >= _AHEAD_BYTES:
-                    filled += await self._fill(target[filled:], target[:filled], len(target))
+            if self._buffered_lo == self._buffered_hi:
+                if len(target) - filled >= _READ_AHEAD_BYTES:
+                    filled += await self._receive_some(
+                        target[filled:], target[:filled], len(target)
+                    )
                     continue
-                self._ahead_lo = 0
-                self._ahead_hi = 0
-                self._ahead_hi = await self._fill(self._read_ahead, target[:filled], len(target))
-            taken = min(len(target) - filled, self._ahead_hi - self._ahead_lo)
+                self._buffered_lo = 0
+                self._buffered_hi = 0
+                self._buffered_hi = await self._receive_some(
+                    self._read_ahead, target[:filled], len(target)
+                )
+            taken = min(len(target) - filled, self._buffered_hi - self._buffered_lo)
             target[filled : filled + taken] = self._read_ahead[
-                self._ahead_lo : self._ahead_lo + taken
+                self._buffered_lo : self._buffered_lo + taken
             ]
-            self._ahead_lo += taken
+            self._buffered_lo += taken
             filled += taken
 
-    async def _fill(self, free: memoryview, have: memoryview, wanted_bytes: int) -> int:
+    async def _receive_some(self, free: memoryview, have: memoryview, wanted_bytes: int) -> int:
         while True:
-            # Yield every `_BURST_BYTES`, or a client that always has data would starve other tasks.
-            if self._drained or self._burst_bytes >= _BURST_BYTES:
-                self._burst_bytes = 0
+            # Yield every `_YIELD_AFTER_BYTES`, or a client that always has data would starve other tasks.
+            if self._drained or self._bytes_since_yield >= _YIELD_AFTER_BYTES:
+                self._bytes_since_yield = 0
                 await self._until_readable()
             try:
                 count = self._sock.recv_into(free)
@@ -93,31 +99,33 @@ class StreamSocket:
             except BlockingIOError:
                 self._drained = True
         if count == 0:
-            raise asyncio.IncompleteReadError(bytes(have[:_AHEAD_BYTES]), wanted_bytes)
+            raise asyncio.IncompleteReadError(bytes(have[:_READ_AHEAD_BYTES]), wanted_bytes)
         self._drained = count < len(free)
-        self._burst_bytes += count
+        self._bytes_since_yield += count
         return count
 
     def _until_readable(self) -> "asyncio.Future[None]":
         """Wait for input. Unlike `loop.sock_recv_into`, leave the socket in the loop's selector."""
-        if not self._watching:
-            self._watching = True
+        if not self._reader_registered:
+            self._reader_registered = True
             self._loop.add_reader(self._sock.fileno(), self._on_readable)
         self._readable = self._loop.create_future()
         return self._readable
 
     def _on_readable(self) -> None:
         if self._readable is None or self._readable.done():
-            self._unwatch()  # No reader is waiting, so stop polling until one does.
-        elif self._woke:
-            self._woke = False  # Skip a stale event. The loop reports it again if data is left.
+            self._unregister_reader()  # No reader is waiting, so stop polling until one does.
+        elif self._skip_next_event:
+            self._skip_next_event = (
+                False  # Skip a stale event. The loop reports it again if data is left.
+            )
         else:
-            self._woke = True
+            self._skip_next_event = True
             self._readable.set_result(None)
 
-    def _unwatch(self) -> None:
-        if self._watching:
-            self._watching = self._woke = False
+    def _unregister_reader(self) -> None:
+        if self._reader_registered:
+            self._reader_registered = self._skip_next_event = False
             self._loop.remove_reader(self._sock.fileno())
 
     async def send(self, head: bytes, body: bytes | bytearray | memoryview = b"") -> None:
@@ -126,7 +134,7 @@ class StreamSocket:
         Raise OSError if the connection is broken. Cancellation shuts the connection down, because
         part of the message may already have been sent.
         """
-        async with self._sending:
+        async with self._send_lock:
             try:
                 await self._send_parts(head, body)
             except asyncio.CancelledError:
@@ -145,7 +153,7 @@ class StreamSocket:
 
     def has_peer(self) -> bool:
         """Whether the peer's end is still open, regardless of any unread data."""
-        return not self._hangup.poll(0)
+        return not self._hangup_poll.poll(0)
 
     def shutdown(self) -> None:
         """Shut down both directions at once, which ends all pending receives and sends."""
@@ -154,5 +162,5 @@ class StreamSocket:
 
     def close(self) -> None:
         """Close the socket. No receive or send may be in progress."""
-        self._unwatch()
+        self._unregister_reader()
         self._sock.close()

@@ -19,7 +19,7 @@ from mdcluster.core.model.ranges import Ranges
 from mdcluster.members.discovery import disks
 from mdcluster.members.discovery.signatures import (
     describe_contents,
-    tail_signature_bytes,
+    tail_signature_offset,
     witness_id,
 )
 from mdcluster.members.errors import MembersError
@@ -32,7 +32,7 @@ from mdcluster.metadata.scan import MAX_DEVICES, read_header_copies, read_member
 from mdcluster.metadata.superblock import Superblock
 
 _GLOB = re.compile(r"[*?\[]")
-_DAMAGED = "damaged md metadata"
+_DAMAGED_METADATA = "damaged md metadata"
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,10 +54,10 @@ class DeviceScan:
     other_cluster: str = ""  # the cluster that owns the device, if that is not this cluster
     witness_id: str = ""  # set if the device is a shared disk that serves as a witness
     late_release: bool = False  # whether a deposed writer's delayed --release cleared the guard bit
-    tail_signature_bytes: int | None = None  # where the last MiB has other software's signature
+    tail_signature_offset: int | None = None  # where the last MiB has other software's signature
     lost_header: bool = False  # whether the cluster area's header is gone, but not the superblock
     last_commit: Entry | None = None  # from the commit rings; set by `MemberDisks.with_history`
-    outdated: bool = False  # whether the disk is an old copy of an in-sync member
+    is_old_copy: bool = False  # whether the disk is an old copy of an in-sync member
     device: DeviceId | None = field(init=False, default=None)  # the device UUID in the superblock
 
     def __post_init__(self) -> None:
@@ -65,9 +65,9 @@ class DeviceScan:
             object.__setattr__(self, "device", str(self.superblock.device_uuid))
 
     @property
-    def torn_device(self) -> DeviceId | None:
+    def torn_superblock_device(self) -> DeviceId | None:
         """The unverified device UUID from the cluster area, if the superblock is damaged."""
-        if self.header is None or self.md_problem != _DAMAGED:
+        if self.header is None or self.md_problem != _DAMAGED_METADATA:
             return None
         return DeviceId(str(self.header.device_uuid))
 
@@ -91,7 +91,9 @@ class DeviceScan:
         """The device UUID in a valid nonce, which identifies a member without a superblock yet."""
         if self.nonce is None or self.changed_since_nonce:
             return None
-        return DeviceId(str(self.nonce.device)) if self.md_problem in ("", _DAMAGED) else None
+        return (
+            DeviceId(str(self.nonce.device)) if self.md_problem in ("", _DAMAGED_METADATA) else None
+        )
 
     @property
     def is_claimed(self) -> bool:
@@ -114,8 +116,8 @@ class DeviceScan:
 
     @property
     def _nonce_matches_superblock(self) -> bool:
-        of, nonce = self.superblock, self.nonce
-        ids = None if of is None else (of.set_uuid, of.device_uuid)
+        superblock, nonce = self.superblock, self.nonce
+        ids = None if superblock is None else (superblock.set_uuid, superblock.device_uuid)
         return nonce is not None and (nonce.array, nonce.device) == ids
 
     @property
@@ -162,21 +164,23 @@ def scan_device(path: str, *, probe: bool = True) -> DeviceScan:
     try:
         identity = identity_of(path)
         scanned_device = read_member(path, with_rings=False)
-        in_md = (
+        md_problem = (
             "" if scanned_device.superblock is not None else _md_problem(scanned_device.problems)
         )
         with DeviceReader(path) as device:
             nonce = read_nonce(device, scanned_device.superblock)
             used_since = changed_since_nonce(device, nonce)
-            may_be_foreign = probe and not in_md and scanned_device.superblock is None
+            may_be_foreign = probe and not md_problem and scanned_device.superblock is None
             foreign = describe_contents(device) if may_be_foreign else ""
-            unknown = probe and scanned_device.superblock is None and bool(foreign or in_md)
-            tail_bytes = tail_signature_bytes(device) if unknown else None
+            unknown = probe and scanned_device.superblock is None and bool(foreign or md_problem)
+            tail_bytes = tail_signature_offset(device) if unknown else None
             block_bytes = device.block_bytes
             lost_header = scanned_device.header is None and _lacks_header(
                 device, scanned_device.superblock
             )
-            witness = witness_id(device) if not in_md and scanned_device.superblock is None else ""
+            witness = (
+                witness_id(device) if not md_problem and scanned_device.superblock is None else ""
+            )
     except MembersError as error:
         return DeviceScan(path, problem=str(error))
     except errors.MetadataError as error:
@@ -189,14 +193,14 @@ def scan_device(path: str, *, probe: bool = True) -> DeviceScan:
         scanned_device.header,
         nonce,
         used_since,
-        in_md,
+        md_problem,
         foreign,
         block_bytes=block_bytes,
         witness_id=witness,
         late_release=is_late_release(
             path, scanned_device.superblock, scanned_device.header, used_since
         ),
-        tail_signature_bytes=tail_bytes,
+        tail_signature_offset=tail_bytes,
         lost_header=lost_header,
     )
 
@@ -214,7 +218,7 @@ def _md_problem(problems: Sequence[errors.MetadataError]) -> str:
         if isinstance(problem, errors.UnsupportedError):
             return problem.what
         if not isinstance(problem, errors.NoSuperblockError | errors.NoAreaError):
-            return _DAMAGED
+            return _DAMAGED_METADATA
     return ""
 
 

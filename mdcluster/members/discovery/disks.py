@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import attribute, is_error_gate, stacked_on
+from mdcluster.blockdev import attribute, is_error_gate, names_above
 
 DEV: Final = Path("/dev")
 PROC: Final = Path("/proc")
@@ -29,7 +29,7 @@ def list_partitions(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iter
         lines = (proc / "partitions").read_text().splitlines()
     except OSError:
         return
-    volumes = _on_our_arrays(proc, sys)
+    volumes = _devices_on_cluster_arrays(proc, sys)
     for words in map(str.split, lines):
         if len(words) != 4 or not words[0].isdecimal() or words[3].startswith(_SKIPPED_PREFIXES):
             continue
@@ -42,14 +42,14 @@ def list_partitions(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iter
             yield str(dev / words[3].replace("!", "/"))
 
 
-def _on_our_arrays(proc: Path, sys: Path) -> set[str]:
+def _devices_on_cluster_arrays(proc: Path, sys: Path) -> set[str]:
     """Return the names of the cluster arrays, and of all block devices stacked on them."""
     found: set[str] = set()
     every = sys.glob("block/md*")
     new = [x for x in every if attribute(x, "md/metadata_version") == _CLUSTER_METADATA_VERSION]
     loops = _loop_backing_devices(proc, sys) if new else {}
     while new:
-        found |= {name for device in new for name in (device.name, *stacked_on(device))}
+        found |= {name for device in new for name in (device.name, *names_above(device))}
         new = [loop for loop, below in loops.items() if below in found and loop.name not in found]
     return found
 
@@ -58,8 +58,8 @@ def _loop_backing_devices(proc: Path, sys: Path) -> dict[Path, str]:
     """Map each loop device to the block device that holds its file. Avoid stat, which may hang."""
     sources = {}
     for line in attribute(proc, "self/mounts").splitlines():
-        source, place = (word.replace("\\040", " ") for word in line.split(" ")[:2])
-        sources[Path(place)] = source
+        source, mount_point = (word.replace("\\040", " ") for word in line.split(" ")[:2])
+        sources[Path(mount_point)] = source
     below = {}
     for loop in sys.glob("block/loop*"):
         file = attribute(loop, "loop/backing_file")

@@ -31,8 +31,8 @@ def load_path_cache(path: Path) -> dict[DeviceId, str]:
     return {DeviceId(device): place for device, place in data.items()}
 
 
-def save_path_cache(path: Path, places: Mapping[DeviceId, str]) -> None:
+def save_path_cache(path: Path, paths: Mapping[DeviceId, str]) -> None:
     new = path.with_suffix(".new")
-    text = json.dumps(places, indent=1, sort_keys=True) + "\n"
+    text = json.dumps(paths, indent=1, sort_keys=True) + "\n"
     write_synced(new, text.encode())  # Without fsync, a power cut can leave an empty file on xfs.
     new.replace(path)

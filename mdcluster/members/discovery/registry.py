@@ -23,7 +23,7 @@ from mdcluster.workers import IoTimeoutError, Workers
 
 
 @dataclass(frozen=True, slots=True)
-class OwnedMember:
+class ClusterMember:
     """A member found on this host, with the array and cluster that its metadata names."""
 
     device: DeviceId
@@ -37,7 +37,7 @@ class OwnedMember:
 PARALLEL_SCANS = 16
 RESCAN_MIN_MS = 1000
 REMEMBERED_MAX = 4096
-_SCAN_KEY = "scan of the member directories"
+_LISTING_WORKER_KEY = "scan of the member directories"
 log = logging.getLogger(__name__)
 
 
@@ -64,8 +64,8 @@ class DeviceRegistry:
         self._in_use = in_use
         self._paths: dict[DeviceId, str] = {}
         self._identities: dict[DeviceId, DiskIdentity] = {}
-        self._owned: tuple[OwnedMember, ...] = ()
-        self.reappeared: frozenset[DeviceId] = frozenset()
+        self._cluster_members: tuple[ClusterMember, ...] = ()
+        self.reappeared_members: frozenset[DeviceId] = frozenset()
         """Members that md has open, but that the last scan found only as other block devices."""
         self.absent: set[DeviceId] = set()
         """Devices that once had a path, but that the latest scan did not find."""
@@ -78,11 +78,15 @@ class DeviceRegistry:
         """A hook that adds information from the cluster's state to each scan result."""
         self._scans_begun = 0
         self._last_scan: tuple[int, tuple[DeviceScan, ...]] = (0, ())
-        self._skipped: dict[DeviceId, DiskIdentity] = {}  # members in use that the last scan left
+        self._skipped_members: dict[
+            DeviceId, DiskIdentity
+        ] = {}  # members in use that the last scan left
         self._scan_lock = asyncio.Lock()
-        self._wanted: set[DeviceId] = set()  # devices that waiting callers want the next scan for
-        self._saving = asyncio.Lock()
-        self._scan_slots = asyncio.Semaphore(PARALLEL_SCANS)
+        self._wanted_devices: set[DeviceId] = (
+            set()
+        )  # devices that waiting callers want the next scan for
+        self._save_lock = asyncio.Lock()
+        self._scan_semaphore = asyncio.Semaphore(PARALLEL_SCANS)
 
     def path_of(self, device: DeviceId) -> str | None:
         return self._paths.get(device)
@@ -108,26 +112,26 @@ class DeviceRegistry:
         }
 
     @property
-    def owned(self) -> tuple[OwnedMember, ...]:
+    def cluster_members(self) -> tuple[ClusterMember, ...]:
         """The members with the guard bit that the latest scan found."""
-        return self._owned
+        return self._cluster_members
 
     def remember(self, device: DeviceId, path: str, identity: DiskIdentity | None = None) -> None:
         """Record a path that has been verified to lead to the device."""
         if len(self._paths) >= REMEMBERED_MAX and device not in self._paths:
-            self._make_room()
+            self._evict_paths()
         self._paths[device] = path
         self.absent.discard(device)
         if identity is not None:
             self._identities[device] = identity
 
-    def hint(self, device: DeviceId, path: str) -> None:
+    def add_path_hint(self, device: DeviceId, path: str) -> None:
         """Record an unverified path, which later scans try first."""
         if len(self._hints) >= REMEMBERED_MAX and device not in self._hints:
             del self._hints[next(iter(self._hints))]
         self._hints[device] = path
 
-    def _make_room(self) -> None:
+    def _evict_paths(self) -> None:
         """Forget up to half of the paths, sparing members in use. A scan finds them again."""
         in_use = self._in_use()
         idle = (device for device in self._paths if device not in in_use)
@@ -141,7 +145,9 @@ class DeviceRegistry:
 
     async def save_paths(self) -> None:
         if not self._paths.items() <= self._cached_paths.items():
-            async with self._saving:  # Concurrent callers then find that nothing is left to write.
+            async with (
+                self._save_lock
+            ):  # Concurrent callers then find that nothing is left to write.
                 await self._write_path_cache()
 
     async def _write_path_cache(self) -> None:
@@ -168,7 +174,7 @@ class DeviceRegistry:
         return await self.after_scan(seen) or await self._read(path, probe)
 
     async def _read(self, path: str, probe: bool) -> DeviceScan:
-        async with self._scan_slots:
+        async with self._scan_semaphore:
             try:
                 read = partial(scan_device, path, probe=probe)
                 return self.annotate(await self._workers.run(path, self._deadline_ms, read))
@@ -189,30 +195,30 @@ class DeviceRegistry:
         arrays at once. `only` names the wanted devices. Other members that md has open are then
         skipped, because they can be neither the wanted devices nor clones of them.
         """
-        hints, asked = tuple(hints), self._scans_begun
-        self._wanted.update(only or ())
+        hints, begun_before = tuple(hints), self._scans_begun
+        self._wanted_devices.update(only or ())
         async with self._scan_lock:
-            number, looks = self._last_scan
-            covers = not self._skipped or (
-                only is not None and self._skipped.keys().isdisjoint(only)
+            number, scans = self._last_scan
+            covers = not self._skipped_members or (
+                only is not None and self._skipped_members.keys().isdisjoint(only)
             )
-            if number > asked and covers and {one.path for one in looks}.issuperset(hints):
-                return looks
-            wanted, self._wanted = self._wanted, set()
+            if number > begun_before and covers and {one.path for one in scans}.issuperset(hints):
+                return scans
+            wanted, self._wanted_devices = self._wanted_devices, set()
             skipped = {} if only is None else self._other_open_members({*wanted, *only}, hints)
             skip = set(skipped.values())
             self._scans_begun += 1
             named = (*hints, *self._hints.values(), *self._paths.values())
             try:
                 search = partial(candidate_paths, self._patterns, named, skip)
-                paths = await self._workers.run(_SCAN_KEY, self._deadline_ms, search)
+                paths = await self._workers.run(_LISTING_WORKER_KEY, self._deadline_ms, search)
             except IoTimeoutError:
                 paths = tuple(dict.fromkeys(named))  # Listing devices hung, so use the known paths.
-            looks = await self.scan_devices(paths, probe=False)
+            scans = await self.scan_devices(paths, probe=False)
             self._scanned_at_ms = _now_ms()
-            self._record_scan(looks)
-            self._last_scan, self._skipped = (self._scans_begun, looks), skipped
-            return looks
+            self._record_scan(scans)
+            self._last_scan, self._skipped_members = (self._scans_begun, scans), skipped
+            return scans
 
     def _other_open_members(
         self, devices: Collection[DeviceId], paths: Collection[str]
@@ -226,17 +232,19 @@ class DeviceRegistry:
             and self._paths.get(device) not in paths
         }
 
-    def _record_scan(self, looks: Iterable[DeviceScan]) -> None:
-        self._owned = tuple(said for one in looks if (said := _owned(one)) is not None)
+    def _record_scan(self, scans: Iterable[DeviceScan]) -> None:
+        self._cluster_members = tuple(
+            member for one in scans if (member := _cluster_member_of(one)) is not None
+        )
         seen: dict[DeviceId, list[DeviceScan]] = {}
-        whole = {one.device for one in looks}
-        for one in looks:
-            for device in {one.torn_device, one.claimed_device} - whole | {one.device}:
+        whole = {one.device for one in scans}
+        for one in scans:
+            for device in {one.torn_superblock_device, one.claimed_device} - whole | {one.device}:
                 if device is not None:
                     seen.setdefault(device, []).append(one)
         in_use = self._in_use()
         self.absent = {*self._paths, *self._cached_paths} - seen.keys() - in_use.keys()
-        self.reappeared = frozenset(
+        self.reappeared_members = frozenset(
             device
             for device in seen.keys() & in_use.keys()
             if all(one.identity != in_use[device] for one in seen[device])
@@ -246,13 +254,13 @@ class DeviceRegistry:
             if device in in_use:
                 right = [one for one in same if one.identity == in_use[device]]
             else:
-                right = [one for one in same if len(same) == 1 or self._knows(device, one)]
+                right = [one for one in same if len(same) == 1 or self._is_known_disk(device, one)]
             if right:
                 self.remember(device, right[0].path, right[0].identity)
             elif device not in in_use or self._paths.get(device) in {one.path for one in same}:
                 self.forget(device)
 
-    def _knows(self, device: DeviceId, one: DeviceScan) -> bool:
+    def _is_known_disk(self, device: DeviceId, one: DeviceScan) -> bool:
         known = self._identities.get(device)
         return one.path == self._paths.get(device) if known is None else one.identity == known
 
@@ -277,11 +285,11 @@ class DeviceRegistry:
             await self.scan()
 
 
-def _owned(seen: DeviceScan) -> OwnedMember | None:
+def _cluster_member_of(seen: DeviceScan) -> ClusterMember | None:
     superblock, header = seen.superblock, seen.header
     if superblock is None or header is None or not superblock.has_guard_bit:
         return None
-    return OwnedMember(
+    return ClusterMember(
         DeviceId(str(superblock.device_uuid)),
         ArrayId(str(superblock.set_uuid)),
         superblock.set_name,

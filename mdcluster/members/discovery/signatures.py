@@ -16,13 +16,15 @@ from mdcluster.metadata.device import DeviceReader
 LIBRARY = "libblkid.so.1"
 _SUBLKS_TYPE, _SUBLKS_USAGE, _SUBLKS_MAGIC, _SUBLKS_BADCSUM = 1 << 5, 1 << 7, 1 << 9, 1 << 10
 _PARTS_FORCE_GPT, _PARTS_MAGIC = 1 << 1, 1 << 3
-_FOUND_MAX: Final = 256  # ZFS alone has up to 128 signatures in each of its labels.
+_SIGNATURES_MAX: Final = 256  # ZFS alone has up to 128 signatures in each of its labels.
 _TAIL_BYTES: Final = 1 << 20
 
 _QUORUM_MAGIC: Final = b"MDCLQDSK"
-_QUORUM_ID: Final = slice(48, 64)  # where a witness disk has its UUID (docs/internals/FORMAT.md)
+_WITNESS_ID_SLICE: Final = slice(
+    48, 64
+)  # where a witness disk has its UUID (docs/internals/FORMAT.md)
 
-_NAMES: Final = {
+_DESCRIPTIONS: Final = {
     "LVM2_member": "an LVM physical volume",
     "crypto_LUKS": "a LUKS volume",
     "VMFS_volume_member": "a VMFS volume",
@@ -53,7 +55,7 @@ _MAGICS: Final = (
     ("a gfs2 file system", 65536, b"\x01\x16\x19\x70"),
     ("a partition table or boot sector", 510, b"\x55\xaa"),
 )
-_MAGICS_BYTES: Final = 68 * 1024
+_MAGIC_SEARCH_BYTES: Final = 68 * 1024
 
 
 class Signature(NamedTuple):
@@ -61,10 +63,10 @@ class Signature(NamedTuple):
     description: str
     offset_bytes: int
     length_bytes: int
-    is_table: bool
+    is_partition_table: bool
 
 
-def tail_signature_bytes(device: DeviceReader) -> int | None:
+def tail_signature_offset(device: DeviceReader) -> int | None:
     """Return the offset of the first signature in the disk's last MiB, such as a backup GPT."""
     try:
         offsets = [one.offset_bytes for one in find_signatures(device.path)]
@@ -76,7 +78,7 @@ def tail_signature_bytes(device: DeviceReader) -> int | None:
 
 def describe_contents(device: DeviceReader) -> str:
     """Describe the data on the disk. Return '' only if the probe succeeded and found nothing."""
-    head = device.read(0, min(device.size_bytes, _MAGICS_BYTES))
+    head = device.read(0, min(device.size_bytes, _MAGIC_SEARCH_BYTES))
     own = next((what for what, at, magic in _MAGICS if head.startswith(magic, at)), "")
     try:
         found = probe(device.path)
@@ -89,8 +91,12 @@ def describe_contents(device: DeviceReader) -> str:
 
 def witness_id(device: DeviceReader) -> str:
     """Return the ID of a disk that serves as a witness, or '' for any other device."""
-    head = device.read(0, _QUORUM_ID.stop) if device.size_bytes >= _QUORUM_ID.stop else b""
-    return str(UUID(bytes=head[_QUORUM_ID])) if head.startswith(_QUORUM_MAGIC) else ""
+    head = (
+        device.read(0, _WITNESS_ID_SLICE.stop)
+        if device.size_bytes >= _WITNESS_ID_SLICE.stop
+        else b""
+    )
+    return str(UUID(bytes=head[_WITNESS_ID_SLICE])) if head.startswith(_QUORUM_MAGIC) else ""
 
 
 def probe(path: str) -> dict[str, str]:
@@ -122,20 +128,22 @@ def find_signatures(path: str) -> list[Signature]:
             return (data.value or b"").decode(errors="replace"), length.value
 
         found = []
-        for _ in range(_FOUND_MAX):
+        for _ in range(_SIGNATURES_MAX):
             if _check(blkid.blkid_do_probe(handle)):
                 break
             table = value("PTTYPE")[0]
             if not (kind := table or value("TYPE")[0]):
                 continue
             noun = "a file system" if value("USAGE")[0] == "filesystem" else "a signature"
-            words = _NAMES.get(kind, f"{noun} of type {kind}")
+            words = _DESCRIPTIONS.get(kind, f"{noun} of type {kind}")
             magic = "PTMAGIC" if table else "SBMAGIC"
-            place = int(value(f"{magic}_OFFSET")[0] or 0), value(magic)[1]
+            extent = int(value(f"{magic}_OFFSET")[0] or 0), value(magic)[1]
             words = f"a partition table ({table})" if table else words
-            found.append(Signature(kind, words, *place, is_table=bool(table)))
+            found.append(Signature(kind, words, *extent, is_partition_table=bool(table)))
             # Hide this signature from libblkid and probe for its format again, to find backups.
-            if place[1] and not blkid.blkid_probe_hide_range(handle, *map(ctypes.c_uint64, place)):
+            if extent[1] and not blkid.blkid_probe_hide_range(
+                handle, *map(ctypes.c_uint64, extent)
+            ):
                 blkid.blkid_probe_step_back(handle)
         return found
 

@@ -53,26 +53,26 @@ class _ArrayRecord:
 
     state: ArrayState | None = None  # the latest state that the core asked to apply
     suspended_sectors: tuple[int, int] | None = (0, 0)  # None suspends the whole array.
-    pinned: bool = True
-    avoided: tuple[DeviceId, ...] = ()
-    activated: bool = False
+    reads_pinned: bool = True
+    avoid_reads_from: tuple[DeviceId, ...] = ()
+    writes_unblocked: bool = False
     takeover_done: bool = True  # False until any sync left by an earlier daemon has been stopped
     clean: bool = True  # False once a stop has left a write unfinished
-    stopped_by: set[int] = field(default_factory=set)  # rounds that keep the array stopped
-    read_only_by: set[int] = field(default_factory=set)  # rounds that keep the array read-only
-    tries: int = 0
+    stop_rounds: set[int] = field(default_factory=set)  # rounds that keep the array stopped
+    read_only_rounds: set[int] = field(default_factory=set)  # rounds that keep the array read-only
+    restart_tries: int = 0
     retry_timer: asyncio.TimerHandle | None = None
 
     def set_state(self, state: ArrayState) -> None:
         """Store the next state. If a member has failed in it, a restart leaves writes blocked."""
         if self.state is not None and _writable_devices(self.state) - _writable_devices(state):
-            self.activated = False
+            self.writes_unblocked = False
         self.state = state
 
     @property
     def target_state(self) -> ArrayState | None:
         """The committed state, made read-only if a round has requested that ahead of its commit."""
-        if self.state is None or not self.read_only_by:
+        if self.state is None or not self.read_only_rounds:
             return self.state
         return replace(self.state, readonly=True)
 
@@ -81,13 +81,15 @@ class ArrayRecords:
     """Applies commits to local arrays and restarts them. `put` adds work to an array's queue."""
 
     def __init__(
-        self, driver: MdDriver, applier: Applier, put: Callable[[ArrayId, Work], None]
+        self, driver: MdDriver, applier: Applier, enqueue: Callable[[ArrayId, Work], None]
     ) -> None:
         self._driver = driver
         self._applier = applier
-        self._put = put
+        self._enqueue = enqueue
         self._records: dict[ArrayId, _ArrayRecord] = {}
-        self._stops: dict[int, ArrayId] = {}  # the array that each round asked to stop, by round ID
+        self._prepared_stops: dict[
+            int, ArrayId
+        ] = {}  # the array that each round asked to stop, by round ID
         self.all_suspended = False
 
     def inherit(self, array: ArrayId) -> None:
@@ -98,10 +100,10 @@ class ArrayRecords:
         for array in list(self._records):
             self._drop(array)
 
-    def runs(self, array: ArrayId) -> bool:
+    def is_running(self, array: ArrayId) -> bool:
         return array in self._driver.arrays()
 
-    def has_ended(self, array: ArrayId) -> Callable[[], bool]:
+    def stop_detector(self, array: ArrayId) -> Callable[[], bool]:
         """Return a function that tells whether the array has since been stopped for good here."""
         one = self._records.get(array)
         return lambda: one is not None and self._records.get(array) is not one
@@ -116,16 +118,16 @@ class ArrayRecords:
 
     async def pin_reads(self, array: ArrayId, on: bool, avoid: tuple[DeviceId, ...] = ()) -> None:
         one = self._records.get(array) or _ArrayRecord()
-        avoided_before, one.pinned, one.avoided = one.avoided, on, avoid
-        if self.runs(array):
+        avoided_before, one.reads_pinned, one.avoid_reads_from = one.avoid_reads_from, on, avoid
+        if self.is_running(array):
             if avoid or avoided_before:
                 self._driver.avoid_reads(array, avoid)
             await self._driver.pin_reads(array, on)
 
     async def activate(self, array: ArrayId) -> None:
         if one := self._records.get(array):
-            one.activated = True
-        if self.runs(array):
+            one.writes_unblocked = True
+        if self.is_running(array):
             await self._driver.activate(array)
 
     async def apply(self, entry: Entry) -> None:
@@ -134,28 +136,30 @@ class ArrayRecords:
         assert isinstance(state, ArrayState)
         one = self._records.setdefault(state.uuid, _ArrayRecord())
         one.set_state(state)
-        stopping = any(_term_of(op) >= entry.version.term for op in one.stopped_by)
+        stopping = any(_term_of(op) >= entry.version.term for op in one.stop_rounds)
         if (stopping or not one.clean) and self._applier.wants(state):
             return  # The array stays stopped, and gets this state if it is restarted.
-        self._forget(one.stopped_by)
-        if state.readonly or not any(_term_of(op) >= entry.version.term for op in one.read_only_by):
-            self._forget(one.read_only_by)
+        self._forget_rounds(one.stop_rounds)
+        if state.readonly or not any(
+            _term_of(op) >= entry.version.term for op in one.read_only_rounds
+        ):
+            self._forget_rounds(one.read_only_rounds)
         await self._apply_recorded(one)
 
     async def _apply_recorded(self, one: _ArrayRecord) -> None:
         """Apply the latest state. If that restarts the array, unblock writes as they were."""
         state = one.target_state
         assert state is not None
-        array, ran = state.uuid, self.runs(state.uuid)
+        array, ran = state.uuid, self.is_running(state.uuid)
         if ran and not one.takeover_done:
             await self._driver.stop_sync(array)
             one.takeover_done = True
         await self._applier.apply(state, self._before_run)
-        if not self.runs(array):
+        if not self.is_running(array):
             self._drop(array)
-        elif one.activated and not ran:
+        elif one.writes_unblocked and not ran:
             await self._driver.activate(array)
-        one.tries = 0
+        one.restart_tries = 0
 
     async def _before_run(self, array: ArrayId) -> None:
         """Restore suspended writes and read settings before applications can use the array.
@@ -163,9 +167,9 @@ class ArrayRecords:
         one = self._records[array]
         assert one.state is not None
         lo_sectors, hi_sectors = one.suspended_sectors or (0, array_size_sectors(one.state))
-        if one.avoided:
-            self._driver.avoid_reads(array, one.avoided)
-        await self._driver.pin_reads(array, one.pinned)
+        if one.avoid_reads_from:
+            self._driver.avoid_reads(array, one.avoid_reads_from)
+        await self._driver.pin_reads(array, one.reads_pinned)
         await self._driver.hold(array, lo_sectors, hi_sectors)
         await self._driver.hold_all(array, self.all_suspended)
 
@@ -183,92 +187,92 @@ class ArrayRecords:
         one = self._records.pop(array, None)
         if one is not None and one.retry_timer is not None:
             one.retry_timer.cancel()
-        for op in [op for op, stopped in self._stops.items() if stopped == array]:
-            del self._stops[op]
+        for op in [op for op, stopped in self._prepared_stops.items() if stopped == array]:
+            del self._prepared_stops[op]
 
     # --- stopping an array, or making it read-only, ahead of the commit ----------------------
 
     def register_stop(self, op: int, array: ArrayId) -> bool:
         """Note that round `op` stops the array. Return False if too many such rounds are open."""
-        if op not in self._stops and len(self._stops) >= PREPARED_STOPS_MAX:
+        if op not in self._prepared_stops and len(self._prepared_stops) >= PREPARED_STOPS_MAX:
             return False
-        self._stops[op] = array
+        self._prepared_stops[op] = array
         return True
 
     async def prepare_stop(self, op: int, array: ArrayId) -> str:
         """Stop the array until round `op` ends. Return an error message, or ''."""
         one = self._records.setdefault(array, _ArrayRecord())
-        if self.runs(array):
+        if self.is_running(array):
             try:
                 one.clean = await self._driver.stop(array)
             except EXPECTED_ERRORS as error:
                 return error_text(error)
         if not one.clean:
             return UNCLEAN_STOP_MESSAGE
-        one.stopped_by.add(op)
+        one.stop_rounds.add(op)
         return ""
 
     async def prepare_read_only(self, op: int, array: ArrayId) -> str:
         """Make the array read-only until round `op` ends. Return an error message, or ''."""
         one = self._records.setdefault(array, _ArrayRecord())
-        if self.runs(array):
+        if self.is_running(array):
             try:
                 await self._driver.set_read_only(array, True)
             except EXPECTED_ERRORS as error:
                 return error_text(error)
-        one.read_only_by.add(op)
+        one.read_only_rounds.add(op)
         return ""
 
     def abandon_stop(self, op: int) -> None:
         """Undo the stop or read-only switch of round `op`, unless another round still needs it."""
-        array = self._stops.pop(op, None)
+        array = self._prepared_stops.pop(op, None)
         if array is not None:
-            self._put(array, partial(self._resume, array, op))
+            self._enqueue(array, partial(self._undo_stop, array, op))
 
-    async def _resume(self, array: ArrayId, op: int) -> None:
+    async def _undo_stop(self, array: ArrayId, op: int) -> None:
         if one := self._records.get(array):
-            one.stopped_by.discard(op)
-            one.read_only_by.discard(op)
+            one.stop_rounds.discard(op)
+            one.read_only_rounds.discard(op)
             await self._restore(array)
 
     async def discard_stops(self, array: ArrayId) -> None:
         """Forget the rounds that stopped the array. A new round shows that they have ended."""
         if one := self._records.get(array):
-            self._forget(one.stopped_by)
+            self._forget_rounds(one.stop_rounds)
 
-    def _forget(self, ops: set[int]) -> None:
+    def _forget_rounds(self, ops: set[int]) -> None:
         for op in ops:
-            self._stops.pop(op, None)
+            self._prepared_stops.pop(op, None)
         ops.clear()
 
     async def _restore(self, array: ArrayId) -> None:
         """Bring the array back to its last committed state, and retry later if that fails."""
         one = self._records.get(array)
-        if one is None or one.target_state is None or one.stopped_by or not one.clean:
+        if one is None or one.target_state is None or one.stop_rounds or not one.clean:
             return
         try:
-            if not self.runs(array):
+            if not self.is_running(array):
                 await self._apply_recorded(one)
             elif self._driver.status(array).read_only and not one.target_state.readonly:
                 await self._driver.set_read_only(array, False)
         except EXPECTED_ERRORS as error:
-            self._try_again(array, one, error_text(error))
+            self._schedule_restart(array, one, error_text(error))
 
-    def _try_again(self, array: ArrayId, one: _ArrayRecord, why: str) -> None:
-        one.tries += 1
-        if one.tries >= RETRIES_MAX:
+    def _schedule_restart(self, array: ArrayId, one: _ArrayRecord, why: str) -> None:
+        one.restart_tries += 1
+        if one.restart_tries >= RETRIES_MAX:
             log.error(
                 "array %s: cannot restart it after %d tries: %s; stop it and assemble it again",
                 array,
-                one.tries,
+                one.restart_tries,
                 why,
             )
             return
-        delay_s = min(RETRY_MIN_S * 2 ** min(one.tries - 1, 20), RETRY_MAX_S)
+        delay_s = min(RETRY_MIN_S * 2 ** min(one.restart_tries - 1, 20), RETRY_MAX_S)
         log.error("array %s: cannot restart it, retrying in %g s: %s", array, delay_s, why)
         restore = partial(self._restore, array)
         loop = asyncio.get_running_loop()
-        one.retry_timer = loop.call_later(delay_s, self._put, array, restore)
+        one.retry_timer = loop.call_later(delay_s, self._enqueue, array, restore)
 
 
 def _writable_devices(state: ArrayState) -> set[DeviceId]:

@@ -29,10 +29,10 @@ from mdcluster.core.model.reasons import Code, reason_of
 from mdcluster.md import driver as md
 from mdcluster.md.error_gate_driver import ErrorGateDriver
 from mdcluster.members import MemberDisks
-from mdcluster.members.errors import AdoptedError
+from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.members.slots import slot_offset_sectors
 from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS, ArrayRecords, error_text
-from mdcluster.runtime.effects.header_poll import OwnershipWatch
+from mdcluster.runtime.effects.header_poll import HeaderPoller
 from mdcluster.runtime.effects.reservations import MemberReservations
 from mdcluster.runtime.effects.work_queues import Work, WorkQueues
 from mdcluster.runtime.interfaces import Applier, Fencing
@@ -65,12 +65,12 @@ class Executor:
         *,
         inherited: Iterable[ArrayId] = (),
         reservations: MemberReservations | None = None,
-        ownership: OwnershipWatch | None = None,
+        ownership: HeaderPoller | None = None,
     ) -> None:
         """`inherited` lists the arrays that the driver took over from an earlier daemon process."""
         self._driver = driver
         self._gated_driver = driver if isinstance(driver, ErrorGateDriver) else None
-        self._members = disks
+        self._disks = disks
         self._fencing = fencing
         self._reservations = reservations
         self._feed = feed
@@ -79,11 +79,11 @@ class Executor:
         self._ownership = ownership
         self._ownership_unchecked = set(inherited)  # arrays not yet checked for foreign adoption
         # Writes to arrays that another cluster has adopted stay suspended until the arrays stop.
-        self._adopted: set[ArrayId] = set()
+        self._adopted_elsewhere: set[ArrayId] = set()
         if ownership is not None:
             ownership.on_adopted = self._on_adopted
             ownership.on_overwritten = self._on_overwritten
-            ownership.expected = disks.expected_metadata
+            ownership.expected_metadata = disks.expected_metadata
             self._queues.put(("ownership",), ownership.poll)
             if isinstance(driver, md.CheckedSync):
                 driver.check_sources_with(ownership.find_foreign_write)
@@ -92,7 +92,7 @@ class Executor:
         self._sync_start_errors: dict[ArrayId, str] = {}  # why the last `StartSync` failed
         self._sync_stop_counts: dict[ArrayId, int] = {}  # A rise cancels queued `LimitSync`s.
         self.on_applied: Callable[[ArrayState], Awaitable[None]] | None = None
-        self._starters = self._starter_table()
+        self._effect_handlers = self._handler_table()
         driver.listen(self)
 
     async def close(self) -> None:
@@ -132,8 +132,8 @@ class Executor:
             await self._ownership.check(array)
 
     def _on_adopted(self, array: ArrayId, why: str) -> None:
-        if self._runs(array) and array not in self._adopted:
-            self._adopted.add(array)
+        if self._is_running(array) and array not in self._adopted_elsewhere:
+            self._adopted_elsewhere.add(array)
             self._queue_suspend_array(array)
         self._feed(events.AdoptedElsewhere(array, why))
 
@@ -142,19 +142,19 @@ class Executor:
 
     def start(self, effect: effects.Effect) -> None:
         """Start or queue one effect. Raise `QueueFullError` if too much work is queued."""
-        starter = self._starters.get(type(effect))
+        starter = self._effect_handlers.get(type(effect))
         if starter is None:
             raise TypeError(f"no effect for the executor: {effect!r}")
         starter(effect)
 
-    def _starter_table(self) -> dict[type[effects.Effect], Callable[[Any], None]]:
+    def _handler_table(self) -> dict[type[effects.Effect], Callable[[Any], None]]:
         """Map each type of effect to a function that puts the effect into the right work queue."""
-        disks = self._members
+        disks = self._disks
         return {
             effects.Apply: self._begin_apply,
             effects.LeaveArray: self._in_array_queue(self._leave),
             effects.UnblockMembers: self._begin_unblock,
-            effects.SampleMemberStates: self._in_array_queue(self._sample),
+            effects.SampleMemberStates: self._in_array_queue(self._sample_member_states),
             effects.ResumeWrites: self._in_array_queue(self._activate),
             effects.PinReads: self._in_array_queue(self._pin_reads),
             effects.SetBits: self._in_array_queue(self._set_bits),
@@ -172,7 +172,7 @@ class Executor:
             effects.FailEarly: self._begin_fail_early,
             effects.SuspendAllWrites: self._suspend_all,
             effects.AllowReads: self._begin_allow_reads,
-            effects.WriteSuperblocks: lambda e: self._queue_for_event(
+            effects.WriteSuperblocks: lambda e: self._queue_with_result(
                 ("meta", e.entry.key),
                 self._write_superblocks,
                 e,
@@ -180,7 +180,7 @@ class Executor:
                     ArrayId(e.entry.key), e.entry.version, (), (), why
                 ),
             ),
-            effects.WriteNonces: lambda e: self._queue_for_event(
+            effects.WriteNonces: lambda e: self._queue_with_result(
                 ("nonces", e.op),
                 self._write_nonces,
                 e,
@@ -210,7 +210,7 @@ class Executor:
 
         return put
 
-    def _queue_for_event(
+    def _queue_with_result(
         self,
         key: Hashable,
         call: Callable[[E], Awaitable[events.Event]],
@@ -241,13 +241,13 @@ class Executor:
         async def work(effect: E) -> events.Event:
             return answer(await call(effect))
 
-        self._queue_for_event(key, work, effect, answer)
+        self._queue_with_result(key, work, effect, answer)
 
     def _queue_unless_busy(self, key: Hashable, work: Work) -> None:
         if not self._queues.busy(key):
             self._queues.put(key, work)
 
-    def _start_in_array_order(self, array: ArrayId, key: Hashable, work: Work) -> None:
+    def _queue_after_array_work(self, array: ArrayId, key: Hashable, work: Work) -> None:
         """Put `work` into the queue `key` after all work now queued for `array` has finished."""
 
         async def start() -> None:
@@ -255,8 +255,8 @@ class Executor:
 
         self._queues.put(array, start)
 
-    def _runs(self, array: ArrayId) -> bool:
-        return self._arrays.runs(array)
+    def _is_running(self, array: ArrayId) -> bool:
+        return self._arrays.is_running(array)
 
     # --- commits and prepare rounds ----------------------------------------------------------
 
@@ -275,14 +275,14 @@ class Executor:
             await self._check_ownership(array)
             self._ownership_unchecked.discard(array)
         try:
-            if not self._runs(array):
-                self._adopted.discard(array)
+            if not self._is_running(array):
+                self._adopted_elsewhere.discard(array)
             await self._arrays.apply(entry)
-            if self._runs(array):
+            if self._is_running(array):
                 block_bytes = self._driver.status(array).block_bytes
             if self._reservations and isinstance(entry.state, ArrayState):
-                self._reservations.applied(entry.state)
-        except AdoptedError as error:
+                self._reservations.forget_if_released(entry.state)
+        except AdoptedByOtherClusterError as error:
             problem = error_text(error)
             self._on_adopted(array, problem)
         except EXPECTED_ERRORS as error:
@@ -290,7 +290,7 @@ class Executor:
         if self.on_applied is not None and isinstance(entry.state, ArrayState) and not problem:
             await self.on_applied(entry.state)
         self._feed(events.Applied(entry.key, entry.version, problem, lost, block_bytes))
-        if self._gated_driver and not problem and self._runs(array):
+        if self._gated_driver and not problem and self._is_running(array):
             with self._logging_errors("add error gates", array):
                 await self._gated_driver.add_gates(array)
 
@@ -317,7 +317,7 @@ class Executor:
             self._queues.put(array, partial(self._arrays.discard_stops, array))
             if self._queues.busy(("prepare", op)):
                 return  # The writer has repeated its request, and the first scan is still running.
-            self._queue_for_event(
+            self._queue_with_result(
                 ("prepare", op), self._prepare, effect, lambda why: events.Prepared(op, why, (), ())
             )
         elif self._arrays.register_stop(op, array):
@@ -329,23 +329,23 @@ class Executor:
         """Check that this node can use the disks in `claims`, or can reshape if there are none."""
         array, reshape = effect.array, not effect.claims
         changes = reshape or any(claim.nonce for claim in effect.claims)
-        if changes and self._runs(array):
+        if changes and self._is_running(array):
             why = await self._driver.why_not_change(array, reshape=reshape)
             if why:
                 return events.Prepared(effect.op, why, (), ())
         if effect.size_sectors and (
-            why := await self._members.size_problem(array, effect.size_sectors)
+            why := await self._disks.size_problem(array, effect.size_sectors)
         ):
             return events.Prepared(effect.op, why, (), ())
-        result = await self._members.prepare(effect.claims, named=effect.paths_are_local)
+        result = await self._disks.prepare(effect.claims, named=effect.paths_are_local)
         if self._reservations and not result.problem:
             found = [claim for claim in effect.claims if claim.device in dict(result.found)]
-            if why := await self._reservations.register(found, running=self._runs(array)):
+            if why := await self._reservations.register(found, running=self._is_running(array)):
                 return events.Prepared(effect.op, why, (), ())
         return events.Prepared(effect.op, result.problem, result.found, result.missing)
 
     async def _why_in_use(self, array: ArrayId) -> str:
-        return await self._driver.why_in_use(array) if self._runs(array) else ""
+        return await self._driver.why_in_use(array) if self._is_running(array) else ""
 
     async def _prepare_stop(self, effect: effects.PrepareDevices) -> None:
         prepare = self._arrays.prepare_read_only if effect.readonly else self._arrays.prepare_stop
@@ -358,7 +358,7 @@ class Executor:
         self, effect: effects.WriteSuperblocks
     ) -> events.SuperblocksWritten:
         entry = effect.entry
-        written, failed = await self._members.write_superblocks(
+        written, failed = await self._disks.write_superblocks(
             entry, effect.on_members, late_writes=effect.late_writes
         )
         if any(reason_of(why).code == Code.INVALID for _, why in failed):
@@ -376,13 +376,13 @@ class Executor:
 
     async def _erase(self, effect: effects.EraseSuperblock) -> str:
         paths = self._reservations.paths_of([effect.device]) if self._reservations else []
-        why = await self._members.erase(effect.array, effect.device, effect.path, effect.force)
+        why = await self._disks.erase(effect.array, effect.device, effect.path, effect.force)
         if self._reservations and not why:
             await self._reservations.clear(paths)
         return why
 
     async def _write_nonces(self, effect: effects.WriteNonces) -> events.NoncesWritten:
-        problem, nonces = await self._members.write_nonces(
+        problem, nonces = await self._disks.write_nonces(
             effect.op, effect.array, effect.members, effect.force, effect.adopt
         )
         return events.NoncesWritten(effect.op, problem, nonces)
@@ -390,7 +390,7 @@ class Executor:
     async def _drop_nonces(self, effect: effects.DropNonces) -> None:
         """Remove the nonces. A failure is only logged, since a leftover nonce is harmless."""
         try:
-            await self._members.drop_nonces(effect.op)
+            await self._disks.drop_nonces(effect.op)
         except EXPECTED_ERRORS as error:
             log.error(
                 "cannot remove identification marks (nonces) from the devices: %s",
@@ -402,7 +402,7 @@ class Executor:
 
         async def release_gates(driver: ErrorGateDriver) -> None:
             with self._logging_errors("release an error gate", effect.array):
-                if self._runs(effect.array):
+                if self._is_running(effect.array):
                     await driver.release_gates(effect.array, effect.devices)
 
         if self._gated_driver:
@@ -410,21 +410,25 @@ class Executor:
         self._queues.put(effect.array, partial(self._unblock, effect))
 
     async def _unblock(self, effect: effects.UnblockMembers) -> None:
-        for device in effect.devices if self._runs(effect.array) else ():
+        for device in effect.devices if self._is_running(effect.array) else ():
             unblock = partial(self._driver.unblock, effect.array, device)
-            await self._retry_while_late("unblock", effect.array, unblock)
+            await self._retry_on_timeout("unblock", effect.array, unblock)
 
-    async def _sample(self, effect: effects.SampleMemberStates) -> None:
+    async def _sample_member_states(self, effect: effects.SampleMemberStates) -> None:
         array = effect.array
         try:
-            what = why_writes_stay_blocked(self._driver.status(array)) if self._runs(array) else ""
+            what = (
+                why_writes_stay_blocked(self._driver.status(array))
+                if self._is_running(array)
+                else ""
+            )
         except EXPECTED_ERRORS as error:
             what = error_text(error)
         self._feed(events.MemberStatesSampled(array, not what, what))
 
     async def _activate(self, effect: effects.ResumeWrites) -> None:
         activate = partial(self._arrays.activate, effect.array)
-        await self._retry_while_late("activate", effect.array, activate)
+        await self._retry_on_timeout("activate", effect.array, activate)
 
     def _begin_fail_early(self, effect: effects.FailEarly) -> None:
         """Bypass the array's queue, since `FailEarly` must cut short the `Apply` running there."""
@@ -432,7 +436,7 @@ class Executor:
 
     async def _fail_early(self, effect: effects.FailEarly) -> None:
         with self._logging_errors("hasten", effect.array):
-            if self._runs(effect.array):
+            if self._is_running(effect.array):
                 await self._driver.hasten(
                     effect.array, effect.failed, free=effect.applied_everywhere
                 )
@@ -459,22 +463,22 @@ class Executor:
     async def _suspend_array(self, array: ArrayId) -> None:
         """Apply the latest `SuspendAllWrites`, also to an array that has started meanwhile."""
         with self._logging_errors("suspend all writes", array):
-            if self._runs(array):
-                on = self._arrays.all_suspended or array in self._adopted
+            if self._is_running(array):
+                on = self._arrays.all_suspended or array in self._adopted_elsewhere
                 await self._driver.hold_all(array, on)
 
     def _begin_allow_reads(self, effect: effects.AllowReads) -> None:
         """Set the read lease outside the array's queue, which an earlier `Apply` may block."""
         allow = partial(self._driver.allow_reads, effect.array, effect.until_ms)
-        insist = partial(self._retry_while_late, "block reads", effect.array, allow)
-        self._queues.put((effect.array, "reads"), insist)
+        retrying = partial(self._retry_on_timeout, "block reads", effect.array, allow)
+        self._queues.put((effect.array, "reads"), retrying)
 
     def _begin_suspend_range(self, effect: effects.SetSuspendedRange) -> None:
         array = effect.array
 
         async def start() -> None:
             self._arrays.record_suspended_range(array, effect.lo_sectors, effect.hi_sectors)
-            has_ended = self._arrays.has_ended(array)
+            has_ended = self._arrays.stop_detector(array)
             self._queues.put((array, "hold"), partial(self._suspend_range, effect, has_ended))
 
         self._queues.put(array, start)
@@ -486,9 +490,9 @@ class Executor:
         array, clean, problem, hung = effect.array, True, "", False
         count = None
         try:
-            if self._runs(array) and has_ended():  # The core has forgotten the request.
+            if self._is_running(array) and has_ended():  # The core has forgotten the request.
                 clean, problem = False, "the array was restarted"
-            elif self._runs(array):
+            elif self._is_running(array):
                 await self._driver.hold(array, effect.lo_sectors, effect.hi_sectors)
                 clean = await self._is_clean(array)
                 count = self._driver.write_count(array)
@@ -508,7 +512,7 @@ class Executor:
 
     async def _pin_reads(self, effect: effects.PinReads) -> None:
         pin_reads = partial(self._arrays.pin_reads, effect.array, effect.on, effect.avoid)
-        await self._retry_while_late("pin reads", effect.array, pin_reads)
+        await self._retry_on_timeout("pin reads", effect.array, pin_reads)
 
     async def _set_bits(self, effect: effects.SetBits | effects.MergeBits) -> None:
         array, problem, dirty = effect.array, "", 0
@@ -516,7 +520,7 @@ class Executor:
             if isinstance(effect, effects.SetBits):
                 await self._driver.set_bits(array, effect.lo_sectors, effect.hi_sectors)
             else:
-                state = self._members.state(array)
+                state = self._disks.state(array)
                 offsets = [slot_offset_sectors(state, index) for index in effect.slots]
                 await self._driver.merge_bits(array, tuple(offsets))
             dirty = self._driver.next_dirty(array, 0)
@@ -536,7 +540,7 @@ class Executor:
 
     def _begin_limit_sync(self, effect: effects.LimitSync) -> None:
         copy = partial(self._limit_sync, effect, self._sync_stop_counts.get(effect.array, 0))
-        self._start_in_array_order(effect.array, (effect.array, "sync"), copy)
+        self._queue_after_array_work(effect.array, (effect.array, "sync"), copy)
 
     async def _limit_sync(self, effect: effects.LimitSync, stops: int) -> None:
         array, serial = effect.array, effect.serial
@@ -580,8 +584,8 @@ class Executor:
         The report is queued behind the last `LimitSync`, which may need later work in the array's
         queue to finish. A hang of md is reported to the core, since all nodes wait for this node.
         """
-        again_s, hung = STOP_RETRY_MIN_S, False
-        while self._runs(effect.array):
+        delay_s, hung = STOP_RETRY_MIN_S, False
+        while self._is_running(effect.array):
             try:
                 await self._driver.stop_sync(effect.array)
                 break
@@ -593,8 +597,8 @@ class Executor:
                     )
             except EXPECTED_ERRORS as error:
                 log.error("array %s: cannot stop the resync: %s", effect.array, error_text(error))
-            await asyncio.sleep(again_s)
-            again_s = min(2 * again_s, STOP_RETRY_MAX_S)
+            await asyncio.sleep(delay_s)
+            delay_s = min(2 * delay_s, STOP_RETRY_MAX_S)
         self._sync_start_errors.pop(effect.array, None)
 
         async def answer() -> None:
@@ -608,7 +612,7 @@ class Executor:
 
     def _begin_read_leave_records(self, effect: effects.ReadLeaveRecords) -> None:
         async def read() -> None:
-            disks = self._members
+            disks = self._disks
             records = await disks.leave_records.read(disks.arrays(), effect.incarnation)
             self._feed(events.LeaveRecordsRead(records))
 
@@ -616,28 +620,28 @@ class Executor:
 
     async def _fence(self, effect: effects.Fence) -> None:
         """Fence a node. Report only after this call ends, or a retry would count as a duplicate."""
-        said = await self._fencing.fence(effect)
-        asyncio.get_running_loop().call_soon(self._feed, said)
+        result = await self._fencing.fence(effect)
+        asyncio.get_running_loop().call_soon(self._feed, result)
 
-    async def _retry_while_late(self, what: str, array: ArrayId, call: Work) -> None:
+    async def _retry_on_timeout(self, what: str, array: ArrayId, call: Work) -> None:
         """Retry `call` while it times out, since writes wait for it and the core never repeats it.
 
         Later work in the same queue waits too, so the cluster notices a node whose md hangs.
         """
-        pause_s, told = RETRY_MIN_S, ""
+        pause_s, logged = RETRY_MIN_S, ""
         while True:
             try:
                 await call()
                 return
             except IoTimeoutError as error:
-                if str(error) != told:
-                    told = str(error)
-                    log.warning("array %s: cannot %s, retrying: %s", array, what, told)
+                if str(error) != logged:
+                    logged = str(error)
+                    log.warning("array %s: cannot %s, retrying: %s", array, what, logged)
             except EXPECTED_ERRORS as error:
                 log.error("array %s: %s: %s", array, what, error_text(error))
                 return
             await asyncio.sleep(pause_s)
-            if not self._runs(array):
+            if not self._is_running(array):
                 return
             pause_s = min(2 * pause_s, RETRY_MAX_S)
 

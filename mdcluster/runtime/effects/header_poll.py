@@ -15,11 +15,10 @@ from typing import Final, NamedTuple
 
 from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.handlers.health_samples import HealthSampler
 from mdcluster.md.driver import MdDriver
 from mdcluster.members.discovery.device_scan import identity_of
 from mdcluster.members.discovery.registry import DeviceRegistry
-from mdcluster.members.errors import AdoptedError, MembersError
+from mdcluster.members.errors import AdoptedByOtherClusterError, MembersError
 from mdcluster.members.foreign_writes import (
     ExpectedMetadata,
     find_foreign_write,
@@ -28,24 +27,25 @@ from mdcluster.members.foreign_writes import (
 from mdcluster.members.ownership import Ownership
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.runtime._poll_budget import PollBudget
+from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.status.measurements import HeaderRead
 from mdcluster.workers import IoTimeoutError, Workers
 
 POLL_S: Final = 1.0
-_SLOWEST_POLL: Final = 10
+_POLL_STRETCH_MAX: Final = 10
 """To limit CPU use, the polling period may grow to this multiple of `POLL_S`."""
 ARRAYS_PER_POLL: Final = 16
-BATCH_MS: Final = 250
+BATCH_TIMEOUT_MS: Final = 250
 _BATCH_KEY: Final = "ownership poll"
 _NO_ANSWER: Final = HeaderRead("it does not answer")
-_Overwritten = dict[DeviceId, str]
+_OverwriteReasons = dict[DeviceId, str]
 
 
 class _PollResults(NamedTuple):
     """The results of reading one array's member headers, filled in by the reading threads."""
 
-    overwritten: _Overwritten
-    probes: dict[DeviceId, HeaderRead]
+    overwritten: _OverwriteReasons
+    header_reads: dict[DeviceId, HeaderRead]
 
 
 class _PolledMember(NamedTuple):
@@ -55,13 +55,13 @@ class _PolledMember(NamedTuple):
     path: str
     identity: DiskIdentity | None
     expected: ExpectedMetadata | None
-    found: _PollResults
+    results: _PollResults
 
 
-class OwnershipWatch:
+class HeaderPoller:
     """Polls member headers. `writer_arrays` returns all arrays on the writer, and none elsewhere.
 
-    `Executor` sets the callbacks `on_adopted`, `expected` and `on_overwritten`.
+    `Executor` sets the callbacks `on_adopted`, `expected_metadata` and `on_overwritten`.
     """
 
     def __init__(
@@ -82,52 +82,60 @@ class OwnershipWatch:
         # The poll has its own threads, so that a slow read cannot make a superblock write time out.
         self._workers = Workers()
         self.on_adopted: Callable[[ArrayId, str], None] = lambda _array, _why: None
-        self.expected: Callable[[ArrayId], Mapping[DeviceId, ExpectedMetadata]] = lambda _array: {}
-        self.on_overwritten: Callable[[ArrayId, _Overwritten], None] = lambda _array, _found: None
+        self.expected_metadata: Callable[[ArrayId], Mapping[DeviceId, ExpectedMetadata]] = (
+            lambda _array: {}
+        )
+        self.on_overwritten: Callable[[ArrayId, _OverwriteReasons], None] = lambda _array, _found: (
+            None
+        )
         # Results are kept between polls, because a slow read may complete after its poll.
-        self._probes: dict[ArrayId, dict[DeviceId, HeaderRead]] = {}
-        self._overwritten: set[ArrayId] = set()  # arrays last reported to have overwritten members
+        self._header_reads: dict[ArrayId, dict[DeviceId, HeaderRead]] = {}
+        self._overwritten_arrays: set[ArrayId] = (
+            set()
+        )  # arrays last reported to have overwritten members
         self._loop = asyncio.get_running_loop()
-        ownership.on_refused = self._report_soon
+        ownership.on_refused = self._report_adopted_soon
 
     async def poll(self) -> None:
         """Check a batch of arrays per period, forever. Every batch includes arrays with errors."""
         due: list[ArrayId] = []
         budget = PollBudget()
         while True:
-            await asyncio.sleep(budget.period_s(POLL_S, _SLOWEST_POLL * POLL_S))
+            await asyncio.sleep(budget.period_s(POLL_S, _POLL_STRETCH_MAX * POLL_S))
             budget = PollBudget()
             arrays = dict.fromkeys((*self._driver.arrays(), *self._writer_arrays()))
             due = due or list(arrays)
             batch, due = due[:ARRAYS_PER_POLL], due[ARRAYS_PER_POLL:]
-            self._probes = {array: self._probes.get(array, {}) for array in arrays}
+            self._header_reads = {array: self._header_reads.get(array, {}) for array in arrays}
             if self._health_sampler:
                 self._health_sampler.keep_only(arrays)
                 batch += self._health_sampler.arrays_with_errors()[:ARRAYS_PER_POLL]
             batch = [array for array in dict.fromkeys(batch) if array in arrays]
             for array, results in (await self._check_arrays(batch)).items():
-                probes = {device: results.probes.pop(device) for device in [*results.probes]}
+                probes = {
+                    device: results.header_reads.pop(device) for device in [*results.header_reads]
+                }
                 if self._health_sampler:
                     self._health_sampler.record_poll(array, probes)
 
     async def check(self, array: ArrayId) -> None:
         """Check now whether another cluster has adopted a member, and call `on_adopted` if so."""
-        await self._check_opened(array)
+        await self._check_open_members(array)
 
     async def find_foreign_write(self, array: ArrayId, sources: Collection[DeviceId] = ()) -> str:
         """Return a description of any write by another program to a member's headers, or ''.
 
         A timeout on a member in `sources` also counts, since a disk being formatted is slow.
         """
-        results = await self._check_opened(array)
+        results = await self._check_open_members(array)
         silent = (
             f"{self._registry.path_of(device) or device} does not answer"
             for device in sources
-            if results.probes.get(device) is _NO_ANSWER
+            if results.header_reads.get(device) is _NO_ANSWER
         )
         return next(chain(results.overwritten.values(), silent), "")
 
-    async def _check_opened(self, array: ArrayId) -> _PollResults:
+    async def _check_open_members(self, array: ArrayId) -> _PollResults:
         results = _PollResults({}, {})
         opened = (one for one in self._members(array, results) if one.identity is not None)
         await asyncio.gather(*map(self._check_member, opened))
@@ -135,25 +143,25 @@ class OwnershipWatch:
         return results
 
     async def _check_arrays(self, arrays: Sequence[ArrayId]) -> dict[ArrayId, _PollResults]:
-        found = {array: _PollResults({}, self._probes.get(array, {})) for array in arrays}
+        found = {array: _PollResults({}, self._header_reads.get(array, {})) for array in arrays}
         await self._check_batch(deque(m for one in arrays for m in self._members(one, found[one])))
         for array in arrays:
             self._report_overwritten(array, found[array].overwritten)
         return found
 
-    def _report_overwritten(self, array: ArrayId, found: _Overwritten) -> None:
-        if found or array in self._overwritten:
+    def _report_overwritten(self, array: ArrayId, found: _OverwriteReasons) -> None:
+        if found or array in self._overwritten_arrays:
             self.on_overwritten(array, dict(found))
-        (self._overwritten.add if found else self._overwritten.discard)(array)
+        (self._overwritten_arrays.add if found else self._overwritten_arrays.discard)(array)
 
     def _members(self, array: ArrayId, results: _PollResults) -> Iterator[_PolledMember]:
-        expected, opened = self.expected(array), self._driver.in_use_by(array)
+        expected, opened = self.expected_metadata(array), self._driver.in_use_by(array)
         for device in opened or expected:
             path = self._registry.path_of(device)
             if path is None and opened:
                 path = self._registry.former_paths.get(device)
             if path is None:
-                results.probes[device] = HeaderRead(
+                results.header_reads[device] = HeaderRead(
                     "it is not found; check its path and [driver] members"
                 )
             else:
@@ -169,53 +177,53 @@ class OwnershipWatch:
 
         if unread:
             with suppress(IoTimeoutError):
-                await self._workers.run(_BATCH_KEY, BATCH_MS, read_all)
+                await self._workers.run(_BATCH_KEY, BATCH_TIMEOUT_MS, read_all)
         await asyncio.gather(*map(self._check_member, _drain(unread)))
 
     async def _check_member(self, member: _PolledMember) -> None:
         try:
             await self._workers.run(member.path, self._deadline_ms, partial(self._read, member))
         except IoTimeoutError:
-            member.found.probes[member.device] = _NO_ANSWER
+            member.results.header_reads[member.device] = _NO_ANSWER
 
     def _read(self, member: _PolledMember) -> None:
         began_s = time.monotonic()
         try:
-            front = read_superblock_and_headers(member.path)
-            took_ms = (time.monotonic() - began_s) * 1000 / (1 + len(front[1]))  # mean per read
-            read = HeaderRead(self._examine(member, front), took_ms)
+            headers = read_superblock_and_headers(member.path)
+            took_ms = (time.monotonic() - began_s) * 1000 / (1 + len(headers[1]))  # mean per read
+            read = HeaderRead(self._examine(member, headers), took_ms)
         except MembersError:
             read = HeaderRead("it is gone")
         except MetadataError as error:
             read = HeaderRead(error.what)
             self._is_adopted(member)  # The cluster area may be readable even so.
-        member.found.probes[member.device] = read
+        member.results.header_reads[member.device] = read
 
-    def _examine(self, member: _PolledMember, front: tuple[bytes, list[bytes]]) -> str:
+    def _examine(self, member: _PolledMember, headers: tuple[bytes, list[bytes]]) -> str:
         """Return why the device is not the expected member, or ''. If md has the member open, an
         adoption or overwritten headers are reported to the core instead of being returned."""
-        if self._is_adopted(member, front[1]):
+        if self._is_adopted(member, headers[1]):
             return "another cluster has adopted it" * (member.identity is None)
-        why = find_foreign_write(member.path, member.expected, front) if member.expected else ""
+        why = find_foreign_write(member.path, member.expected, headers) if member.expected else ""
         if member.identity is None:
             return why
         if why:
-            member.found.overwritten[member.device] = why
+            member.results.overwritten[member.device] = why
         return "another device has its name now" * (identity_of(member.path) != member.identity)
 
     def _is_adopted(self, member: _PolledMember, headers: list[bytes] | None = None) -> bool:
         try:
             self._ownership.check(member.path, member.identity, headers)
-        except AdoptedError as error:
+        except AdoptedByOtherClusterError as error:
             if member.identity is not None:
-                self._report_soon(member.identity, str(error))
+                self._report_adopted_soon(member.identity, str(error))
             return True
         return False
 
-    def _report_soon(self, identity: DiskIdentity, why: str) -> None:
-        self._loop.call_soon_threadsafe(self._report, identity, why)
+    def _report_adopted_soon(self, identity: DiskIdentity, why: str) -> None:
+        self._loop.call_soon_threadsafe(self._report_adopted, identity, why)
 
-    def _report(self, identity: DiskIdentity, why: str) -> None:
+    def _report_adopted(self, identity: DiskIdentity, why: str) -> None:
         for array in self._driver.arrays():
             if identity in self._driver.in_use_by(array).values():
                 self.on_adopted(array, why)

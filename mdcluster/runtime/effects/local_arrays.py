@@ -23,7 +23,7 @@ class LocalArrays:
         *,
         spectator: bool = False,
         known: Iterable[ArrayState] = (),
-        overwritten: SectorBackups | None = None,
+        sector_backups: SectorBackups | None = None,
     ) -> None:
         """`known` has the array states that were stored when this daemon started.
 
@@ -32,9 +32,9 @@ class LocalArrays:
         """
         self._me = me
         self._driver = driver
-        self._members = disks
+        self._disks = disks
         self._spectator = spectator
-        self._overwritten = overwritten
+        self._sector_backups = sector_backups
         self._page_caches = PageCaches()
         slots = ((state.uuid, state.slot_of(me)) for state in known)
         self._used_slots = {(array, slot.index) for array, slot in slots if slot is not None}
@@ -59,7 +59,7 @@ class LocalArrays:
     async def _apply(self, state: ArrayState, before_run: BeforeRun) -> None:
         here = state.uuid in self._driver.arrays()
         wanted = self.wants(state)
-        paths = await self._members.paths_of(state) if wanted else {}
+        paths = await self._disks.paths_of(state) if wanted else {}
         missing = [m.device for m in state.in_sync if m.device not in paths]
         if wanted and self._spectator and missing and not survives_without(state, *missing):
             raise MissingMemberError(
@@ -73,7 +73,7 @@ class LocalArrays:
             slot_sectors = await self._prepare_own_slot(state, stale=adds_bitmap)
             status = self._driver.status(state.uuid) if here else None
         if wanted and state.unreadable and not self._spectator:
-            await self._save_only_copies(state, status, paths)
+            await self._back_up_last_copies(state, status, paths)
         steps = plan(
             status,
             state,
@@ -86,7 +86,7 @@ class LocalArrays:
         device = self._driver.status(state.uuid).device if wanted and state.exclusive else ""
         await self._page_caches.drop_if_due(state, device)
 
-    async def _save_only_copies(
+    async def _back_up_last_copies(
         self, state: ArrayState, status: ArrayStatus | None, paths: Mapping[DeviceId, str]
     ) -> None:
         """Save the sectors that a recovery would overwrite although no other member has them."""
@@ -96,10 +96,10 @@ class LocalArrays:
         new = difference(state.unreadable, status.unreadable if status else ())
         if self._driver.outlives_daemon and not any(m.bitmap_covered for m in state.writable):
             new = ()  # Kernel md has already overwritten newly unreadable ranges, unless re-adding.
-        for device, path in paths.items() if self._overwritten else ():
-            assert self._overwritten is not None
+        for device, path in paths.items() if self._sector_backups else ():
+            assert self._sector_backups is not None
             spans = new if device in in_use else state.unreadable
-            await self._overwritten.save(state, spans, {device: path})
+            await self._sector_backups.save(state, spans, {device: path})
 
     async def _prepare_own_slot(self, state: ArrayState, *, stale: bool) -> int:
         """Return the offset of this incarnation's bitmap slot, clearing it before its first use."""
@@ -107,7 +107,7 @@ class LocalArrays:
         if slot is None:
             raise DriverError(f"array {state.name}: the commit lists no bitmap slot for this node")
         if stale or (state.uuid, slot.index) not in self._used_slots:
-            if problem := await self._members.clear_own_slot(state, slot.index):
+            if problem := await self._disks.clear_own_slot(state, slot.index):
                 raise DriverError(f"array {state.name}: bitmap slot {slot.index}: {problem}")
             self._used_slots.add((state.uuid, slot.index))
         return slot_offset_sectors(state, slot.index)

@@ -33,19 +33,19 @@ class MemberReservations:
         self.problems: dict[DeviceId, str] = {}  # why fencing by reservation would fail on a member
         registry.after_scan = self._after_scan
 
-    async def _after_scan(self, seen: DeviceScan) -> DeviceScan | None:
+    async def _after_scan(self, scan: DeviceScan) -> DeviceScan | None:
         """Register this host's key on a scanned member. Return None to request another scan,
         since a reserved disk cannot be identified before this host has registered."""
-        if not self._registrations.is_listed(seen.path):
-            return seen
-        member = seen.superblock is not None and seen.superblock.has_guard_bit
-        locked = seen.superblock is None and await self._registrations.is_locked_out(seen.path)
+        if not self._registrations.is_listed(scan.path):
+            return scan
+        member = scan.superblock is not None and scan.superblock.has_guard_bit
+        locked = scan.superblock is None and await self._registrations.is_locked_out(scan.path)
         try:
             if member or locked:
-                await self._registrations.register(seen.path, verify=locked)
+                await self._registrations.register(scan.path, verify=locked)
         except MdclusterError as error:
-            return replace(seen, problem=str(error)) if locked else seen
-        return None if locked else seen
+            return replace(scan, problem=str(error)) if locked else scan
+        return None if locked else scan
 
     async def register(self, claims: Sequence[DeviceClaim], *, running: bool) -> str:
         """Register this host's reservation key on each device. Return an error message, or ''."""
@@ -76,13 +76,13 @@ class MemberReservations:
             await asyncio.sleep(began_s + period_s - time.monotonic())
 
     async def _refresh_member(
-        self, device: DeviceId, mine: bool, users: Collection[NodeId] | None
+        self, device: DeviceId, in_use: bool, users: Collection[NodeId] | None
     ) -> None:
         path = self._registry.path_of(device)
         if path is None:
             return
         try:
-            if mine and self._registrations.is_listed(path):
+            if in_use and self._registrations.is_listed(path):
                 await self._registrations.refresh(path)
             if users is not None:
                 await self._registrations.keep_reserved(path, users)
@@ -96,7 +96,7 @@ class MemberReservations:
     async def clear(self, paths: Iterable[str]) -> None:
         await asyncio.gather(*map(self._registrations.clear, paths))
 
-    def applied(self, state: ArrayState) -> None:
+    def forget_if_released(self, state: ArrayState) -> None:
         for path in self.paths_of(m.device for m in state.members if state.released):
             self._registrations.forget(path)
 

@@ -29,7 +29,7 @@ from mdcluster.status import views
 
 log = logging.getLogger(__name__)
 
-WAIT_S: Final = 20.0
+COMMIT_TIMEOUT_S: Final = 20.0
 """How long to wait for a commit to take effect. It is shorter than the client's reply timeout."""
 POLL_S: Final = 0.05
 
@@ -44,7 +44,7 @@ async def inherit_arrays(driver: MdDriver, known: Sequence[ArrayState]) -> tuple
 class LocalSnapshots:
     def __init__(self, driver: MdDriver, disks: MemberDisks, view: Callable[[], NodeView]) -> None:
         self._driver = driver
-        self._members = disks
+        self._disks = disks
         self._view = view
         known = {state.snapshot.uuid for state in disks.arrays() if state.snapshot}
         self._running = known & set(driver.arrays())
@@ -57,7 +57,7 @@ class LocalSnapshots:
             return
         state, snapshot = found
         if verb is Verb.ASSEMBLE:
-            await self._path(snapshot_array(state))
+            await self._find_member_path(snapshot_array(state))
         elif verb is Verb.STOP:
             async with self._lock:
                 await self._stop(snapshot.uuid)
@@ -67,7 +67,7 @@ class LocalSnapshots:
     ) -> SnapshotInfo | StartResult | None:
         """Finish a snapshot request once `applied` returns True, and return the reply's data."""
         if isinstance(args, SplitArgs):
-            return await self._until_ready(args, applied)
+            return await self._wait_for_split(args, applied)
         if named_snapshot(args, self._view()) is None:
             return None
         await _wait_until(applied, "the change is committed, but has not reached this node")
@@ -78,7 +78,7 @@ class LocalSnapshots:
             raise RequestError(Reason(Code.CONFLICT, "the snapshot was stopped meanwhile"))
         return await asyncio.shield(self._start(*found))
 
-    def stop_ended(self) -> None:
+    def stop_ended_snapshots(self) -> None:
         """Stop each local snapshot that was rejoined or forgotten while this node was away."""
         for array in self._running - self._assembled_here() if self._running else ():
             log.warning("snapshot %s has ended: stopping it; discard what was read from it", array)
@@ -92,7 +92,7 @@ class LocalSnapshots:
         snapshots = (state.snapshot for state in views.states_of(view))
         return {one.uuid for one in snapshots if one and view.me.node in one.readers}
 
-    async def _until_ready(self, args: SplitArgs, applied: Callable[[], bool]) -> SnapshotInfo:
+    async def _wait_for_split(self, args: SplitArgs, applied: Callable[[], bool]) -> SnapshotInfo:
         def current() -> SnapshotInfo | None:
             view = self._view()
             found = find_snapshot(views.states_of(view), args.name)
@@ -110,17 +110,17 @@ class LocalSnapshots:
         hint = Hint("run ", mdcadm(args.array, "--re-add", "faulty"), ", and split again")
         raise RequestError(Reason(Code.FAILED, cause, hint))
 
-    async def _path(self, array: ArrayState) -> str:
+    async def _find_member_path(self, array: ArrayState) -> str:
         """Return the path of the snapshot's member, rejecting clones and older copies of it."""
         (member,) = array.members
-        result = await self._members.prepare((DeviceClaim(member.device, "", b""),))
+        result = await self._disks.prepare((DeviceClaim(member.device, "", b""),))
         why = result.problem or next((why for _, why in result.missing), "")
         if not why and result.found[0][1] < member.version_at_failure:
             why = "the device found here is an older copy"
         if why:
             cause = f"cannot assemble snapshot {array.name} from member {member.device}: {why}"
             raise RequestError(Reason(Code.NOT_FOUND, cause, "make the disk visible to this node"))
-        return self._members.paths[member.device]
+        return self._disks.paths[member.device]
 
     async def _start(self, state: ArrayState, snapshot: Snapshot) -> StartResult:
         driver, array = self._driver, snapshot_array(state)
@@ -134,7 +134,7 @@ class LocalSnapshots:
                 await _wait_until(
                     detached, f"{state.name} has not detached the member on this node yet"
                 )
-                paths = ((snapshot.device, await self._path(array)),)
+                paths = ((snapshot.device, await self._find_member_path(array)),)
                 try:
                     await run_steps(driver, (Start(array, paths, -1, read_only=True),))
                 except EXPECTED_ERRORS as error:
@@ -142,7 +142,7 @@ class LocalSnapshots:
                     raise RequestError(Reason(Code.FAILED, str(error), hint)) from None
                 self._running.add(array.uuid)
             view = self._view()
-            self.stop_ended()
+            self.stop_ended_snapshots()
             result = views.start_reply(view, array, driver.status(array.uuid))
             return result._replace(running=(view.name,))
 
@@ -162,7 +162,7 @@ class LocalSnapshots:
 
 
 async def _wait_until(reached: Callable[[], bool], timeout_message: str) -> None:
-    for _ in range(round(WAIT_S / POLL_S)):
+    for _ in range(round(COMMIT_TIMEOUT_S / POLL_S)):
         if reached():
             return
         await asyncio.sleep(POLL_S)

@@ -8,9 +8,9 @@ from mdcluster.errors import MdclusterError
 
 Work = Callable[[], Awaitable[None]]
 
-QUEUE_MAX = 1024
-KEYS_MAX = 16_384
-BURST_MAX = 8
+QUEUE_LENGTH_MAX = 1024
+QUEUE_COUNT_MAX = 16_384
+STARTS_AT_ONCE_MAX = 8
 """If more queues than this have work, only one queue's task starts per event loop iteration."""
 
 
@@ -32,12 +32,12 @@ class WorkQueues:
         """Run `work` after all earlier work of this key. Raise `QueueFullError` on overflow."""
         waiting = self._work.get(key)
         if waiting is None:
-            if len(self._work) >= KEYS_MAX:
-                raise QueueFullError(f"{KEYS_MAX} operations are already in progress")
+            if len(self._work) >= QUEUE_COUNT_MAX:
+                raise QueueFullError(f"{QUEUE_COUNT_MAX} operations are already in progress")
             self._work[key] = deque([work])
             self._tasks[key] = asyncio.create_task(self._run(key))
-        elif len(waiting) >= QUEUE_MAX:
-            raise QueueFullError(f"{QUEUE_MAX} operations are queued for {key}")
+        elif len(waiting) >= QUEUE_LENGTH_MAX:
+            raise QueueFullError(f"{QUEUE_LENGTH_MAX} operations are queued for {key}")
         else:
             waiting.append(work)
 
@@ -52,7 +52,7 @@ class WorkQueues:
     async def _run(self, key: Hashable) -> None:
         waiting = self._work[key]
         try:
-            if self._waiting_to_start or len(self._work) > BURST_MAX:
+            if self._waiting_to_start or len(self._work) > STARTS_AT_ONCE_MAX:
                 await self._wait_for_turn()
             while waiting:
                 await waiting[0]()

@@ -152,9 +152,12 @@ def test_a_file_that_cannot_be_read(tmp_path: Path, name: str) -> None:
 
 
 def test_the_digest_is_of_voters_only() -> None:
-    one = parse_cluster_file("10.0.0.1 a\n10.0.0.2 b\n").digest()
-    assert parse_cluster_file("# c\n10.0.0.2 b\n10.0.0.3 s spectator\n10.0.0.1 a").digest() == one
-    assert parse_cluster_file("10.0.0.1 a\n10.0.0.2:7 b\n").digest() != one
+    one = parse_cluster_file("10.0.0.1 a\n10.0.0.2 b\n").voters_digest()
+    assert (
+        parse_cluster_file("# c\n10.0.0.2 b\n10.0.0.3 s spectator\n10.0.0.1 a").voters_digest()
+        == one
+    )
+    assert parse_cluster_file("10.0.0.1 a\n10.0.0.2:7 b\n").voters_digest() != one
     assert re.fullmatch(r"[0-9a-f]{64}", one)
 
 
@@ -255,4 +258,4 @@ def cluster_files(draw: st.DrawFn) -> ClusterFile:
 def test_a_rendered_file_reads_back(cluster_file: ClusterFile) -> None:
     read = parse_cluster_file("\n".join(map(render_line, cluster_file.nodes)))
     assert read == cluster_file
-    assert read.digest() == cluster_file.digest()
+    assert read.voters_digest() == cluster_file.voters_digest()

@@ -42,7 +42,7 @@ def test_keys_are_rendered_but_do_not_change_the_voters():
     text = f"127.0.0.1 key key={A} key={B}\n127.0.0.2 key=revoked"
     file = parse_cluster_file(text)
     assert parse_cluster_file("\n".join(map(render_line, file.nodes))) == file
-    assert file.digest() == parse_cluster_file("127.0.0.1 key\n127.0.0.2").digest()
+    assert file.voters_digest() == parse_cluster_file("127.0.0.1 key\n127.0.0.2").voters_digest()
 
 
 @pytest.fixture

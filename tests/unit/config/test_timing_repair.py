@@ -4,7 +4,7 @@ import pytest
 
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import load_settings
-from mdcluster.config.timing_repair import repair
+from mdcluster.config.timing_repair import find_safe_timings
 from mdcluster.core.timing import Timing
 
 
@@ -23,6 +23,6 @@ def test_the_suggested_settings_are_accepted(tmp_path, line):
 
 
 def test_a_property_of_the_hardware_is_never_suggested():
-    assert set(repair(Timing(write_deadline_ms=500_000), ["write_deadline_ms"])) == {
+    assert set(find_safe_timings(Timing(write_deadline_ms=500_000), ["write_deadline_ms"])) == {
         "write_deadline_ms"
     }

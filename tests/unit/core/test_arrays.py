@@ -44,8 +44,8 @@ from mdcluster.core.rules.arrays import INVALID_STATE_MESSAGE, Refused, apply_ch
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
     needs_sync,
+    range_to_suspend,
     survives_without,
-    suspend_range,
     sync_end_sectors,
 )
 from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, SLOTS_MAX, validate
@@ -949,8 +949,8 @@ def test_sizes_and_ends() -> None:
 
 
 def test_raid1_suspends_exactly_the_window() -> None:
-    assert suspend_range(running_array(), 8, 24) == (8, 24)
-    assert suspend_range(running_array(), 8, 8) == (0, 0)
+    assert range_to_suspend(running_array(), 8, 24) == (8, 24)
+    assert range_to_suspend(running_array(), 8, 8) == (0, 0)
 
 
 @given(
@@ -964,7 +964,7 @@ def test_raid10_suspends_every_chunk_with_a_copy_in_the_window(
     chunk, size = 128, rows * 128
     state = replace(running_array(level=10, raid_disks=2), raid_disks=disks, size_sectors=size)
     lo, hi = sorted(min(end, size) for end in ends)
-    held = suspend_range(state, lo, hi)
+    held = range_to_suspend(state, lo, hi)
     chunks = array_size_sectors(state) // chunk
     for c in range(chunks):
         for place in (2 * c, 2 * c + 1):

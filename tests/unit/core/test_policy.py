@@ -22,7 +22,7 @@ def test_every_change_of_an_existing_array_has_a_handler():
 
 def test_no_voter_change_or_reshape_skips_its_wait():
     assert kinds_with(Policy.CHANGES_VOTERS) == set(get_args(changes.VoterChange))
-    assert kinds_with(Policy.NEEDS_APPLIED) >= set(get_args(changes.Reshape))
+    assert kinds_with(Policy.WAITS_FOR_APPLY) >= set(get_args(changes.Reshape))
 
 
 def test_rows_that_depend_on_a_field():

@@ -8,7 +8,7 @@ from mdcluster.core.model import changes
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.rules.arrays import apply_change
-from mdcluster.core.rules.site_placement import placement_problem, without_full_copy
+from mdcluster.core.rules.site_placement import placement_problem, sites_without_full_copy
 from tests.unit.core.samples import (
     ARRAY,
     MIB_SECTORS,
@@ -85,7 +85,7 @@ def test_a_spare_takes_only_the_role_of_its_own_site():
     state = apply_changes(
         running_array(), changes.SetSites(ARRAY, ((A, "east"), (B, "west"))), fail(B)
     )
-    assert without_full_copy(state) == ("west",)
+    assert sites_without_full_copy(state) == ("west",)
     for device, site, role in ((C, "east", -1), (D, "west", 1)):
         state = apply_changes(
             state, changes.AddMember(ARRAY, replace(new_member(device, -1), site=site))

@@ -21,10 +21,10 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.geometry import (
-    SLOT_HEAD_BITS,
+    SLOT_HEADER_BITS,
     array_size_sectors,
+    bitmap_pages_needed,
     needs_sync,
-    pages_needed,
     size_limit_sectors,
     visible_array_sectors,
 )
@@ -268,10 +268,10 @@ def test_an_array_grows_as_far_as_its_slots_reach(level: int, disks: int, size_m
     state = replace(
         small,
         members=tuple(replace(m, data_size_sectors=1 << 40) for m in small.members),
-        slot_pages=pages_needed(small),
+        slot_pages=bitmap_pages_needed(small),
     )
     assert validate(state) == []
-    limit = size_limit_sectors(state, head_bits=SLOT_HEAD_BITS)
+    limit = size_limit_sectors(state, header_bits=SLOT_HEADER_BITS)
     grain = state.chunk_sectors or 8
     assert limit >= state.size_sectors and limit % grain == 0
 

@@ -17,7 +17,7 @@ from mdcluster.core.effects import (
 from mdcluster.core.effects import Send as SendEffect
 from mdcluster.core.env import Env
 from mdcluster.core.events import BitsSet, SlotZeroed, SyncReached, SyncStopped
-from mdcluster.core.leader.sync.job import STUCK_RETRY_MS, TRIES_MAX, SyncJob
+from mdcluster.core.leader.sync.job import STUCK_AFTER_FAILURES, STUCK_RETRY_MS, SyncJob
 from mdcluster.core.leader.sync.windows import resume_point
 from mdcluster.core.messages import SuspendedRangeReport, SuspendRange, SuspendRangeAck
 from mdcluster.core.model.array import ArrayState, SyncKind, SyncLimits
@@ -602,7 +602,7 @@ def test_a_step_that_ends_at_the_wrong_position_is_not_complete() -> None:
 def test_a_repeatedly_failing_sync_is_reported_and_slows_down() -> None:
     bench = SyncRig(resync(), ())
     bench.begin_and_prepare()
-    for _ in range(TRIES_MAX):
+    for _ in range(STUCK_AFTER_FAILURES):
         assert bench.complete_step(8 * MIB_SECTORS, problem="EIO") == [StopSync(ARRAY, 1)]
         bench.complete_stop()
         bench.advance(TIMING.retry_max_ms)

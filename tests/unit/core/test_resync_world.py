@@ -47,8 +47,8 @@ from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
     needs_sync,
+    range_to_suspend,
     redundant,
-    suspend_range,
     sync_end_sectors,
 )
 from mdcluster.core.timing import Timing
@@ -451,7 +451,7 @@ class World:
             if not copied:
                 continue
             lo, hi = min(copied) * GRAIN_SECTORS, (max(copied) + 1) * GRAIN_SECTORS
-            lo, hi = suspend_range(self.state, lo, hi)
+            lo, hi = range_to_suspend(self.state, lo, hi)
             for other in self.machines.values():
                 if other is machine:
                     continue
@@ -479,7 +479,7 @@ class World:
         assert self.writer.job is not None
         self.writer.job.on_state(result)
         for machine in self.machines.values():
-            machine.holds.on_state(result)
+            machine.holds.lift_if_sync_ended(result)
             self.collect(machine)
         return isinstance(one, EndSync) and not self.begin_next_sync()
 

@@ -142,7 +142,7 @@ def test_a_suspended_range_survives_a_change_of_writer() -> None:
     one = Follower()
     one.receive_request(suspend_request(50, 8, 16))
     one.complete_suspension(8, 16)
-    one.holds.on_state(resyncing_array())
+    one.holds.lift_if_sync_ended(resyncing_array())
     assert one.take_ranges() == []
     assert one.receive_request(suspend_request(1, 8, 24, term=6)) == [(8, 24)]
     one.holds.on_suspend_range(N3, suspend_request(2, 16, 32, term=6))
@@ -157,7 +157,7 @@ def test_the_end_of_the_sync_lifts_the_range_for_good() -> None:
     one.receive_request(suspend_request(1, 0, 8))
     one.complete_suspension(0, 8)
     ended = apply_changes(resyncing_array(), EndSync(ARRAY, 1))
-    one.holds.on_state(ended)
+    one.holds.lift_if_sync_ended(ended)
     assert one.take_ranges() == [(0, 0)]
     assert (
         one.receive_request(suspend_request(2, 8, 16)) == []
@@ -174,7 +174,7 @@ def test_the_end_of_the_sync_lifts_the_range_for_good() -> None:
 def test_a_stopped_array_has_no_suspended_range() -> None:
     one = Follower()
     one.receive_request(suspend_request(1, 0, 8))
-    one.holds.on_state(apply_changes(resyncing_array(), StopArray(ARRAY)))
+    one.holds.lift_if_sync_ended(apply_changes(resyncing_array(), StopArray(ARRAY)))
     assert one.take_ranges() == [] and one.holds.reports() == ()
 
 

@@ -52,7 +52,7 @@ async def test_a_host_that_reboots_during_an_attempt_keeps_its_keys(
     def lun(path):
         return FakeLun(san.disks[path], "a", path)
 
-    monkeypatch.setattr(fencing, "Registrations", partial(Registrations, lun=lun))
+    monkeypatch.setattr(fencing, "Registrations", partial(Registrations, make_lun=lun))
     settings = parse_settings(
         f"[paths]\nrun_dir = '{tmp_path}/run'\n[driver]\nkind = 'kernel'\n"
         f"[fence]\nreservations = ['{tmp_path}/d?']\norder = ['reservation']\n"

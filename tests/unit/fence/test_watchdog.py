@@ -184,13 +184,13 @@ def fake_ioctl(
     def ioctl(fd: int, request: int, argument: bytes) -> bytes:
         asked.append(request)
         if request == wd.WDIOC_GETSUPPORT:
-            assert len(argument) == wd.INFO.size == 40
-            return wd.INFO.pack(options, 1, b"Test Watchdog")
+            assert len(argument) == wd.WATCHDOG_INFO.size == 40
+            return wd.WATCHDOG_INFO.pack(options, 1, b"Test Watchdog")
         if request == wd.WDIOC_SETTIMEOUT and timeout_s is None:
-            (state["timeout_s"],) = wd.TIMEOUT.unpack(argument)
+            (state["timeout_s"],) = wd.TIMEOUT_ARGUMENT.unpack(argument)
         if request == wd.WDIOC_KEEPALIVE:
             return argument
-        return wd.TIMEOUT.pack(state["timeout_s"])
+        return wd.TIMEOUT_ARGUMENT.pack(state["timeout_s"])
 
     return ioctl
 
@@ -289,19 +289,21 @@ def _refers_to(fd: int, path: Path) -> bool:
 
 
 def test_ipmi_watchdog_advertises_nothing_and_works(tmp_path, monkeypatch):
-    timeout = [wd.TIMEOUT.pack(60)]
+    timeout = [wd.TIMEOUT_ARGUMENT.pack(60)]
 
     def ioctl(fd, request, data):
         if request == wd.WDIOC_SETTIMEOUT:
             timeout[0] = data
-        return wd.INFO.pack(0, 1, b"IPMI") if request == wd.WDIOC_GETSUPPORT else timeout[0]
+        return (
+            wd.WATCHDOG_INFO.pack(0, 1, b"IPMI") if request == wd.WDIOC_GETSUPPORT else timeout[0]
+        )
 
     monkeypatch.setattr(wd, "IPMI_ACTION", tmp_path / "action")
     (tmp_path / "device").touch()
     device = WatchdogDevice(tmp_path / "device", 10, ioctl)
     wd.IPMI_ACTION.write_text("reset\n")
     device.set_up()
-    assert timeout == [wd.TIMEOUT.pack(10)]
+    assert timeout == [wd.TIMEOUT_ARGUMENT.pack(10)]
     wd.IPMI_ACTION.write_text("none\n")
     with pytest.raises(WatchdogError, match="does not reset the host"):
         device.set_up()

@@ -29,7 +29,7 @@ from mdcluster.core.model.changes import (
     SetPaused,
 )
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.core.rules.arrays import Refused, apply_change, has_merged_bits
+from mdcluster.core.rules.arrays import Refused, apply_change, is_resyncing_dead_nodes
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
 from mdcluster.md.driver import DriverError
@@ -149,7 +149,7 @@ class Hosts:
 
     async def commit(self, change: ArrayChange) -> bool:
         """Commit and apply `change`. Return False if it is refused or changes nothing."""
-        if isinstance(change, SetPaused) and change.on and has_merged_bits(self.state):
+        if isinstance(change, SetPaused) and change.on and is_resyncing_dead_nodes(self.state):
             return False
         before = state = self.state
         for one in (*self._checkpoint(change), change):
@@ -212,7 +212,7 @@ class Hosts:
                 now.on_joined(incarnation)
             now.on_state(self.state)
         for host in self.alive:
-            host.holds.on_state(self.state)
+            host.holds.lift_if_sync_ended(self.state)
 
     # --- Running syncs -------------------------------------------------------------------------
 
@@ -376,7 +376,7 @@ class Hosts:
             (member.entry.device, copy.offset_sectors, piece.length_sectors)
             for piece in array.geometry.pieces(sectors.start, sectors.stop)
             for copy in piece.copies
-            for member in array.members.of_role(copy.role)
+            for member in array.members.in_role(copy.role)
         ]
         before = [self.disks.get(*place) for place in places]
         data = content([number] * len(sectors))

@@ -41,7 +41,7 @@ class Disk:
 
     @property
     def set_chunks(self) -> list[int]:
-        return [chunk for chunk in range(300) if raw.are_set(self.bits, chunk, chunk + 1)]
+        return [chunk for chunk in range(300) if raw.all_set(self.bits, chunk, chunk + 1)]
 
 
 async def test_a_bit_that_is_being_cleared_is_set_again_before_a_write() -> None:
@@ -128,7 +128,7 @@ async def test_the_last_chunk_is_cut_at_the_end() -> None:
     assert not bitmap.needs_sync()
     await bitmap.merge(b"\xff" * 4096)  # Bits beyond the last chunk must be ignored.
     assert disk.set_chunks == list(range(300))
-    assert not raw.are_set(disk.bits, 300, 301)
+    assert not raw.all_set(disk.bits, 300, 301)
     await bitmap.close()
 
 

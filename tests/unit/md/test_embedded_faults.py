@@ -645,7 +645,7 @@ async def test_what_cannot_be_assembled_leaves_nothing_behind(lab: EmbeddedLab) 
         await lab.driver.assemble(
             state, {device(0): "/nowhere", device(1): one}, 1024, read_only=False
         )
-    gone = lab.faults.disappear(one)
+    gone = lab.faults.simulate_removal(one)
     with pytest.raises(DriverError, match="cannot be opened"):
         await lab.assemble(state)
     lab.faults.remove_rule(gone)

@@ -110,7 +110,7 @@ def test_the_core_computes_the_same_geometry(
     assert frozenset(core.mirror_sets(10, state.layout, state.raid_disks)) == geometry.mirror_sets
     chunk = geometry.chunk_sectors
     lo, hi = sorted(data.draw(st.integers(0, geometry.size_sectors // chunk)) for _ in range(2))
-    assert core.suspend_range(state, lo * chunk, hi * chunk) == geometry.range_to_suspend(
+    assert core.range_to_suspend(state, lo * chunk, hi * chunk) == geometry.range_to_suspend(
         lo * chunk, hi * chunk
     )
     # A sync that restarts at `bitmap_chunk_start` must cover the whole bitmap chunk.

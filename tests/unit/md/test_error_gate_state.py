@@ -38,9 +38,9 @@ def test_md_gets_errors_only_after_all_nodes_dropped_the_member_or_for_the_last_
         committed |= event is GateEvent.COMMITTED_FAULTY
         if committed:
             assert failure.position in (GatePosition.CLOSED, GatePosition.ERROR), "it is used again"
-        if failure.position in (GatePosition.ERROR, GatePosition.PASS):
+        if failure.position in (GatePosition.ERROR, GatePosition.PASS_ERRORS):
             causes = (
-                {GateEvent.DROPPED_EVERYWHERE}
+                {GateEvent.FAULTY_ON_ALL_NODES}
                 if committed
                 else {GateEvent.GIVE_UP, GateEvent.PASS_ERRORS}
             )
@@ -74,7 +74,7 @@ def test_a_failure_is_proposed_once_the_mirrors_have_answered_long_enough(now_ms
 def test_a_member_that_has_just_returned_gets_a_retry_first():
     failure, own, mirrors = in_outage(), reachable(4990, 4990), [[reachable(0, 5000)]]
     assert not failure.should_propose_failure(5000, own, mirrors)
-    failure.apply(failure.after_probe(5000, own, is_last=False), 5000)
+    failure.apply(failure.event_after_probe(5000, own, is_last=False), 5000)
     failure.apply(GateEvent.PATH_ERROR, 5010)
     assert failure.should_propose_failure(5010, own, mirrors), (
         "a failed retry does not restart the time"
@@ -104,25 +104,25 @@ def test_an_unreachable_last_copy_is_waited_for_unless_that_is_unwanted_or_futil
 ):
     failure, own = in_outage(queue=queue), Reachability(None, 4000)
     assert not failure.should_propose_failure(6000, own, [[]])
-    assert failure.after_probe(4000, own, is_last=True, gone=gone) is None
-    assert failure.after_probe(6000, own, is_last=False, gone=gone) is None
-    assert failure.after_probe(6000, own, is_last=True, gone=gone) is event
+    assert failure.event_after_probe(4000, own, is_last=True, gone=gone) is None
+    assert failure.event_after_probe(6000, own, is_last=False, gone=gone) is None
+    assert failure.event_after_probe(6000, own, is_last=True, gone=gone) is event
 
 
 def test_a_last_copy_that_answers_passes_errors_for_a_while_and_only_without_a_mirror():
     failure, own = in_outage(), reachable(0, 6000)
-    assert failure.after_probe(6000, own, is_last=True) is GateEvent.PROBE_ANSWERED
+    assert failure.event_after_probe(6000, own, is_last=True) is GateEvent.PROBE_ANSWERED
     failure.apply(GateEvent.PROBE_ANSWERED, 100)
     failure.apply(GateEvent.PATH_ERROR, 200)
-    assert failure.after_probe(6000, own, is_last=False) is GateEvent.PROBE_ANSWERED
-    for event in (failure.after_probe(6000, own, is_last=True), GateEvent.ERRORS_PASSED):
+    assert failure.event_after_probe(6000, own, is_last=False) is GateEvent.PROBE_ANSWERED
+    for event in (failure.event_after_probe(6000, own, is_last=True), GateEvent.ERRORS_PASSED):
         assert failure.apply(event, 6000)
     failure.apply(GateEvent.PATH_ERROR, 6001)
-    assert failure.after_probe(6002, Reachability(None, 6002), is_last=True) is None
+    assert failure.event_after_probe(6002, Reachability(None, 6002), is_last=True) is None
     own = reachable(6002, 6002)
-    assert failure.after_probe(6002, own, is_last=True) is GateEvent.PASS_ERRORS
+    assert failure.event_after_probe(6002, own, is_last=True) is GateEvent.PASS_ERRORS
     assert (
-        failure.after_probe(6002 + PASS_ERRORS_WINDOW_MS, own, is_last=True)
+        failure.event_after_probe(6002 + PASS_ERRORS_WINDOW_MS, own, is_last=True)
         is GateEvent.PROBE_ANSWERED
     )
 

@@ -52,7 +52,7 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
             while flushed.count("bad") < 3 or len(set(flushed)) < 4:
                 assert await reports.get() == ("r", "bad", "flush: I/O error")
                 members["bad"].dir.sectors_written += 8
-                (members["bad"].dir.block / "stat").write_text(
+                (members["bad"].dir.block_dir / "stat").write_text(
                     str(members["bad"].dir.sectors_written)
                 )
     finally:

@@ -10,7 +10,7 @@ from mdcluster.control.member_io import MemberCounters
 from mdcluster.control.status import ClusterStatus, NodeRole, QuorumInfo
 from mdcluster.md.io_counters import IoCounters, disk_counters
 from mdcluster.md.io_queue import IoQueue, IoRequest
-from mdcluster.metrics.snapshot import families
+from mdcluster.metrics.snapshot import metric_families
 
 
 def test_the_kernels_reads_and_writes_are_added(tmp_path, monkeypatch):
@@ -31,7 +31,7 @@ async def test_the_embedded_queue_counts_a_failed_request():
 
 def test_the_metrics_are_in_seconds():
     status = ClusterStatus("c", "u", "a", "a", NodeRole.WRITER, "a", 1, 1, QuorumInfo(1, 1, 1), ())
-    found = families(status, [], {}, [MemberCounters("r", "m", 15, 100, 2)])
+    found = metric_families(status, [], {}, [MemberCounters("r", "m", 15, 100, 2)])
     samples = (one for family in found for one in family.samples if "member" in one.labels)
     assert {one.name: one.value for one in samples} == {
         "mdcluster_member_requests_total": 15,

@@ -26,7 +26,7 @@ from mdcluster.md.kernel.device import array_device as kernel_state
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
 from mdcluster.md.kernel.device.member_table import MemberTable
-from mdcluster.md.kernel.device.takeover_file import TakeoverNotes, read_notes
+from mdcluster.md.kernel.device.takeover_file import TakeoverFile, read_takeover_file
 from mdcluster.md.kernel.driver import KernelDriver, _RunningArray
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGate, ErrorGates
 from mdcluster.md.kernel.error_gates.state import GateEvent, GatePhase, GatePolicy, GatePosition
@@ -304,9 +304,9 @@ def test_md_may_be_waiting_for_a_disk_that_shows_nothing(md: FakeMd, tmp_path: P
     waits.append(found.table.waits_for_devices)
     assert waits == [False, True, False, True]
     md.set_member(0, "in_sync")
-    assert "/dev/x does not answer" in found.table.why_not_change()
+    assert "/dev/x does not answer" in found.table.why_members_cannot_change()
     md.set_member(1, "faulty")
-    assert not found.table.why_not_change(), "a dead disk keeps its successor out"
+    assert not found.table.why_members_cannot_change(), "a dead disk keeps its successor out"
 
 
 def test_a_member_failed_by_md_marks_the_array_as_degraded(md: FakeMd, tmp_path: Path) -> None:
@@ -362,23 +362,23 @@ def test_an_aborted_recovery_forces_a_full_sync(md: FakeMd, tmp_path: Path) -> N
     """md then ignores its bitmap (raid1.c, fullsync), so other nodes must suspend every range."""
     found = md.kernel_array(tmp_path)
     slot = found.bitmap.slot = LocalBitmapSlot(found, 64, has_header=False)
-    found.bitmap.mark_implicit_chunks()
-    assert slot.next_needed(0) is None
+    found.bitmap.mark_chunks_md_will_copy()
+    assert slot.next_to_copy(0) is None
     md.add_spare(found)
     new = replace(member(2, MemberState.RECOVERING, role=0), replacement=True)
     found.roles.add(new, "/dev/x")
     found.table.members[device(2)].failed = True
 
-    notes = read_notes(tmp_path / "run/md_data.json")
+    notes = read_takeover_file(tmp_path / "run/md_data.json")
     assert notes is not None and notes.full_sync  # The next daemon must know this too.
-    found.bitmap.mark_implicit_chunks()
-    assert slot.needed_sectors(0, SIZE_SECTORS) == SIZE_SECTORS
+    found.bitmap.mark_chunks_md_will_copy()
+    assert slot.sectors_to_copy(0, SIZE_SECTORS) == SIZE_SECTORS
     assert md.written.count(("bitmap_set_bits", f"0-{SIZE_SECTORS // CHUNK_SECTORS - 1} ")) == 1
 
     slot.mark_copied(0, SIZE_SECTORS)
-    found.record.set_full_sync(False)  # The driver does this when a sync completes.
-    found.bitmap.mark_implicit_chunks()
-    assert slot.next_needed(0) is None
+    found.takeover.set_full_sync(False)  # The driver does this when a sync completes.
+    found.bitmap.mark_chunks_md_will_copy()
+    assert slot.next_to_copy(0) is None
 
 
 def test_a_recovering_member_leaves_its_role_while_bits_are_set(
@@ -404,15 +404,15 @@ def test_every_host_marks_grown_space_for_resync(md: FakeMd, tmp_path: Path) -> 
     found, half = md.kernel_array(tmp_path), SIZE_SECTORS // 2
     slot = found.bitmap.slot = LocalBitmapSlot(found, 64, has_header=False)
     found.shape.set_size(half, half)
-    assert slot.next_needed(0) is None
+    assert slot.next_to_copy(0) is None
     found.shape.set_size(SIZE_SECTORS, half)
-    assert list(slot.needed_ranges(0, SIZE_SECTORS)) == [(half, SIZE_SECTORS)]
-    notes = read_notes(tmp_path / "run/md_data.json")
+    assert list(slot.ranges_to_copy(0, SIZE_SECTORS)) == [(half, SIZE_SECTORS)]
+    notes = read_takeover_file(tmp_path / "run/md_data.json")
     assert notes is not None and notes.full_sync  # The next daemon must assume a full sync.
     slot.mark_copied(0, SIZE_SECTORS)
-    found.record.mark_resynced()
-    notes = read_notes(tmp_path / "run/md_data.json")
-    assert notes is not None and not notes.full_sync and slot.next_needed(0) is None
+    found.takeover.mark_resynced()
+    notes = read_takeover_file(tmp_path / "run/md_data.json")
+    assert notes is not None and not notes.full_sync and slot.next_to_copy(0) is None
 
 
 def test_merged_bits_are_waited_for(
@@ -453,7 +453,7 @@ def test_a_clean_array_can_change_raid_disks_before_activation(
 
     monkeypatch.setattr(sysfs, "write_attribute", reshape)
     found.shape.set_raid_disks(3)
-    assert found.md.geometry.raid_disks == 3 and not found.admission.activated
+    assert found.md.geometry.raid_disks == 3 and not found.admission.writes_allowed
 
 
 class BitmapSyncSetup:
@@ -639,20 +639,20 @@ async def test_a_running_unblock_also_covers_a_second_failed_member(
     for number in (0, 1):
         md.set_member(number, "blocked,in_sync")
     md.set_attribute("array_state", "write-pending")
-    is_free = found.blocked._may_unblock
+    is_free = found.blocked_writes._may_unblock
 
     def look() -> bool:
         looked.set()
         return is_free()
 
-    monkeypatch.setattr(found.blocked, "_may_unblock", look)
-    waits = found.blocked.md_waiting()
+    monkeypatch.setattr(found.blocked_writes, "_may_unblock", look)
+    waits = found.blocked_writes.md_waiting()
     with ThreadPoolExecutor(1) as others:
         with waits:
-            first = others.submit(found.blocked.unblock, [device(0)])
+            first = others.submit(found.blocked_writes.unblock, [device(0)])
             assert looked.wait(TIMEOUT_S)
             assert found.md.dir.state == "write-pending"
-            found.blocked.add_failed([device(0), device(1)])
+            found.blocked_writes.add_unblockable([device(0), device(1)])
             await wait_until(lambda: found.md.dir.state == "active")
         first.result(TIMEOUT_S)
 
@@ -665,7 +665,7 @@ def inherited_array(md, root, monkeypatch, notes=None):
         md.set_attribute(name, str(value))
     members = {str(number): ((7, number), device(number), "/dev/x") for number in (0, 1)}
     found = KernelArray(array(), read_only=False, notes_dir=root / "run", root=root, dev=root)
-    found.inherit(notes or TakeoverNotes(ARRAY, 64, False, members))
+    found.inherit(notes or TakeoverFile(ARRAY, 64, False, members))
     assert not found.quiesced
     found.quiesce()
     return found
@@ -714,7 +714,7 @@ def test_a_missing_device_is_reported_except_by_a_spectator(
 @pytest.mark.parametrize(("version", "held"), [((6, 1), False), ((6, 6), True), ((5, 14), True)])
 def test_an_untested_kernel_may_have_backports(md, tmp_path, monkeypatch, version, held):
     set_kernel(monkeypatch, version)
-    with md.kernel_array(tmp_path).ranges.drained():
+    with md.kernel_array(tmp_path).ranges.suspended_if_md_drains():
         assert (("suspend_hi", str(SIZE_SECTORS)) in md.written) == held
 
 
@@ -736,9 +736,9 @@ def test_writes_of_the_last_copy_are_unblocked_only_if_no_mirror_took_them(
     for number, extents in enumerate((on_mirror, "9008 8")):
         md.set_member(number, "blocked,in_sync,write_error")
         md.set_attribute(f"dev-{number}/unacknowledged_bad_blocks", extents)
-    with found.blocked.md_waiting():
-        found.blocked.add_failed([device(0)] * dropped)
-        assert found.blocked._may_unblock() is free
+    with found.blocked_writes.md_waiting():
+        found.blocked_writes.add_unblockable([device(0)] * dropped)
+        assert found.blocked_writes._may_unblock() is free
 
 
 async def test_hasten_unblocks_writes_that_the_last_copy_and_a_recovering_member_refused(
@@ -752,10 +752,12 @@ async def test_hasten_unblocks_writes_that_the_last_copy_and_a_recovering_member
     md.set_member(1, "blocked,write_error")
     md.set_attribute("array_state", "write-pending")
     with ThreadPoolExecutor(1) as others:
-        with found.blocked.md_waiting():
-            assert not found.blocked._may_unblock(), "the recovering member has not been failed yet"
+        with found.blocked_writes.md_waiting():
+            assert not found.blocked_writes._may_unblock(), (
+                "the recovering member has not been failed yet"
+            )
             hastened = others.submit(
-                found.failures.fail_early, frozenset([device(1)]), applied_everywhere=True
+                found.failures.stop_waiting_for, frozenset([device(1)]), applied_everywhere=True
             )
             await wait_until(lambda: found.md.dir.state == "active")
         hastened.result(TIMEOUT_S)
@@ -768,10 +770,12 @@ async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_pa
     gate.wake_thread = lambda: None
     gate.handle(GateEvent.COMMITTED_FAULTY)
     found.table.members[device(1)].gate = gate
-    found.blocked.unblock = lambda _: md_returns.wait(TIMEOUT_S)
-    driver = KernelDriver(lambda: None, suspend_deadline_ms=10, notes_dir=tmp_path, root=tmp_path)
+    found.blocked_writes.unblock = lambda _: md_returns.wait(TIMEOUT_S)
+    driver = KernelDriver(
+        lambda: None, suspend_deadline_ms=10, takeover_dir=tmp_path, root=tmp_path
+    )
     driver._arrays[ARRAY] = _RunningArray(found, ArrayWatcher(found, lambda *_: None))
-    with found.blocked.md_waiting():
+    with found.blocked_writes.md_waiting():
         with pytest.raises(IoTimeoutError):
             await driver.hasten(ARRAY, [], free=True)
         assert gate.phase is GatePhase.ISOLATED
@@ -783,8 +787,12 @@ async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_pa
 
 async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path):
     found, gates, upgraded = md.kernel_array(tmp_path), ErrorGates(GatePolicy()), Event()
-    found.table.gates, found.roles.reattach, found.admission.activated = gates, MagicMock(), True
-    driver = KernelDriver(lambda: None, notes_dir=tmp_path, root=tmp_path, gates=gates)
+    found.table.gates, found.roles.reattach, found.admission.writes_allowed = (
+        gates,
+        MagicMock(),
+        True,
+    )
+    driver = KernelDriver(lambda: None, takeover_dir=tmp_path, root=tmp_path, gates=gates)
     driver._arrays[ARRAY] = _RunningArray(found, ArrayWatcher(found, lambda *_: None))
     driver.postpone_gates(until=upgraded.is_set)
     await driver.add_gates(ARRAY)
@@ -806,11 +814,11 @@ def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, mo
     md.set_attribute("dev-0/state", "faulty")
     md.set_attribute("dev-0/unacknowledged_bad_blocks", f"{start + 8} 8")
     for _ in range(2):
-        found.blocked.copy_missed_writes(last, [(start, 32)])
+        found.blocked_writes.copy_missed_writes(last, [(start, 32)])
     assert copied == [(last, 0, (mirror, 0, 8)), (last, 16, (mirror, 16, 16))]
 
     found.admission.activate()
-    found.blocked.copy_missed_writes(last, [(start + 64, 8)])
+    found.blocked_writes.copy_missed_writes(last, [(start + 64, 8)])
     assert len(copied) == 2, "the mirror is outdated once writes have gone on"
 
 
@@ -844,8 +852,10 @@ def test_single_sectors_are_rescued_also_by_the_next_daemon(md, tmp_path, monkey
         Path(one.path).write_bytes(bytes([number]) * (start + 16) * SECTOR)
     found.failures.fail(device(0), 0)
     md.set_member(0, "faulty")
-    found = inherited_array(md, tmp_path, monkeypatch, read_notes(tmp_path / "run/md_data.json"))
-    found.blocked.copy_missed_writes(found.table.members[device(1)], [(start + 3, 2)])
+    found = inherited_array(
+        md, tmp_path, monkeypatch, read_takeover_file(tmp_path / "run/md_data.json")
+    )
+    found.blocked_writes.copy_missed_writes(found.table.members[device(1)], [(start + 3, 2)])
     data = (tmp_path / "1").read_bytes()[start * SECTOR :: SECTOR]
     assert list(data[:6]) == [1, 1, 1, 0, 0, 1]
 
@@ -873,7 +883,7 @@ def test_raid10_blocks_writes_for_a_late_role_through_an_early_one(md, tmp_path)
         md.set_member(number, "in_sync")
     found = md.kernel_array(tmp_path, state=array(level=10, disks=4))
     first, *_, last = found.table.members.values()
-    found.failures.report(last)
+    found.failures.report_io_error(last)
     assert "blocked" in first.dir.flags
     assert [status.blocked for status in found.table.member_statuses()] == [
         False,
@@ -881,7 +891,7 @@ def test_raid10_blocks_writes_for_a_late_role_through_an_early_one(md, tmp_path)
         False,
         True,
     ]
-    assert read_notes(tmp_path / "run/md_data.json").blocked_as_proxy == (first.device,)
+    assert read_takeover_file(tmp_path / "run/md_data.json").blocked_for_other == (first.device,)
     md.set_member(3, "blocked,faulty")
     found.failures.unblock(last.device)
     assert "blocked" not in first.dir.flags
@@ -889,7 +899,7 @@ def test_raid10_blocks_writes_for_a_late_role_through_an_early_one(md, tmp_path)
 
 def test_a_first_write_is_answered_without_waiting_for_the_next_poll(md, tmp_path, monkeypatch):
     found, answered, calm = md.kernel_array(tmp_path), Event(), iter([False, False])
-    found.admission.activated, found.admission.end_write_pending = True, answered.set
+    found.admission.writes_allowed, found.admission.end_write_pending = True, answered.set
     md.set_attribute("array_state", "write-pending")
     monkeypatch.setattr(MemberTable, "is_quiet", property(lambda _: next(calm, True)))
     monkeypatch.setattr(kernel_watch, "POLL_MS", 2000 * TIMEOUT_S)

@@ -15,17 +15,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.core.model.ids import SMALL_ARRAYS_MAX, DeviceId
+from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, DeviceId
 from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.kernel import array as kernel_array
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.array_watcher import ArrayWatcher
 from mdcluster.md.kernel.device.member_table import MemberTable
-from mdcluster.md.kernel.device.takeover_file import TakeoverNotes, read_notes, write_notes
+from mdcluster.md.kernel.device.takeover_file import (
+    TakeoverFile,
+    read_takeover_file,
+    write_takeover_file,
+)
 from mdcluster.md.kernel.driver import KernelDriver, _RunningArray
 from mdcluster.md.kernel.linux import ioctl, sysfs
 from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
-from mdcluster.md.kernel.parts.suspended_ranges import range_move_writes
+from mdcluster.md.kernel.parts.suspended_ranges import sysfs_writes_for_move
 from mdcluster.md.kernel.sync import KernelSync
 from mdcluster.workers import IoTimeoutError
 from tests.unit.md.driver_suite import ARRAY, SIZE_SECTORS, array, wait_until
@@ -50,7 +54,7 @@ def sectors_in(lo: int, hi: int) -> set[int]:
 def test_a_move_keeps_the_overlap_suspended(old: tuple[int, int], new: tuple[int, int]) -> None:
     now = {"suspend_lo": old[0], "suspend_hi": old[1]}
     common = sectors_in(*old) & sectors_in(*new)
-    for attribute, value in range_move_writes(old, new):
+    for attribute, value in sysfs_writes_for_move(old, new):
         now[attribute] = value
         assert common <= sectors_in(now["suspend_lo"], now["suspend_hi"])
     assert sectors_in(now["suspend_lo"], now["suspend_hi"]) == sectors_in(*new)
@@ -59,23 +63,23 @@ def test_a_move_keeps_the_overlap_suspended(old: tuple[int, int], new: tuple[int
 @given(ranges)
 def test_an_unchanged_range_is_not_written_again(same: tuple[int, int]) -> None:
     if same[0] < same[1] or same == (0, 0):
-        assert range_move_writes(same, same) == []
+        assert sysfs_writes_for_move(same, same) == []
 
 
 def test_a_sliding_window_never_suspends_from_sector_0() -> None:
-    assert range_move_writes((0, 0), (8, 12)) == [("suspend_lo", 8), ("suspend_hi", 12)]
-    assert range_move_writes((4, 8), (8, 12)) == [("suspend_hi", 12), ("suspend_lo", 8)]
-    assert range_move_writes((4, 8), (0, 0)) == [("suspend_lo", 8)]
-    assert range_move_writes((8, 8), (8, 12)) == [("suspend_hi", 12)]
-    assert range_move_writes((99, 99), (8, 12)) == [("suspend_hi", 12), ("suspend_lo", 8)]
+    assert sysfs_writes_for_move((0, 0), (8, 12)) == [("suspend_lo", 8), ("suspend_hi", 12)]
+    assert sysfs_writes_for_move((4, 8), (8, 12)) == [("suspend_hi", 12), ("suspend_lo", 8)]
+    assert sysfs_writes_for_move((4, 8), (0, 0)) == [("suspend_lo", 8)]
+    assert sysfs_writes_for_move((8, 8), (8, 12)) == [("suspend_hi", 12)]
+    assert sysfs_writes_for_move((99, 99), (8, 12)) == [("suspend_hi", 12), ("suspend_lo", 8)]
 
 
 def test_notes_survive_a_process(tmp_path: Path) -> None:
-    notes = TakeoverNotes(ARRAY, 1024, False, {"sdb": ((8, 16), DeviceId("one"), "/dev/sdb")})
+    notes = TakeoverFile(ARRAY, 1024, False, {"sdb": ((8, 16), DeviceId("one"), "/dev/sdb")})
     path = tmp_path / "run/md_data.json"
-    assert read_notes(path) is None
-    write_notes(path, notes)
-    assert read_notes(path) == notes
+    assert read_takeover_file(path) is None
+    write_takeover_file(path, notes)
+    assert read_takeover_file(path) == notes
     assert [p.name for p in path.parent.iterdir()] == ["md_data.json"]
 
 
@@ -84,7 +88,7 @@ def test_damaged_notes_say_so(tmp_path: Path, text: str) -> None:
     path = tmp_path / "md_data.json"
     path.write_text(text)
     with pytest.raises(DriverError, match="cannot read the record of a running array"):
-        read_notes(path)
+        read_takeover_file(path)
 
 
 def make_sysfs_array(root: Path, state: str) -> None:
@@ -99,7 +103,7 @@ def make_sysfs_array(root: Path, state: str) -> None:
 async def test_inherit_refuses_a_running_array_without_notes(tmp_path: Path) -> None:
     """If the array were taken as stopped, its incarnation would be ended while it still writes."""
     make_sysfs_array(tmp_path, "active")
-    driver = KernelDriver(lambda: None, notes_dir=tmp_path / "run", root=tmp_path)
+    driver = KernelDriver(lambda: None, takeover_dir=tmp_path / "run", root=tmp_path)
     with pytest.raises(DriverError, match=r"md_data.*mdadm --stop"):
         await driver.inherit(())
 
@@ -107,8 +111,8 @@ async def test_inherit_refuses_a_running_array_without_notes(tmp_path: Path) -> 
 @pytest.mark.parametrize("state", ["active", "inactive"])
 async def test_unknown_and_inactive_arrays_are_not_inherited(tmp_path: Path, state: str) -> None:
     make_sysfs_array(tmp_path, state)
-    write_notes(tmp_path / "run/md_data.json", TakeoverNotes(ARRAY, 1024, False, {}))
-    driver = KernelDriver(lambda: None, notes_dir=tmp_path / "run", root=tmp_path)
+    write_takeover_file(tmp_path / "run/md_data.json", TakeoverFile(ARRAY, 1024, False, {}))
+    driver = KernelDriver(lambda: None, takeover_dir=tmp_path / "run", root=tmp_path)
     assert await driver.inherit(()) == ()
     assert driver.strangers == (("md_data",) if state == "active" else ())
     (tmp_path / "block/md_data/md").rename(tmp_path / "stopped")
@@ -123,7 +127,7 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
     make_sysfs_array(tmp_path, "active")
     (tmp_path / "block/md_data/md/bitmap").mkdir()
     (tmp_path / "block/md_data/md/bitmap/metadata").write_text("external\n")
-    write_notes(tmp_path / "run/md_data.json", TakeoverNotes(ARRAY, 1024, False, {}))
+    write_takeover_file(tmp_path / "run/md_data.json", TakeoverFile(ARRAY, 1024, False, {}))
     answers, settled = threading.Event(), list[str]()
 
     def settle(found: KernelArray) -> None:
@@ -135,7 +139,7 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
     monkeypatch.setattr(KernelArray, "quiesce", settle)
     monkeypatch.setattr(MemberTable, "waits_for_devices", waits)
     driver = KernelDriver(
-        lambda: None, suspend_deadline_ms=50, notes_dir=tmp_path / "run", root=tmp_path
+        lambda: None, suspend_deadline_ms=50, takeover_dir=tmp_path / "run", root=tmp_path
     )
     with nullcontext() if waits else pytest.raises(IoTimeoutError):
         assert await driver.inherit([array()]) == (ARRAY,)
@@ -296,7 +300,7 @@ def test_an_open_array_keeps_working_between_stop_attempts(
 async def test_stopping_an_open_array_gives_up_before_the_deadline(
     in_use: KernelArray, tmp_path: Path
 ) -> None:
-    driver = KernelDriver(lambda: None, write_deadline_ms=400, notes_dir=tmp_path, root=tmp_path)
+    driver = KernelDriver(lambda: None, write_deadline_ms=400, takeover_dir=tmp_path, root=tmp_path)
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     with pytest.raises(ArrayBusyError, match="open by a program"):
         await driver.stop(ARRAY)
@@ -321,7 +325,9 @@ async def test_a_suspend_that_waits_for_a_disk_is_not_a_hung_md(
     in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A host with a hung md is fenced, but a dying disk may merely delay writes for minutes."""
-    driver = KernelDriver(lambda: None, suspend_deadline_ms=50, notes_dir=tmp_path, root=tmp_path)
+    driver = KernelDriver(
+        lambda: None, suspend_deadline_ms=50, takeover_dir=tmp_path, root=tmp_path
+    )
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     answers, asked = threading.Event(), 0
 
@@ -347,7 +353,9 @@ async def test_a_range_move_blocked_inside_md_does_not_time_out(
     in_use, tmp_path, monkeypatch, within_md
 ):
     """The reply lets the next node move its range, and two nodes stuck in md would deadlock."""
-    driver = KernelDriver(lambda: None, suspend_deadline_ms=20, notes_dir=tmp_path, root=tmp_path)
+    driver = KernelDriver(
+        lambda: None, suspend_deadline_ms=20, takeover_dir=tmp_path, root=tmp_path
+    )
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
     freed, deadlines = threading.Event(), []
 
@@ -376,9 +384,9 @@ async def test_other_blocked_arrays_do_not_starve_a_range_move(
     in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each other array blocks four threads: a sync, a range move, `fail` and `hasten`."""
-    driver = KernelDriver(lambda: None, notes_dir=tmp_path, root=tmp_path)
+    driver = KernelDriver(lambda: None, takeover_dir=tmp_path, root=tmp_path)
     driver._arrays[ARRAY] = _RunningArray(in_use, ArrayWatcher(in_use, lambda *_: None))
-    answers, calls = threading.Event(), 4 * (SMALL_ARRAYS_MAX - 1)
+    answers, calls = threading.Event(), 4 * (ARRAYS_PER_MESSAGE_MAX - 1)
     others = [
         asyncio.create_task(driver._workers.run(f"other {number}", 60_000, answers.wait))
         for number in range(calls)
@@ -396,7 +404,7 @@ async def test_a_stuck_stop_sync_raises_hung_error(in_use: KernelArray, tmp_path
         lambda: None,
         write_deadline_ms=50,
         suspend_deadline_ms=50,
-        notes_dir=tmp_path,
+        takeover_dir=tmp_path,
         root=tmp_path,
     )
     back = threading.Event()
@@ -419,7 +427,7 @@ def test_a_request_during_a_range_move_is_applied_too(
 
     def write(path: Path, value: str | int) -> None:
         """Withdraw the request to suspend all writes while md is still moving the range."""
-        found.ranges.all_requested = False
+        found.ranges.suspend_all_requested = False
         md[path.name] = int(value)
 
     monkeypatch.setattr(sysfs, "write_attribute", write)
@@ -428,7 +436,7 @@ def test_a_request_during_a_range_move_is_applied_too(
         "suspended_sectors",
         property(lambda _: (md["suspend_lo"], md["suspend_hi"])),
     )
-    found.ranges.all_requested = True
+    found.ranges.suspend_all_requested = True
     found.ranges.suspend()
     assert md == {"suspend_lo": 0, "suspend_hi": 0}
 
@@ -449,7 +457,7 @@ def test_a_range_move_pauses_while_a_failure_is_pending(
 
     def released(condition: Callable[[], bool], _problem: str, _patience_s: float) -> None:
         if not condition():
-            assert not found.blocked.md_waits
+            assert not found.blocked_writes.md_waits
             pending[0] = ""
 
     monkeypatch.setattr(sysfs, "write_attribute", write)

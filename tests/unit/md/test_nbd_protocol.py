@@ -120,4 +120,4 @@ def test_a_read_only_export_refuses_changes(command: Command) -> None:
 )
 def test_os_errors_become_nbd_errors(number: int | None, expected: int) -> None:
     error = OSError("no number") if number is None else OSError(number, "text")
-    assert proto.error_of(error) == expected
+    assert proto.nbd_error_of(error) == expected

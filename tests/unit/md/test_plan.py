@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState
 from mdcluster.core.model.changes import SetRaidDisks
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
-from mdcluster.core.rules.reshape import set_raid_disks, settle_size
+from mdcluster.core.rules.reshape import complete_resize, set_raid_disks
 from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver, MemberStatus
 from mdcluster.md.plan import (
     Add,
@@ -426,7 +426,7 @@ def _reshaped(state: ArrayState, which: int) -> ArrayState:
 
 def _resized(state: ArrayState, which: int) -> ArrayState:
     if state.old_size_sectors is not None:
-        return settle_size(state)
+        return complete_resize(state)
     size, former = SIZE_SECTORS + 8 * (which - 4), state.size_sectors
     return replace(state, size_sectors=size, old_size_sectors=None if former == size else former)
 

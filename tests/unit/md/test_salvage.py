@@ -32,7 +32,7 @@ def test_ranges_behave_as_sets(seed):
         assert sectors(ranges.difference(one, two)) == sectors(one) - sectors(two)
         assert sectors(ranges.intersection(two, merged)) == sectors(one) & sectors(two)
         assert ranges.total(merged) == len(sectors(one))
-        coarse = ranges.coarsened(merged, 2)
+        coarse = ranges.merged_to_count(merged, 2)
         assert len(coarse) <= 2 and sectors(coarse) >= sectors(one)
 
 
@@ -70,7 +70,7 @@ def test_poison_outside_the_listed_ranges_is_data():
     assert salvage(8, [data, data], SyncKind.CHECK, 1, unreadable=((9, 10),)).unreadable == (
         (9, 10),
     )
-    repaired = salvage(8, [PartialRead.of(8, 10), data], SyncKind.CHECK, 1, unreadable=())
+    repaired = salvage(8, [PartialRead.all_poison(8, 10), data], SyncKind.CHECK, 1, unreadable=())
     assert (repaired.unreadable, repaired.writes) == ((), [((8, 10),), ()])
 
 
@@ -78,7 +78,7 @@ def test_poison_outside_the_listed_ranges_is_data():
     ("kind", "written"), [(SyncKind.RECOVER, ((8, 24),)), (SyncKind.REPAIR, ((16, 24),))]
 )
 def test_a_repair_brings_a_recovering_member_no_poison(kind, written):
-    copy = PartialRead.joined([bytes(512), PartialRead.of(9, 10), bytes(14 * 512)])
+    copy = PartialRead.joined([bytes(512), PartialRead.all_poison(9, 10), bytes(14 * 512)])
     assert (
         ranges_for_recovering_member(8, salvage(8, [copy], kind, 8, unreadable=()), kind, 8)
         == written

@@ -33,7 +33,7 @@ def watched(monkeypatch):
 
     def with_log(poller, *args):
         init(poller, *args)
-        poller._listen(log, poll_thread.MD_MESSAGE)
+        poller._listen(log, poll_thread.MD_LOG_PREFIX)
         poller.has_kernel_events = True
 
     def start(*arrays):

@@ -87,7 +87,7 @@ def test_a_device_without_a_path_is_detected(
 ) -> None:
     member = ArrayDir("md_data", root).member("sdb")
     for name, text in states.items():
-        place = member.block / name
+        place = member.block_dir / name
         place.parent.mkdir(parents=True, exist_ok=True)
         place.write_text(f"{text}\n")
     assert member.has_no_path == silent
@@ -98,7 +98,7 @@ def test_accesses_are_counted_of_every_member(root: Path, disk: str) -> None:
     """The driver needs I/O statistics to see a resync's progress."""
     member = ArrayDir("md_data", root).member("sdb")
     member.enable_iostats()
-    switch = member.block / disk / "iostats"
+    switch = member.block_dir / disk / "iostats"
     switch.parent.mkdir()
     switch.write_text("0\n")
     member.enable_iostats()
@@ -107,8 +107,8 @@ def test_accesses_are_counted_of_every_member(root: Path, disk: str) -> None:
 
 def test_md_keeps_a_member_whose_device_is_gone(root: Path) -> None:
     member = ArrayDir("md_data", root).member("sdb")
-    shutil.rmtree(member.block)
-    member.block.symlink_to("../../../../pci/block/sdb")
+    shutil.rmtree(member.block_dir)
+    member.block_dir.symlink_to("../../../../pci/block/sdb")
     assert member.is_gone
     assert member.flags and member.slot == 1
     assert (member.in_flight, member.completed_requests, member.sectors_transferred) == (

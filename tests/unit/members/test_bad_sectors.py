@@ -10,7 +10,12 @@ import pytest
 
 from mdcluster.core.model.reasons import Code, reason_of
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
-from mdcluster.metadata.layout import AREA_OFFSET_BYTES, HEADER_BYTES, LANE_RECORDS, RECORD_BYTES
+from mdcluster.metadata.layout import (
+    AREA_OFFSET_BYTES,
+    HEADER_BYTES,
+    RECORD_BYTES,
+    RECORDS_PER_LANE,
+)
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
 from tests.unit.members import kit
 from tests.unit.members.kit import Host, bad_sectors, entry, image, on_disk
@@ -26,7 +31,7 @@ RINGS_AT = AREA_OFFSET_BYTES + 2 * HEADER_BYTES
         pytest.param(NONCE_OFFSET_BYTES, id="nonce"),
         pytest.param(AREA_OFFSET_BYTES, id="one header"),
         pytest.param(AREA_OFFSET_BYTES + HEADER_BYTES, id="the only header"),
-        pytest.param(RINGS_AT + LANE_RECORDS * RECORD_BYTES, id="own ring"),
+        pytest.param(RINGS_AT + RECORDS_PER_LANE * RECORD_BYTES, id="own ring"),
     ],
 )
 async def test_a_new_writer_finds_and_rewrites_a_member_with_a_bad_sector(

@@ -29,7 +29,7 @@ from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.members import MembersError, area
-from mdcluster.members.area import payload_of
+from mdcluster.members.area import encode_ring_payload
 from mdcluster.members.claims import claim_disk, claim_problem, undo_claim
 from mdcluster.members.discovery.device_scan import ExclusiveLock, scan_device
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
@@ -417,7 +417,7 @@ def test_a_record_keeps_the_latest_outcomes_that_fit() -> None:
     state = state_after(None, kit.create_request("/a", "/b"))
     long = tuple(f"p{n}" + "x" * 1000 for n in range(64))
     one = entry(state)
-    payload = payload_of(replace(one, recent_proposals=long))
+    payload = encode_ring_payload(replace(one, recent_proposals=long))
     assert len(payload) <= rings.PAYLOAD_BYTES_MAX
     kept = ENTRY_CODEC.decode_as(Entry, payload)
     assert kept.recent_proposals and kept.recent_proposals[-1] == long[-1] and kept.state == state
@@ -860,7 +860,7 @@ async def test_a_hanging_device_delays_only_itself(
         assert written == (kit.device(0),) and host.members.workers.outstanding == 1
     finally:
         go.set()
-        await host.members.workers.idle()
+        await host.members.workers.wait_idle()
     written, failed = await host.members.write_superblocks(entry(state, 8))
     assert (len(written), failed) == (2, ())
 
@@ -870,10 +870,10 @@ async def test_the_header_follows_the_size(host: Host, pair: tuple[str, str]) ->
     small = replace(state, size_sectors=2048)
     grown = state_after(small, SetSize(ARRAY, 4096))
     await host.members.write_superblocks(entry(small, 4))
-    assert [header(path).covered_sectors for path in pair] == [2048, 2048]
+    assert [header(path).bitmap_covered_sectors for path in pair] == [2048, 2048]
     await host.members.write_superblocks(entry(grown, 6))
     for path in pair:
-        assert header(path).covered_sectors == 4096
+        assert header(path).bitmap_covered_sectors == 4096
         found = on_disk(path)
         assert found.all_problems == () and found.superblock is not None
         assert found.superblock.size_sectors == 4096

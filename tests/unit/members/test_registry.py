@@ -94,7 +94,7 @@ def test_a_new_device_is_remembered_however_many_there_were(
     found = registry(in_use={used: (0, 1)})
     found.remember(used, "/dev/used")
     for number in range(100):
-        found.hint(DeviceId(str(number)), "/dev/sdx")
+        found.add_path_hint(DeviceId(str(number)), "/dev/sdx")
         found.remember(DeviceId(str(number)), "/dev/sdx")
         assert found.path_of(DeviceId(str(number))) == "/dev/sdx"
     assert found.path_of(used) == "/dev/used"

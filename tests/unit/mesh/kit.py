@@ -120,7 +120,7 @@ class Node:
         return [link.state for link in self.mesh.links()]
 
     def refusal_count(self, reason: str) -> int:
-        return self.mesh.refusals.get(reason, 0)
+        return self.mesh.refusal_counts.get(reason, 0)
 
     def warnings(self, text: str) -> list[str]:
         return [line for line in self.log_collector.lines if text in line]

@@ -69,7 +69,7 @@ async def test_keys_are_switched_on_and_rotated_without_a_peer_going_down(number
         configure_peers(a, b)
         await exchange(a, b)
         await eventually(lambda: count_connections(a, b) == len(hosts))
-        await eventually(lambda: all(x.closed() for n in (a, b) for x in n.mesh._retired))
+        await eventually(lambda: all(x.closed() for n in (a, b) for x in n.mesh._old_listeners))
         assert not a.downs and not b.downs
 
 
@@ -107,7 +107,7 @@ async def test_revocation_ends_the_session_at_once(numbers):
         a.mesh.reload([replace(b.line, keys=(), revoked=True)])
         assert not a.up
         await eventually(lambda: "revoked" in refusal(a) and "revoked" in refusal(b))
-        assert set(a.mesh.refusals) >= {"unknown-key"} and len(a.ups) == 1
+        assert set(a.mesh.refusal_counts) >= {"unknown-key"} and len(a.ups) == 1
 
 
 async def test_a_key_is_valid_only_for_its_own_name_and_uuid():

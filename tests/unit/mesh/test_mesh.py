@@ -48,7 +48,7 @@ async def test_three_nodes_one_connection_per_pair_the_smaller_dials() -> None:
         assert [link.dialled for link in a.mesh.links()] == [True, True]
         assert [link.dialled for link in b.mesh.links()] == [False, True]
         assert [link.dialled for link in c.mesh.links()] == [False, False]
-        assert a.mesh.refusals == b.mesh.refusals == c.mesh.refusals == {}
+        assert a.mesh.refusal_counts == b.mesh.refusal_counts == c.mesh.refusal_counts == {}
 
 
 async def test_payloads_arrive_in_order_and_are_counted() -> None:
@@ -277,7 +277,7 @@ async def test_a_peer_that_is_not_there_is_dialled_with_backoff() -> None:
         # The three pauses each last 25 ms or more, plus at least half of 100, 200 and 200 ms.
         assert loop.time() - start_s > 0.3
         assert a.states() == [LinkState.DIALLING]
-        assert a.mesh.refusals == {}
+        assert a.mesh.refusal_counts == {}
 
 
 async def test_a_peer_that_moves_is_found_at_its_new_address() -> None:
@@ -329,7 +329,7 @@ async def test_a_connection_during_the_bind_is_noticed(
     async with laboratory() as lab:
         a = await lab.node(1)
         strangers[0].close()
-        await eventually(lambda: a.mesh.refusals, "a stranger that has come and gone")
+        await eventually(lambda: a.mesh.refusal_counts, "a stranger that has come and gone")
 
 
 async def test_stop_leaves_nothing_behind() -> None:

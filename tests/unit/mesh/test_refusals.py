@@ -67,25 +67,25 @@ async def answer(sock: zmq.Socket[bytes]) -> bytes:
 async def test_raw_tcp_garbage(data: bytes) -> None:
     async with good_pair() as (_, a, b):
         for _ in range(3):
-            before = sum(b.mesh.refusals.values())
+            before = sum(b.mesh.refusal_counts.values())
             _, writer = await asyncio.open_connection("127.0.0.1", b.ports[0])
             writer.write(data)
             with contextlib.suppress(ConnectionError):  # the mesh may have hung up already
                 await writer.drain()
             if data:
                 writer.close()
-            await eventually(lambda before=before: sum(b.mesh.refusals.values()) > before)  # type: ignore[misc]
+            await eventually(lambda before=before: sum(b.mesh.refusal_counts.values()) > before)  # type: ignore[misc]
             writer.close()
             with contextlib.suppress(ConnectionError):
                 await writer.wait_closed()
         # A run of 0xff is a valid greeting, with a security mechanism other than ours.
-        assert set(b.mesh.refusals) <= {"not-zeromq", "no-hello", "garbage", "plain-text"}
+        assert set(b.mesh.refusal_counts) <= {"not-zeromq", "no-hello", "garbage", "plain-text"}
         # The source address is unknown if a connection closes before the mesh inspects it.
         told = re.compile(r"^(127\.0\.0\.1|unknown host): refused \(([a-z-]+)\)")
         found = [told.match(line) for line in b.warnings("refused")]
-        assert {match and match[2] for match in found} == set(b.mesh.refusals)
+        assert {match and match[2] for match in found} == set(b.mesh.refusal_counts)
         assert len(found) == len({match and match[0] for match in found}), "each once"
-        assert not a.mesh.refusals
+        assert not a.mesh.refusal_counts
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ async def test_a_stranger_that_speaks_zeromq(parts: list[bytes], reason: str) ->
                 sock.send_multipart(parts)
                 said = await answer(sock)
                 assert said.startswith(b"\x03mdcl" + reason.encode())
-        assert b.mesh.refusals == {reason: 3}
+        assert b.mesh.refusal_counts == {reason: 3}
         assert len(b.warnings("refused")) == 1
 
 
@@ -119,7 +119,7 @@ async def test_a_silent_or_stubborn_stranger_is_hung_up_on() -> None:
             await answer(stubborn)
             await eventually(lambda: count_connections(a, b) == 1)
             assert silent.poll(0) == 0
-        assert b.mesh.refusals == {"garbage": 1, "no-hello": 1}
+        assert b.mesh.refusal_counts == {"garbage": 1, "no-hello": 1}
 
 
 async def test_oversized_frames_end_that_connection_only() -> None:
@@ -140,7 +140,7 @@ async def test_an_oversized_payload_of_a_peer() -> None:
         assert a.mesh.send(b.me.node, b"small")
         await eventually(lambda: b.inbox)
         assert b.inbox == [(a.me.node, b"small")]
-        assert b.mesh.refusals == {"oversize": 2}
+        assert b.mesh.refusal_counts == {"oversize": 2}
         assert len(b.warnings("oversize")) == 1
 
 
@@ -174,12 +174,12 @@ async def test_mismatch_is_refused_on_both_sides(
         c.mesh.reload([b.line])
         b.mesh.reload([a.line, c.line])
         await eventually(
-            lambda: b.refusal_count(reason) >= 3 and sum(c.mesh.refusals.values()) >= 3,
+            lambda: b.refusal_count(reason) >= 3 and sum(c.mesh.refusal_counts.values()) >= 3,
             "refused by both",
         )
         # A node that is refused in one direction aborts its handshake in the other direction.
-        assert set(b.mesh.refusals) <= {reason, "by-peer", "not-zeromq"}
-        assert set(c.mesh.refusals) <= {reason, "by-peer", "not-zeromq"}
+        assert set(b.mesh.refusal_counts) <= {reason, "by-peer", "not-zeromq"}
+        assert set(c.mesh.refusal_counts) <= {reason, "by-peer", "not-zeromq"}
         assert len(b.warnings(f"refused ({reason})")) <= 2  # once by name and once by address
         assert any(text in line for line in b.log_collector.lines)
         assert any(text in line for line in c.log_collector.lines)
@@ -340,7 +340,7 @@ async def test_a_payload_the_codec_did_not_accept() -> None:
     async with good_pair() as (_, a, b):
         b.mesh.refuse_payload(a.me.node, "message: unknown class 'Later'")
         b.mesh.refuse_payload(a.me.node, "message: unknown class 'Later'")
-        assert b.mesh.refusals == {"payload": 2}
+        assert b.mesh.refusal_counts == {"payload": 2}
         assert b.warnings("n1: refused (payload): message: unknown class 'Later'")
         assert len(b.warnings("payload")) == 1
 
@@ -397,7 +397,7 @@ async def test_frames_of_any_kind_are_refused_or_dropped() -> None:
         valid = [
             frames.hello_frame(Greeting(hello(1), 7)),
             frames.hello_frame(Greeting(hello(9), 7)),
-            frames.hello_frame(b.mesh.roster.me),
+            frames.hello_frame(b.mesh.roster.own_greeting),
             b"\x02",
             b"\x03mdclcluster: no",
             b"\x04data",
@@ -412,9 +412,9 @@ async def test_frames_of_any_kind_are_refused_or_dropped() -> None:
                 said = await answer(sock)
                 assert said[:1] == frames.REFUSE
         assert not b.inbox
-        assert sum(b.mesh.refusals.values()) >= 60
+        assert sum(b.mesh.refusal_counts.values()) >= 60
         assert len(b.log_collector.lines) < 30
-        assert not a.mesh.refusals
+        assert not a.mesh.refusal_counts
 
 
 async def test_nothing_is_delivered_before_ready() -> None:
@@ -436,7 +436,7 @@ async def test_a_connection_lost_on_one_side_only_is_replaced() -> None:
         a, b = await lab.node(1), await lab.node(2)
         await lab.connect(a, b)
         with dealer(b) as sock:
-            sock.send(frames.hello_frame(a.mesh.roster.me))
+            sock.send(frames.hello_frame(a.mesh.roster.own_greeting))
             assert (await answer(sock))[:1] == frames.HELLO
             sock.send(b"\x02")
             await eventually(lambda: b.downs)

@@ -28,7 +28,7 @@ def test_bits_are_those_of_a_set(
     for first, end in clears:
         bitmap.clear_range(bits, first, end)
         model -= set(range(first, end))
-    assert {bit for bit in range(256) if bitmap.are_set(bits, bit, bit + 1)} == model
+    assert {bit for bit in range(256) if bitmap.all_set(bits, bit, bit + 1)} == model
     assert bitmap.count(bits) == len(model)
     below = {bit for bit in model if bit < limit}
     assert bitmap.count(bits, limit) == len(below)
@@ -60,7 +60,7 @@ def test_outside_the_buffer_nothing_changes(first: int, end: int) -> None:
         bitmap.set_range(bits, first, end)
     assert bits == bytes(4)
     with pytest.raises(IndexError):
-        bitmap.are_set(bits, 32, 33)
+        bitmap.all_set(bits, 32, 33)
 
 
 def test_union_is_as_long_as_the_longest() -> None:

@@ -132,7 +132,7 @@ def test_newest_good_copy_counts() -> None:
     found, problems = cluster_area.newest_header([old, new[:512] + bytes(3584)], "p")
     assert found == images.header(generation=2)
     assert [type(problem) for problem in problems] == [TornError]
-    assert problems[0].where.offset_bytes == layout.AREA_OFFSET_BYTES + 4096
+    assert problems[0].location.offset_bytes == layout.AREA_OFFSET_BYTES + 4096
     damaged = new[:300] + b"?" + new[301:]
     found, problems = cluster_area.newest_header([damaged, damaged], "p")
     assert found is None

@@ -76,14 +76,14 @@ def test_too_small_says_how_much_is_needed() -> None:
 
 def test_adoption_takes_the_largest_area_that_fits() -> None:
     covered = images.superblock().size_sectors
-    area, chunk = layout.plan_area(1 << 20, covered, WHERE)
+    area, chunk = layout.plan_adoption_area(1 << 20, covered, WHERE)
     assert (area.ring_count, area.slot_count) == (4, 8)
     assert area.end_bytes <= 1 << 20 and chunk == bitmap.choose_chunk_sectors(covered)
-    large, _ = layout.plan_area(129 << 20, covered, WHERE)
-    assert (large.ring_count, large.slot_count) == layout.AREA_PROFILES[0]
+    large, _ = layout.plan_adoption_area(129 << 20, covered, WHERE)
+    assert (large.ring_count, large.slot_count) == layout.RING_AND_SLOT_COUNTS[0]
     assert layout.area_for_slots(8, area.slot_bytes) == area
     with pytest.raises(TooSmallError, match=r"begins 512 KiB .* needs 808 KiB"):
-        layout.plan_area(512 << 10, covered, WHERE)
+        layout.plan_adoption_area(512 << 10, covered, WHERE)
     with pytest.raises(UnsupportedError, match="7 bitmap slots"):
         layout.area_for_slots(7, area.slot_bytes)
 
@@ -92,7 +92,7 @@ def test_adoption_takes_the_largest_area_that_fits() -> None:
 def test_adoption_takes_a_coarser_bitmap_where_there_is_little_room(tib: int) -> None:
     """mdadm before 3.3 left 1 MiB before the data, however large the device."""
     covered = tib << 31
-    area, chunk = layout.plan_area(1 << 20, covered, WHERE)
+    area, chunk = layout.plan_adoption_area(1 << 20, covered, WHERE)
     assert area.end_bytes <= 1 << 20
     assert chunk > bitmap.choose_chunk_sectors(covered)
     assert bitmap.slot_bytes(covered, chunk) == area.slot_bytes

@@ -427,7 +427,7 @@ def test_payload_outline() -> None:
         msgpack.packb({"a": [1, {"b\n": None}], "c": [], "d": True, "e": float("nan"), b"k": -1}),
         DeviceLocation("/dev/x"),
     )
-    assert inspect_payload.outline(value) == [
+    assert inspect_payload.indented_lines(value) == [
         *("a:", "  - 1", "  -", "    b\\n: -", "c: []", "d: yes", "e: nan", "6b: -1"),
     ]
     assert sb.md_uuid(record(0).array_uuid) == "aaaaaaaa:bbbbcccc:ddddeeee:eeeeeeee"

@@ -141,7 +141,7 @@ def test_torn_record_leaves_those_before_it(cut: int) -> None:
     (problem,) = ring.problems
     assert isinstance(problem, TornError)
     assert "begins as number 6, ends as 2" in str(problem)
-    assert problem.where == WHERE.offset_by(at)
+    assert problem.location == WHERE.offset_by(at)
     assert ring.next_index("array") == 6
 
 

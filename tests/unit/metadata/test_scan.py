@@ -57,7 +57,7 @@ def the_problem(images: Images) -> MetadataError:
 def test_a_sound_array(pair: Images) -> None:
     found = scan.scan([*pair.paths, pair.paths[0]])
     assert found.problems == ()
-    assert found.others == ()
+    assert found.ungrouped == ()
     (array,) = found.arrays
     assert [member.superblock for member in array.members] == pair.superblocks
     assert [member.header for member in array.members] == pair.headers
@@ -76,7 +76,7 @@ def test_one_event_behind_is_usable_but_two_are_stale(pair: Images) -> None:
     array = the_array(pair)
     assert [member.path for member in array.usable] == [pair.paths[0]]
     assert array.freshest.path == pair.paths[0]
-    (problem,) = array.outdated
+    (problem,) = array.outdated_errors
     assert isinstance(problem, StaleError)
     assert f"(term 1, seq 2) are behind {newer} (term 1, seq 4) on {pair.paths[0]}" in str(problem)
 
@@ -86,14 +86,14 @@ def test_a_member_the_freshest_calls_failed(pair: Images) -> None:
         return replace(one, dev_roles=(0, sb.ROLE_FAULTY, *one.dev_roles[2:]))
 
     pair.change(0, lambda one: replace(failed(one), events=one.events + 1))
-    (problem,) = the_array(pair).outdated
+    (problem,) = the_array(pair).outdated_errors
     assert isinstance(problem, StaleError)
     assert f"{pair.paths[0]} says this member (number 1) has failed" in str(problem)
 
 
 def test_a_member_that_differs_from_the_others(pair: Images) -> None:
     pair.change(1, lambda one: replace(one, level=10, layout=layout.RAID10_NEAR2))
-    (problem,) = the_array(pair).outdated
+    (problem,) = the_array(pair).outdated_errors
     assert isinstance(problem, ForeignError)
     assert f"same array UUID as {pair.paths[0]}, but a different level, layout" in str(problem)
     assert [member.path for member in the_array(pair).usable] == [pair.paths[0]]
@@ -138,14 +138,14 @@ def test_torn_record(pair: Images) -> None:
     pair.patch(0, offset, b"\0" * 512)
     problem = the_problem(pair)
     assert isinstance(problem, DamagedError)
-    assert problem.where.offset_bytes == offset
+    assert problem.location.offset_bytes == offset
     assert problem.as_dict()["device"] == pair.paths[0]
 
 
 def test_bad_checksum_leaves_the_other_member(pair: Images) -> None:
     pair.patch(0, sb.SUPER_OFFSET_BYTES + 100, b"?")
     found = scan.scan(pair.paths)
-    assert found.others == ()
+    assert found.ungrouped == ()
     assert [member.path for member in found.arrays[0].damaged] == [pair.paths[0]]
     assert [member.path for member in found.arrays[0].members] == [pair.paths[1]]
     assert [type(problem) for problem in found.problems] == [BadChecksumError]
@@ -197,7 +197,7 @@ def test_empty_small_and_absent_devices(tmp_path: Path) -> None:
     paths["tiny"].write_bytes(bytes(5000))
     paths["empty"].write_bytes(b"")
     found = scan.scan([*map(str, paths.values()), str(tmp_path / "absent")])
-    kinds = {(Path(problem.where.path).name, type(problem)) for problem in found.problems}
+    kinds = {(Path(problem.location.path).name, type(problem)) for problem in found.problems}
     assert kinds >= {
         ("zero", NoSuperblockError),
         ("tiny", TooSmallError),
@@ -244,7 +244,7 @@ def test_damage_anywhere_is_explained(
     with open(pair.paths[0], "r+b") as file:
         file.truncate(SIZE_BYTES - cut_bytes)
     found = scan.scan(pair.paths)
-    assert all(problem.where.path in pair.paths for problem in found.problems)
+    assert all(problem.location.path in pair.paths for problem in found.problems)
     assert pair.paths[1] in [member.path for array in found.arrays for member in array.members]
 
 
@@ -259,7 +259,7 @@ def test_any_superblock_with_a_right_checksum(pair: Images, one: Superblock) -> 
     pair.write(0, sb.SUPER_OFFSET_BYTES, sb.encode(one))
     found = scan.scan(pair.paths)
     for view in mdcinspect.VIEWS.values():
-        assert json.dumps(view.make_report(found).data)
+        assert json.dumps(view.make_report(found).json_items)
 
 
 def test_too_many_devices() -> None:

@@ -37,7 +37,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.md.driver import ArrayStatus
 from mdcluster.members.discovery.device_scan import DeviceScan
-from mdcluster.members.discovery.registry import OwnedMember
+from mdcluster.members.discovery.registry import ClusterMember
 from mdcluster.requests.requests import RequestBuilder
 from mdcluster.status import views
 from mdcluster.status.speed import SyncSpeeds
@@ -113,8 +113,8 @@ def test_the_cluster_as_a_lone_follower_sees_it() -> None:
     assert (told.subject, told.reason, told.by) == ("n0", "disk full", ("n0",))
 
 
-def member(number: int, array: str, cluster_uuid: str, cluster: str = "lab") -> OwnedMember:
-    return OwnedMember(disks.device(number), ArrayId(array), "old", cluster, cluster_uuid)
+def member(number: int, array: str, cluster_uuid: str, cluster: str = "lab") -> ClusterMember:
+    return ClusterMember(disks.device(number), ArrayId(array), "old", cluster, cluster_uuid)
 
 
 def test_arrays_that_only_their_members_know() -> None:

@@ -14,7 +14,7 @@ HEARTBEAT = Heartbeat(1, 1, 1, ())
 @pytest.fixture
 def slow_inbox(monkeypatch):
     """Return an inbox that delivers one message per loop iteration, and the delivered messages."""
-    monkeypatch.setattr(inbox, "SLICE_S", 0)
+    monkeypatch.setattr(inbox, "TIME_SLICE_S", 0)
     seen = []
     return inbox.Inbox(lambda _, payload: seen.append(CODEC.decode(payload))), seen
 

@@ -23,7 +23,7 @@ async def test_silent_and_old_nodes_are_left_out_and_long_answers_cut(monkeypatc
         lambda _, reply: a.receive("b", CODEC.decode(CODEC.encode(reply)))
     )
     b.local_waits = lambda: tuple(WaitInfo("r", "x" * 5000, ms) for ms in range(5000))
-    answers = await a.ask(["b", "old", "silent"])
+    answers = await a.query_waits(["b", "old", "silent"])
     assert list(answers) == ["b"]
     assert len(answers["b"]) == wait_exchange.WAITS_MAX and answers["b"][0].since_ms == 4999
 

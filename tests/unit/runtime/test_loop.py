@@ -160,7 +160,9 @@ async def test_a_stall_is_reported_once(tmp_path: Path) -> None:
     rig = Rig(tmp_path)
     now_ms = [1000]
     core = rig.core
-    runtime = Runtime(ME, core, rig.gate, rig.store, stalled_ms=400, clock_ms=lambda: now_ms[0])
+    runtime = Runtime(
+        ME, core, rig.gate, rig.store, stall_threshold_ms=400, clock_ms=lambda: now_ms[0]
+    )
     told: list[observe.EventFields] = []
 
     def note(kind: str, facts: observe.EventFields) -> None:
@@ -183,7 +185,9 @@ async def test_a_core_without_a_timer_is_not_reported_as_stalled(tmp_path: Path)
     """A core may set no new timer: a spectator that has lost the writer has no deadline."""
     rig = Rig(tmp_path)
     now_ms = [1000]
-    runtime = Runtime(ME, rig.core, rig.gate, rig.store, stalled_ms=400, clock_ms=lambda: now_ms[0])
+    runtime = Runtime(
+        ME, rig.core, rig.gate, rig.store, stall_threshold_ms=400, clock_ms=lambda: now_ms[0]
+    )
     late_ms: list[object] = []
 
     def note(kind: str, facts: observe.EventFields) -> None:

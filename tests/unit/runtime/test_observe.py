@@ -65,7 +65,7 @@ def test_repeated_log_lines_are_rate_limited(
     log.set_node_name(NodeId("1234"), "beta")
     for _ in range(5):
         observe.notify("apply_failed", {"node": "1234"})
-    now_s[0] += observe.REPEAT_S
+    now_s[0] += observe.REPEAT_INTERVAL_S
     observe.notify("apply_failed", {"node": "1234"})
     facts = [getattr(r, "facts", None) for r in caplog.records if r.message == "apply_failed"]
     assert facts == [{"node": "beta"}, {"node": "beta", "repeated": 4}]

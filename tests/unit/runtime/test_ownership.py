@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.members.errors import AdoptedError
+from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.runtime.effects import header_poll
-from mdcluster.runtime.effects.header_poll import OwnershipWatch
+from mdcluster.runtime.effects.header_poll import HeaderPoller
 
 LIMIT_S = 30
 ARRAYS = [f"r{number}" for number in range(40)]
@@ -29,14 +29,14 @@ class Disks:
         if path == self.hung:
             self.release.wait()
         if path == self.adopted:
-            raise AdoptedError(f"{path} is adopted")
+            raise AdoptedByOtherClusterError(f"{path} is adopted")
 
 
 def watch_of(disks, deadline_ms=10 * LIMIT_S * 1000):
     driver = SimpleNamespace(
         arrays=lambda: ARRAYS, in_use_by=lambda array: {array + x: array + x for x in "ab"}
     )
-    watch = OwnershipWatch(disks, driver, SimpleNamespace(path_of=str), deadline_ms)
+    watch = HeaderPoller(disks, driver, SimpleNamespace(path_of=str), deadline_ms)
     reports = asyncio.Queue()
     watch.on_adopted = lambda *report: reports.put_nowait(report)
     return watch, reports
@@ -58,7 +58,7 @@ def quick_polls(monkeypatch):
 
 
 async def test_one_thread_reads_every_member_in_turn(monkeypatch):
-    monkeypatch.setattr(header_poll, "BATCH_MS", LIMIT_S * 1000)
+    monkeypatch.setattr(header_poll, "BATCH_TIMEOUT_MS", LIMIT_S * 1000)
     disks = Disks(adopted="r39b")
     assert await first_report(disks) == ("r39", "r39b is adopted")
     assert disks.read[:80] == [array + x for array in ARRAYS for x in "ab"]

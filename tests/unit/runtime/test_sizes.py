@@ -14,7 +14,7 @@ from mdcluster.core.model.ids import (
     ArrayId,
 )
 from mdcluster.core.quorum import vote_parts
-from mdcluster.members.area import payload_of
+from mdcluster.members.area import encode_ring_payload
 from mdcluster.metadata.rings import PAYLOAD_BYTES_MAX
 from mdcluster.runtime.loop import CODEC, TOO_MANY_CHANGES
 from tests.support.largest_array import (
@@ -30,7 +30,7 @@ __all__ = ["rig"]
 
 
 def test_the_largest_array_fits_in_a_ring():
-    assert len(payload_of(Entry(uuid(0), VERSION, array(0), RECENT))) <= PAYLOAD_BYTES_MAX
+    assert len(encode_ring_payload(Entry(uuid(0), VERSION, array(0), RECENT))) <= PAYLOAD_BYTES_MAX
 
 
 def test_a_vote_for_the_largest_cluster_can_be_given() -> None:

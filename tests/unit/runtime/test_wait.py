@@ -74,7 +74,7 @@ class PendingRequest:
 @pytest.fixture
 def scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], Runner]:
     """Return a function that runs scenario commands and returns the resulting cluster."""
-    monkeypatch.setattr(node_access, "PROGRESS_S", 0)
+    monkeypatch.setattr(node_access, "PROGRESS_INTERVAL_S", 0)
 
     def run(commands: str) -> Runner:
         path = tmp_path / "scenario.txt"

@@ -15,11 +15,11 @@ from mdcluster.control.arrays import (
 )
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
 from mdcluster.tools.live.alerts import (
-    DAEMON_LOST_MS,
+    DAEMON_LOST_ALERT_MS,
     KEPT_ALERTS_MAX,
-    NO_WRITER_MS,
-    UNHEALTHY_MS,
-    WAITING_MS,
+    NO_WRITER_ALERT_MS,
+    UNHEALTHY_ALERT_MS,
+    WAITING_ALERT_MS,
     Alert,
     AlertDetector,
     ClusterPoll,
@@ -168,12 +168,13 @@ def test_a_daemon_that_has_just_started_sees_nobody_yet() -> None:
 def test_no_writer_is_reported_once_after_a_delay() -> None:
     tracker = AlertDetector(ALL)
     none = poll_of(status=cluster(writer="")._replace(waiting=(WaitInfo("cluster", "no quorum"),)))
-    assert tracker.on_poll(none, 0) == tracker.on_poll(none, NO_WRITER_MS - 1) == []
-    (told,) = tracker.on_poll(none, NO_WRITER_MS)
+    assert tracker.on_poll(none, 0) == tracker.on_poll(none, NO_WRITER_ALERT_MS - 1) == []
+    (told,) = tracker.on_poll(none, NO_WRITER_ALERT_MS)
     assert (
-        told == Alert("NoWriter", STATUS.name, extra="no quorum") and told.third_argument[0] == " "
+        told == Alert("NoWriter", STATUS.name, extra="no quorum")
+        and told.program_detail_argument[0] == " "
     )
-    assert tracker.on_poll(none, 2 * NO_WRITER_MS) == []
+    assert tracker.on_poll(none, 2 * NO_WRITER_ALERT_MS) == []
 
 
 def test_a_long_wait_is_reported_once() -> None:
@@ -182,20 +183,20 @@ def test_a_long_wait_is_reported_once() -> None:
         return poll_of(DATA, status=cluster()._replace(waiting=waiting))
 
     told = [("Waiting", DEVICE, "b misses d1")]
-    assert last_alerts(poll_of(DATA), waits(WAITING_MS - 1)) == []
-    assert last_alerts(poll_of(DATA), waits(WAITING_MS)) == told
-    assert last_alerts(poll_of(DATA), waits(WAITING_MS), waits(2 * WAITING_MS)) == []
-    assert last_alerts(waits(WAITING_MS), poll_of(DATA), waits(WAITING_MS)) == told
+    assert last_alerts(poll_of(DATA), waits(WAITING_ALERT_MS - 1)) == []
+    assert last_alerts(poll_of(DATA), waits(WAITING_ALERT_MS)) == told
+    assert last_alerts(poll_of(DATA), waits(WAITING_ALERT_MS), waits(2 * WAITING_ALERT_MS)) == []
+    assert last_alerts(waits(WAITING_ALERT_MS), poll_of(DATA), waits(WAITING_ALERT_MS)) == told
 
 
 def test_each_wait_is_reported_unless_it_was_requested() -> None:
     def waits(*waiting: WaitInfo) -> ClusterPoll:
         return poll_of(DATA, status=cluster()._replace(waiting=waiting))
 
-    paused = WaitInfo("data", "paused since noon", WAITING_MS, "paused")
-    still = WaitInfo("data", "read-only on every node", WAITING_MS, "readonly")
-    b = WaitInfo("data", "b misses d1", WAITING_MS, "member", ("b", "d1"))
-    c = WaitInfo("data", "c misses d1", WAITING_MS, "member", ("c", "d1"))
+    paused = WaitInfo("data", "paused since noon", WAITING_ALERT_MS, "paused")
+    still = WaitInfo("data", "read-only on every node", WAITING_ALERT_MS, "readonly")
+    b = WaitInfo("data", "b misses d1", WAITING_ALERT_MS, "member", ("b", "d1"))
+    c = WaitInfo("data", "c misses d1", WAITING_ALERT_MS, "member", ("c", "d1"))
     assert last_alerts(waits(paused, still)) == []
     assert last_alerts(waits(paused, still), waits(b, paused, still)) == [
         ("Waiting", DEVICE, b.reason)
@@ -209,7 +210,7 @@ def test_a_daemon_that_does_not_answer() -> None:
     tracker = AlertDetector(ALL)
     tracker.on_poll(poll_of(DATA), 0)
     assert tracker.on_poll_failed("frozen", 1000) == []
-    (lost,) = tracker.on_poll_failed("frozen", 1000 + DAEMON_LOST_MS)
+    (lost,) = tracker.on_poll_failed("frozen", 1000 + DAEMON_LOST_ALERT_MS)
     assert (lost.event, lost.device, lost.local) == ("DaemonLost", STATUS.name, True)
     assert tracker.on_poll_failed("frozen", 9_000_000) == []
     after = tracker.on_poll(poll_of(members(IN_SYNC, FAULTY)), 9_000_001)
@@ -222,7 +223,7 @@ FAIL = Alert("Fail", DEVICE, "/dev/sdb")
 
 
 def test_the_monitor_on_the_writer_sends() -> None:
-    here, there = (Outbox(60_000, everywhere=False) for _ in range(2))
+    here, there = (Outbox(60_000, every_node_sends=False) for _ in range(2))
     assert here.take_due([FAIL], cluster("a", "a"), 0) == [FAIL]
     assert there.take_due([FAIL], cluster("a", "b"), 0) == []
     assert there.take_due([], cluster("a", "b"), 60_000) == [] and not len(there)
@@ -230,7 +231,7 @@ def test_the_monitor_on_the_writer_sends() -> None:
 
 
 def test_no_alert_is_lost_when_the_writer_dies() -> None:
-    next_, third = (Outbox(60_000, everywhere=False) for _ in range(2))
+    next_, third = (Outbox(60_000, every_node_sends=False) for _ in range(2))
     for box, node in ((next_, "b"), (third, "c")):
         assert box.take_due([FAIL], cluster("a", node), 0) == []
         assert box.take_due([], cluster("", node), 59_000) == []
@@ -243,16 +244,16 @@ def test_no_alert_is_lost_when_the_writer_dies() -> None:
 
 
 def test_without_a_writer_the_first_live_node_sends() -> None:
-    first, second = (Outbox(60_000, everywhere=False) for _ in range(2))
+    first, second = (Outbox(60_000, every_node_sends=False) for _ in range(2))
     for box, node in ((first, "b"), (second, "c")):
         assert box.take_due([FAIL], cluster("", node, "bc"), 0) == []
-        now = box.take_due([], cluster("", node, "bc"), NO_WRITER_MS)
+        now = box.take_due([], cluster("", node, "bc"), NO_WRITER_ALERT_MS)
         assert now == ([FAIL] if box is first else [])
 
 
 def test_everywhere_and_local_alerts_are_sent_and_the_queue_is_bounded() -> None:
-    assert Outbox(1, everywhere=True).take_due([FAIL], None, 0) == [FAIL]
-    box = Outbox(60_000, everywhere=False)
+    assert Outbox(1, every_node_sends=True).take_due([FAIL], None, 0) == [FAIL]
+    box = Outbox(60_000, every_node_sends=False)
     test = Alert("TestMessage", DEVICE, local=True)
     assert box.take_due([test, *[FAIL] * 2 * KEPT_ALERTS_MAX], cluster("a", "b"), 0) == [test]
     assert len(box) == KEPT_ALERTS_MAX
@@ -296,9 +297,9 @@ def test_every_lasting_problem_raises_one_alert_and_so_does_its_end():
         return sorted(alert[:2] for alert in tracker.on_poll(one, now_ms))
 
     assert told(well, 0) == told(ill, 1) == [] and tracker.has_pending_alert
-    assert told(ill, 1 + UNHEALTHY_MS) == [("Unhealthy", DEVICE), ("Unhealthy", status.name)]
-    assert told(ill, 9 * UNHEALTHY_MS) == [] and not tracker.has_pending_alert
-    assert told(well, 9 * UNHEALTHY_MS) == [("Healthy", DEVICE), ("Healthy", status.name)]
+    assert told(ill, 1 + UNHEALTHY_ALERT_MS) == [("Unhealthy", DEVICE), ("Unhealthy", status.name)]
+    assert told(ill, 9 * UNHEALTHY_ALERT_MS) == [] and not tracker.has_pending_alert
+    assert told(well, 9 * UNHEALTHY_ALERT_MS) == [("Healthy", DEVICE), ("Healthy", status.name)]
     assert (
         last_alerts(poll_of(lost))[0][0] == "Unhealthy"
     )  # The first poll alerts at once for --oneshot.
@@ -310,7 +311,7 @@ def test_a_missing_member_raises_only_mdadms_event():
 
 
 def test_a_slow_member_raises_one_alert():
-    wait = WaitInfo("data", "sdb is slow", WAITING_MS, "slow", ("a", "d1"))
+    wait = WaitInfo("data", "sdb is slow", WAITING_ALERT_MS, "slow", ("a", "d1"))
     slow = poll_of(DATA, status=cluster()._replace(waiting=(wait,)))
     assert last_alerts(poll_of(DATA), slow) == [("SlowMember", DEVICE, "sdb is slow")]
     assert last_alerts(slow, slow) == []

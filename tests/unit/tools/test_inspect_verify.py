@@ -43,7 +43,7 @@ def test_a_sound_array(array: CommittedArray, capsys: pytest.CaptureFixture[str]
     assert mdcinspect.main(["--json", "verify", array.paths[0]]) == 0
     (one,) = json.loads(capsys.readouterr().out)["verify"]
     assert one["newest"] == {"term": 1, "seq": 8}
-    assert one["members"][0]["findings"] == dict.fromkeys(inspect_verify.PARTS, 0)
+    assert one["members"][0]["findings"] == dict.fromkeys(inspect_verify.METADATA_PARTS, 0)
     assert [absent["role"] for absent in one["absent"]] == [1]
 
 
@@ -189,7 +189,7 @@ DAMAGES: list[tuple[str, str, Callable[[CommittedArray], object], str]] = [
     (
         "damaged",
         "area",
-        damage_header(lambda h: replace(h, covered_sectors=128)),
+        damage_header(lambda h: replace(h, bitmap_covered_sectors=128)),
         "bitmaps cover 128",
     ),
     ("damaged", "area", damage_node_table({"bitmap_slot": 1}), "bitmap slot 1 occurs 2 times"),

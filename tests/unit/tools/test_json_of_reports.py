@@ -77,7 +77,10 @@ def test_every_field_of_an_event_is_described() -> None:
     assert len(facts) > 10
     schema = json.loads((schemas.FOLDER / "events.json").read_text())
     assert facts <= set(schema["properties"])
-    for line in (EventLine(stream.LOST, {"why": "x"}), EventLine(stream.RESUMED, {"gap_ms": 1})):
+    for line in (
+        EventLine(stream.STREAM_LOST, {"why": "x"}),
+        EventLine(stream.STREAM_RESUMED, {"gap_ms": 1}),
+    ):
         schemas.check("events", {"event": line.event, "time": format_utc(0), **line.fields})
 
 

@@ -59,7 +59,7 @@ def daemon(path: Path) -> Iterator[FakeDaemon]:
 
 def test_lines_come_as_they_happen(daemon: FakeDaemon, path: Path) -> None:
     reader = EventsProcess(path)
-    assert reader.line()["event"] == stream.BEGUN
+    assert reader.line()["event"] == stream.STREAM_BEGUN
     daemon.publish("writer_changed", node="b", term=4)
     assert reader.line() == {"event": "writer_changed", "node": "b", "term": 4}
     reader.process.send_signal(signal.SIGINT)
@@ -82,17 +82,17 @@ def test_a_restart_of_the_daemon_is_reported_and_survived(path: Path) -> None:
     begun_s = time.monotonic()
     with FakeDaemon(path, canned_handler({})):
         reader = EventsProcess(path)
-        assert reader.line()["event"] == stream.BEGUN
+        assert reader.line()["event"] == stream.STREAM_BEGUN
     lost = reader.line()
-    assert lost["event"] == stream.LOST and "closed the connection" in lost["why"]
+    assert lost["event"] == stream.STREAM_LOST and "closed the connection" in lost["why"]
     time.sleep(0.2)
     with FakeDaemon(path, canned_handler({})) as again:
         resumed = reader.line()
-        assert resumed["event"] == stream.RESUMED
+        assert resumed["event"] == stream.STREAM_RESUMED
         assert 200 <= resumed["gap_ms"] <= (time.monotonic() - begun_s) * 1000
         again.publish("node_up", node="c")
         assert reader.line()["node"] == "c"
-    assert reader.line()["event"] == stream.LOST
+    assert reader.line()["event"] == stream.STREAM_LOST
     reader.process.send_signal(signal.SIGINT)
     assert reader.end() == (130, "")
 
@@ -126,13 +126,13 @@ def test_reconnecting_backs_off_and_finally_gives_up(
     with FakeDaemon(path, canned_handler({})):
         one = stream.EventSubscription(str(path), now_s=lambda: now_s[0])
         while not one.is_subscribed:
-            one.step(1)
+            one.wait_for_events(1)
     while one.is_subscribed:
-        one.step(1)
+        one.wait_for_events(1)
     monkeypatch.setattr("mdcluster.tools.live.stream.select.select", select)
     with pytest.raises(Exception, match="no daemon for 600 s"):
         while True:
-            one.step(1000)
+            one.wait_for_events(1000)
     assert waited[0] == pytest.approx(stream.RETRY_MIN_S)
     assert max(waited) == pytest.approx(stream.RETRY_MAX_S)
     assert len(waited) < 2 * stream.GIVE_UP_S / stream.RETRY_MAX_S
@@ -185,4 +185,4 @@ def test_filtering_events_by_array() -> None:
     line = EventLine("committed", {"array": "data"})
     assert events.matches_arrays(line, ()) and events.matches_arrays(line, {"data"})
     assert not events.matches_arrays(line, {"other"})
-    assert events.matches_arrays(EventLine(stream.LOST, {}), {"other"})
+    assert events.matches_arrays(EventLine(stream.STREAM_LOST, {}), {"other"})

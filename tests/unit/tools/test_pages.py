@@ -107,7 +107,7 @@ def test_manual_pages_have_every_option(program: str) -> None:
 def test_the_page_of_the_settings_has_every_key_with_its_default() -> None:
     page = ROOT / "docs/man/mdcluster.toml.5"
     text = rendered(page)
-    for section, keys in settings._SECTIONS.items():
+    for section, keys in settings._VALIDATORS.items():
         part = text.partition(f"\n[{section}]\n")[2].partition("\n[")[0]
         found = dict(re.findall(r"^       (\w+) = (.*)$", part, re.MULTILINE))
         assert set(found) == set(keys), section

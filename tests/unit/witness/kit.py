@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from mdcluster.core.effects import AccessWitness
 from mdcluster.core.model.cluster import ClusterState, Entry, Voter
-from mdcluster.core.model.ids import CLUSTER_KEY, SMALL_ARRAYS_MAX, CommitVersion
-from mdcluster.core.quorum.records import WitnessRecord, WitnessSnapshot
+from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, CommitVersion
+from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 from tests.support import largest_array
 
 
@@ -24,7 +24,7 @@ def largest_snapshot():
             largest_array.array(n),
             largest_array.RECENT,
         )
-        for n in range(SMALL_ARRAYS_MAX)
+        for n in range(ARRAYS_PER_MESSAGE_MAX)
     ]
     noisy = (
         replace(e, recent_proposals=tuple(rng.randbytes(64).hex() for _ in e.recent_proposals))

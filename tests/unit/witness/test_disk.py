@@ -8,13 +8,13 @@ import pytest
 
 from mdcluster.tools import mdcadm, mdcinspect
 from mdcluster.witness.client import WitnessClient, WitnessError
-from mdcluster.witness.disk import MIB, TABLE_OFFSET_BYTES, QuorumDisk
+from mdcluster.witness.disk import MIB, SLOTS_OFFSET_BYTES, QuorumDisk
 from mdcluster.witness.initialize import initialize
 from tests.unit.tools.schemas import check
 from tests.unit.witness.kit import check_witness_contract, read, snapshot, terms, write
 
 FIXTURE = Path(__file__).parents[2] / "fixtures" / "quorum-disk-1.gz"
-FIRST_COPY = TABLE_OFFSET_BYTES + 8192
+FIRST_COPY = SLOTS_OFFSET_BYTES + 8192
 
 
 @pytest.fixture

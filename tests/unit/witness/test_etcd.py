@@ -137,7 +137,7 @@ def test_a_frozen_endpoint_is_passed_over_with_the_same_token(etcd, tmp_path, mo
         gateway, request = EtcdGateway(settings), {"key": "aw=="}
         gateway._timeout_s = 20
         gateway.post("kv/range", request)
-        gateway._endpoint, gateway._timeout_s = 1, 0.1
+        gateway._endpoint_index, gateway._timeout_s = 1, 0.1
         with pytest.raises(WitnessError, match="no answer in time"):
             gateway.post("kv/range", request)
         gateway._timeout_s = 20

@@ -200,7 +200,7 @@ class KernelLab(DriverLab[KernelDriver]):
             self.check_gate,
             write_deadline_ms=60_000,
             suspend_deadline_ms=hold_deadline_ms,
-            notes_dir=self.disks.notes,
+            takeover_dir=self.disks.notes,
             gates=self.policy and ErrorGates(self.policy),
         )
 

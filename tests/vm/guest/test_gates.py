@@ -325,7 +325,7 @@ async def test_an_array_that_is_left_in_an_outage_needs_no_reboot(lab, level):
     assert not half_done.done()
     lab.disks.heal()
     await half_done
-    if not lab.driver._arrays[ARRAY].array.keeps_broken_flag:
+    if not lab.driver._arrays[ARRAY].array.stays_broken_until_reboot:
         with pytest.raises(OSError):
             while True:  # Writes that succeed before I/O is cut off must reach both members.
                 await asyncio.to_thread(write, "/dev/md_data", BLOCK, DATA)

@@ -213,7 +213,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.start(array())
         sh("dmsetup", "message", MULTIPATH, "0", f"fail_path {multipath.path}")
         write = asyncio.create_task(lab.write(0, DATA))
-        await wait_until(lambda: driver._arrays[ARRAY].array.dir.has_io_in_flight)
+        await wait_until(lambda: driver._arrays[ARRAY].array.md.dir.has_io_in_flight)
         hold = asyncio.create_task(driver.hold(ARRAY, 1024, 2048))
         await asyncio.sleep(5)
         assert not hold.done()

@@ -25,7 +25,7 @@ from mdcluster.md.kernel.selftest import TrialArray, start, stop
 from mdcluster.md.kernel.selftest_fixtures import (
     BLOCK,
     DATA_OFFSET_SECTORS,
-    SLOT_SECTORS,
+    SLOT_OFFSET_SECTORS,
     Fault,
     ParallelWrites,
     TrialDisks,
@@ -46,9 +46,9 @@ OBSERVE_S = 1.0
 LEVELS = pytest.mark.parametrize("level", [1, 10])
 CHUNK_OFFSETS = [number * CHUNK for number in range(WRITES)]  # one byte offset in each bitmap chunk
 FAIL_DELAY_MS = 200  # This delay lets all writes get in flight before the first write fails.
-METADATA_WRITES_FAIL = Fault(0, DATA_OFFSET_SECTORS, writes_fail=True, writes_ms=FAIL_DELAY_MS)
-DATA_WRITES_FAIL = Fault(DATA_OFFSET_SECTORS, END, writes_fail=True, writes_ms=FAIL_DELAY_MS)
-ALL_WRITES_FAIL = Fault(0, END, writes_fail=True, writes_ms=FAIL_DELAY_MS)
+METADATA_WRITES_FAIL = Fault(0, DATA_OFFSET_SECTORS, writes_fail=True, write_delay_ms=FAIL_DELAY_MS)
+DATA_WRITES_FAIL = Fault(DATA_OFFSET_SECTORS, END, writes_fail=True, write_delay_ms=FAIL_DELAY_MS)
+ALL_WRITES_FAIL = Fault(0, END, writes_fail=True, write_delay_ms=FAIL_DELAY_MS)
 Make = Callable[..., TrialArray]
 
 
@@ -95,7 +95,7 @@ def test_a_failing_bitmap_page_lets_writes_through(make: Make, level: int) -> No
     for _ in range(max(4, ROUNDS)):
         bench = make(level)
         bench.disks.set_faults(1, METADATA_WRITES_FAIL)
-        writes = bench.writes(CHUNK_OFFSETS, b"x")
+        writes = bench.start_writes(CHUNK_OFFSETS, b"x")
         time.sleep(OBSERVE_S)
         assert bench.second_member.dir.flags >= {"faulty", "blocked"}
         acknowledged.append(len(writes.acknowledged))
@@ -115,9 +115,9 @@ def test_failed_writes_block_if_no_bitmap_write_is_needed(
     make: Make, level: int, fault: Fault
 ) -> None:
     bench = make(level)
-    bench.mark_all()
+    bench.set_all_bits()
     bench.disks.set_faults(1, fault)
-    writes = bench.writes(CHUNK_OFFSETS, b"x")
+    writes = bench.start_writes(CHUNK_OFFSETS, b"x")
     time.sleep(OBSERVE_S)
     failed = sorted(bench.second_member.dir.flags & {"faulty", "blocked"})
     if fault is METADATA_WRITES_FAIL:  # All bits are already set, so md writes no bitmap page.
@@ -130,15 +130,15 @@ def test_failed_writes_block_if_no_bitmap_write_is_needed(
 def test_a_full_list_of_bad_blocks_lets_writes_through(make: Make, level: int) -> None:
     """md lists up to 512 bad extents, then fails the member and acknowledges later failures."""
     bench = make(level)
-    bench.mark_all()
+    bench.set_all_bits()
     for number in range(512):
         bench.second_member.dir.write("bad_blocks", f"{END - 4096 + 4 * number} 1")
     half = DATA_OFFSET_SECTORS + 8 * CHUNK // SECTOR
-    late = Fault(half, END, writes_fail=True, writes_ms=10 * FAIL_DELAY_MS)
+    late = Fault(half, END, writes_fail=True, write_delay_ms=10 * FAIL_DELAY_MS)
     bench.disks.set_faults(
-        1, Fault(DATA_OFFSET_SECTORS, half, writes_fail=True, writes_ms=FAIL_DELAY_MS), late
+        1, Fault(DATA_OFFSET_SECTORS, half, writes_fail=True, write_delay_ms=FAIL_DELAY_MS), late
     )
-    writes = bench.writes(CHUNK_OFFSETS, b"x")
+    writes = bench.start_writes(CHUNK_OFFSETS, b"x")
     bench.array.md.wait_until(
         lambda: "faulty" in bench.second_member.dir.flags, "the member is not faulty"
     )
@@ -155,7 +155,9 @@ def test_a_full_list_of_bad_blocks_lets_writes_through(make: Make, level: int) -
     bench.array.failures.unblock(bench.second_member.device)
     bench.array.admission.activate()
     bench.array.md.wait_until(lambda: writes_completed(bench, writes), "the writes wait")
-    assert bench.writes(CHUNK_OFFSETS, b"y").join(7), "what has no room in the list is waited for"
+    assert bench.start_writes(CHUNK_OFFSETS, b"y").join(7), (
+        "what has no room in the list is waited for"
+    )
 
 
 def writes_completed(bench: TrialArray, writes: ParallelWrites) -> bool:
@@ -168,9 +170,9 @@ def writes_completed(bench: TrialArray, writes: ParallelWrites) -> bool:
 def test_raid10_waits_for_bad_blocks_of_a_faulty_member(make: Make, level: int) -> None:
     """`-blocked` is not enough: write errors must be cleared too (raid10.c, wait_blocked_dev)."""
     bench = make(level)
-    bench.mark_all()
+    bench.set_all_bits()
     bench.disks.set_faults(1, DATA_WRITES_FAIL)
-    first = bench.writes([0], b"x")
+    first = bench.start_writes([0], b"x")
     bench.array.md.wait_until(lambda: bool(bench.array.table.pending_failure()), "no failure")
     time.sleep(OBSERVE_S)  # md retries the write sector by sector.
     bench.array.failures.fail(bench.second_member.device, 1)
@@ -178,7 +180,7 @@ def test_raid10_waits_for_bad_blocks_of_a_faulty_member(make: Make, level: int) 
     bench.array.admission.activate()
     bench.array.md.wait_until(lambda: writes_completed(bench, first), "the write waits")
     assert bench.second_member.dir.unacknowledged_bad_blocks
-    again = bench.writes([0], b"y")
+    again = bench.start_writes([0], b"y")
     assert again.join(7) == (level == 1)
     bench.array.failures.unblock(bench.second_member.device)
     assert again.join(7)
@@ -187,11 +189,11 @@ def test_raid10_waits_for_bad_blocks_of_a_faulty_member(make: Make, level: int) 
 def test_reads_are_pinned_again_once_failed_writes_are_unblocked(make: Make) -> None:
     """Changing write-mostly waits for writes in flight, so it hangs while writes are blocked."""
     bench = make(1)
-    bench.mark_all()
+    bench.set_all_bits()
     bench.array.reads.apply()
     first = next(iter(bench.array.table.members.values()))
     bench.disks.set_faults(0, DATA_WRITES_FAIL)
-    writes = bench.writes(CHUNK_OFFSETS, b"x")
+    writes = bench.start_writes(CHUNK_OFFSETS, b"x")
     bench.array.md.wait_until(lambda: bool(bench.array.table.pending_failure()), "no failure")
     # Heal the disk, or md would slowly retry each write sector by sector.
     bench.disks.set_faults(0)
@@ -208,7 +210,7 @@ def test_reads_are_pinned_again_once_failed_writes_are_unblocked(make: Make) -> 
 def test_a_failing_write_is_repeated_by_sectors(make: Make) -> None:
     """md's thread retries the write one logical block at a time (raid1.c, narrow_write_error)."""
     bench = make(1)
-    bench.mark_all()
+    bench.set_all_bits()
     before = writes_of(bench, 1)
     bench.disks.set_faults(1, Fault(DATA_OFFSET_SECTORS, END, writes_fail=True))
     writes = ParallelWrites(bench.array.md.device_path, [0], b"x" * CHUNK)
@@ -222,7 +224,7 @@ def test_a_failing_write_is_repeated_by_sectors(make: Make) -> None:
 def writes_of(bench: TrialArray, number: int) -> tuple[int, int]:
     """Return the numbers of write requests and of written sectors of a member."""
     member = list(bench.array.table.members.values())[number]
-    words = (member.dir.block / "stat").read_text().split()
+    words = (member.dir.block_dir / "stat").read_text().split()
     return int(words[4]), int(words[6])
 
 
@@ -236,11 +238,13 @@ def test_whether_bits_are_on_disk_before_the_writes(make: Make, level: int) -> N
     for _ in range(max(3, ROUNDS)):
         bench = make(level)
         for number in (0, 1):
-            bench.disks.set_faults(number, Fault(0, DATA_OFFSET_SECTORS, writes_ms=700))
-        writes = bench.writes(CHUNK_OFFSETS[:6], b"x")
+            bench.disks.set_faults(number, Fault(0, DATA_OFFSET_SECTORS, write_delay_ms=700))
+        writes = bench.start_writes(CHUNK_OFFSETS[:6], b"x")
         time.sleep(0.5)
         done = list(writes.acknowledged)
-        slots = [strip_header(bench.disks.read_image(n, SLOT_SECTORS, BLOCK)) for n in (0, 1)]
+        slots = [
+            strip_header(bench.disks.read_image(n, SLOT_OFFSET_SECTORS, BLOCK)) for n in (0, 1)
+        ]
         set_bits = {
             c for slot in slots for lo, hi in raw.extents(slot, 4096) for c in range(lo, hi)
         }
@@ -257,7 +261,7 @@ def test_no_bitmap_closes_limit_1(make, level):
     for fault in (METADATA_WRITES_FAIL, *[ALL_WRITES_FAIL] * ROUNDS):
         bench = make(level, BitmapMode.NONE)
         bench.disks.set_faults(1, fault)
-        writes = bench.writes(CHUNK_OFFSETS, b"x")
+        writes = bench.start_writes(CHUNK_OFFSETS, b"x")
         if fault is METADATA_WRITES_FAIL:
             assert writes.join(60) and len(writes.acknowledged) == WRITES
             assert not bench.second_member.dir.flags & {"faulty", "blocked"}
@@ -271,9 +275,9 @@ def test_no_bitmap_closes_limit_2(make, level):
     """Without a bitmap, md writes only data, so there is no bitmap page to overtake."""
     bench = make(level, BitmapMode.NONE)
     for number in (0, 1):
-        bench.disks.set_faults(number, Fault(0, DATA_OFFSET_SECTORS, writes_ms=700))
+        bench.disks.set_faults(number, Fault(0, DATA_OFFSET_SECTORS, write_delay_ms=700))
     before = [writes_of(bench, number)[1] for number in (0, 1)]
-    assert bench.writes(CHUNK_OFFSETS, b"x").join(60)
+    assert bench.start_writes(CHUNK_OFFSETS, b"x").join(60)
     for number in (0, 1):
         assert writes_of(bench, number)[1] - before[number] == WRITES * BLOCK // SECTOR
         assert not any(bench.disks.read_image(number, 0, DATA_OFFSET_SECTORS * SECTOR))
@@ -286,19 +290,19 @@ def race_read_repair(bench: TrialArray) -> tuple[bytes, bytes]:
     """Write as another host while md repairs a read error. Return each member's first byte."""
     old, new = b"o" * BLOCK, b"n" * BLOCK
     for number in (0, 1):
-        bench.put(number, 0, old)
+        bench.write_data(number, 0, old)
     at = DATA_OFFSET_SECTORS
     if bench.array.md.geometry.level == 1:
         bench.second_member.dir.write("state", "writemostly")  # This directs reads to member 0.
-    bench.disks.set_faults(0, Fault(at, at + 8, reads_fail=True, writes_ms=500))
+    bench.disks.set_faults(0, Fault(at, at + 8, reads_fail=True, write_delay_ms=500))
     reader = threading.Thread(target=read, args=(bench.array.md.device_path, 0, BLOCK), daemon=True)
     reader.start()
     time.sleep(0.25)
     for number in (0, 1):
-        bench.put(number, 0, new)
+        bench.write_data(number, 0, new)
     reader.join(10)
     time.sleep(0.5)
-    return bench.data(0, 0, 1), bench.data(1, 0, 1)
+    return bench.read_data(0, 0, 1), bench.read_data(1, 0, 1)
 
 
 def without_read_workarounds(bench: TrialArray) -> TrialArray:
@@ -355,10 +359,10 @@ def test_failfast_prevents_read_repair_but_acknowledges_failed_writes(
     set_flags(bench)
     assert race_read_repair(bench) == (b"n", b"n")
     bench = make(level)
-    bench.mark_all()
+    bench.set_all_bits()
     set_flags(bench)
     bench.disks.set_faults(1, DATA_WRITES_FAIL)
-    writes = bench.writes(CHUNK_OFFSETS, b"x")
+    writes = bench.start_writes(CHUNK_OFFSETS, b"x")
     time.sleep(OBSERVE_S)
     through = f"{len(writes.acknowledged)} of {WRITES} failing writes through"
     print_figure(f"raid{level}, failfast, writemostly={mostly}: {through}")
@@ -395,7 +399,7 @@ def test_no_write_lands_in_a_suspended_range(make: Make, preempt: str) -> None:
         subprocess.run(["mount", "-t", "debugfs", "debugfs", "/sys/kernel/debug"], check=True)
     before = switch.read_text().partition("(")[2].partition(")")[0]
     bench, ended, inside = make(1), threading.Event(), 0
-    bench.mark_all()
+    bench.set_all_bits()
     place = random.Random(1)
     try:
         switch.write_text(preempt)
@@ -403,10 +407,10 @@ def test_no_write_lands_in_a_suspended_range(make: Make, preempt: str) -> None:
         for _ in range(10 * ROUNDS):
             lo = place.randrange(SIZE_SECTORS - 8192)
             bench.suspend(lo, lo + 8192)
-            first = bench.data(0, lo * SECTOR, 8192 * SECTOR)
+            first = bench.read_data(0, lo * SECTOR, 8192 * SECTOR)
             time.sleep(0.01)
-            inside += first != bench.data(0, lo * SECTOR, 8192 * SECTOR)
-            inside += first != bench.data(1, lo * SECTOR, 8192 * SECTOR)
+            inside += first != bench.read_data(0, lo * SECTOR, 8192 * SECTOR)
+            inside += first != bench.read_data(1, lo * SECTOR, 8192 * SECTOR)
     finally:
         ended.set()
         bench.suspend(0, 0)
@@ -421,7 +425,7 @@ def test_guarded_activation_unblocks_no_failed_write(make: Make, rule: bool) -> 
     lost = 0
     for number in range(ROUNDS):
         bench, ended = make(1), threading.Event()
-        bench.mark_all()
+        bench.set_all_bits()
         acknowledged = [0] * WRITES
         threads = [
             threading.Thread(target=count_up, args=(bench, n, acknowledged, ended), daemon=True)
@@ -438,11 +442,11 @@ def test_guarded_activation_unblocks_no_failed_write(make: Make, rule: bool) -> 
             thread.start()
         time.sleep(random.Random(number).uniform(0.1, 0.3))
         hi = DATA_OFFSET_SECTORS + 128 * (3 + 4 * (number % 4))
-        bad = Fault(DATA_OFFSET_SECTORS, hi, writes_fail=True, writes_ms=50 * (number % 3))
+        bad = Fault(DATA_OFFSET_SECTORS, hi, writes_fail=True, write_delay_ms=50 * (number % 3))
         bench.disks.set_faults(1, bad)
         time.sleep(1.2)
         done = list(acknowledged)
-        there = [int.from_bytes(bench.data(1, n * CHUNK, 8), "little") for n in range(WRITES)]
+        there = [int.from_bytes(bench.read_data(1, n * CHUNK, 8), "little") for n in range(WRITES)]
         lost += sum(max(0, d - t) for d, t in zip(done, there, strict=True))
         ended.set()
         watch.stop()
@@ -491,10 +495,10 @@ def test_flushes_reach_every_member_and_discards_wait_in_suspended_ranges(
     discard = subprocess.Popen(["blkdiscard", "--length", str(CHUNK), path])
     time.sleep(OBSERVE_S)
     assert discard.poll() is None
-    assert bench.data(0, 0, 1) == b"z"
+    assert bench.read_data(0, 0, 1) == b"z"
     bench.suspend(0, 0)
     assert discard.wait(20) == 0
-    assert bench.data(0, 0, CHUNK) == bench.data(1, 0, CHUNK) == bytes(CHUNK)
+    assert bench.read_data(0, 0, CHUNK) == bench.read_data(1, 0, CHUNK) == bytes(CHUNK)
 
 
 def flushes_of(device: str) -> int:
@@ -510,7 +514,7 @@ def test_a_discard_that_fails_on_one_member_is_no_failure(make: Make, level: int
     bench.disks.set_faults(1, DATA_WRITES_FAIL)
     run_tool("blkdiscard", "--length", str(CHUNK), bench.array.md.device_path)
     assert not bench.array.table.pending_failure()
-    assert (bench.data(0, 0, 1), bench.data(1, 0, 1)) == (b"\0", b"z")
+    assert (bench.read_data(0, 0, 1), bench.read_data(1, 0, 1)) == (b"\0", b"z")
 
 
 # --- mdadm --------------------------------------------------------------------------------------
@@ -532,7 +536,7 @@ def test_the_ioctls_agree_with_sysfs(make: Make) -> None:
     assert (layout, chunk_bytes) == (0x102, CHUNK)
     assert size_kib == SIZE_SECTORS // 2
     devices = [(major, minor) for _, major, minor, _, _ in disks]  # mdu_disk_info_t
-    assert sorted(devices) == sorted(m.number for m in members)
+    assert sorted(devices) == sorted(m.disk_number for m in members)
     assert all(state & DISK_SYNC and not state & DISK_FAULTY for *_, state in disks)
 
 

@@ -69,7 +69,7 @@ class ApplyProgress:
         pending = pipeline.entry if pipeline.stage is Stage.REPLICATING else None
         if (
             pending
-            and _is_running_in(pipeline.before, incarnation)
+            and _is_running_in(pipeline.previous_state, incarnation)
             and not _is_running_in(pending.state, incarnation)
         ):
             return True
@@ -110,7 +110,7 @@ class ApplyProgress:
         """Return whether the incarnation is late, and is dead or delays I/O or further commits."""
         if not self.is_late(pipeline, incarnation):
             return False
-        return _is_critical(pipeline) or self._detector.died_after_leaving(incarnation)
+        return _delays_progress(pipeline) or self._detector.died_after_leaving(incarnation)
 
     def why_late(self, pipeline: Pipeline) -> str:
         """Describe the nodes that are late or fail to apply a commit, or return ''."""
@@ -123,15 +123,15 @@ class ApplyProgress:
         late = [incarnation for incarnation in missing if self.is_late(pipeline, incarnation)]
         if not late:
             return ""
-        told = "; ".join(self._wait_record(pipeline, incarnation, "").text for incarnation in late)
-        fenced = ", or the node is fenced" * _is_critical(pipeline)
+        text = "; ".join(self._wait_record(pipeline, incarnation, "").text for incarnation in late)
+        fenced = ", or the node is fenced" * _delays_progress(pipeline)
         ends = f"it goes on when that is done{fenced}: see --why on {self._env.name}"
-        return f"{told}; {ends}"
+        return f"{text}; {ends}"
 
     def waits(self, pipeline: Pipeline, commit: UnappliedCommit) -> list[Wait]:
         waits = []
         for incarnation in self.lagging(pipeline, commit):
-            has_deadline = commit.first_applied_ms is not None and _is_critical(pipeline)
+            has_deadline = commit.first_applied_ms is not None and _delays_progress(pipeline)
             may_end = has_deadline or incarnation in self._detector.fencing
             ends = "the node has applied the change" + " or is fenced" * may_end
             waits.append(self._wait_record(pipeline, incarnation, ends))
@@ -164,7 +164,7 @@ def blocks_writes(before: ArrayState | ClusterState | None, commit: UnappliedCom
     )
 
 
-def _is_critical(pipeline: Pipeline) -> bool:
+def _delays_progress(pipeline: Pipeline) -> bool:
     """Return whether the unapplied commits delay writes or a sync, or number `UNAPPLIED_MAX`."""
     state = pipeline.committed.state if pipeline.committed else None
     repair = (

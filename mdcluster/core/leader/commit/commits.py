@@ -76,9 +76,9 @@ from mdcluster.core.model.cures import cures_of
 from mdcluster.core.model.features import tag_of
 from mdcluster.core.model.ids import (
     ARRAYS_MAX,
+    ARRAYS_PER_MESSAGE_MAX,
     CLUSTER_KEY,
     RECENT_PROPOSALS_MAX,
-    SMALL_ARRAYS_MAX,
     ZERO_VERSION,
     ArrayId,
     CommitVersion,
@@ -90,10 +90,10 @@ from mdcluster.core.model.reasons import Code, Reason, reason_of
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, is_quorum, tombstone_version
 from mdcluster.core.rules.arrays import Refused
-from mdcluster.core.rules.old_copies import accept_old_copies, settle_old_copies
+from mdcluster.core.rules.old_copies import accept_old_copies, expire_old_copies
 from mdcluster.core.rules.policy import Policy, policy_of
 
-INHERITED_IDS_MAX = 8
+KEPT_PROPOSAL_IDS_MAX = 8
 REFUSED_MAX = 256
 """Number of refused proposals that the writer remembers, so that retries get the same answer."""
 REPLY_ALLOWANCE_MS = 5
@@ -159,7 +159,7 @@ class Commits:
         self._digest: int | None = None  # cache for `expected_digest`
         self._unblocked: dict[str, CommitVersion] = {}  # the versions that `_digest` covers
         # For each node, the value of `_unblocked` when its heartbeat last showed it up to date.
-        self._confirmed: dict[NodeId, dict[str, CommitVersion]] = {}
+        self._unblocked_by_node: dict[NodeId, dict[str, CommitVersion]] = {}
 
     # --- start and end of a term ----------------------------------------------------------
 
@@ -195,8 +195,8 @@ class Commits:
     def _pending_proposals(pipeline: Pipeline) -> list[Proposal]:
         """Return the unanswered proposals. A committed `BumpEventCount` counts as finished."""
         applied = (c.proposal for c in pipeline.unapplied if not c.is_version_bump)
-        proposer = [*pipeline.queue, pipeline.proposal, *applied, *pipeline.awaiting_tombstone]
-        return [a for a in proposer if a is not None]
+        proposals = [*pipeline.queue, pipeline.proposal, *applied, *pipeline.awaiting_tombstone]
+        return [a for a in proposals if a is not None]
 
     def is_pending(self, pipeline: Pipeline, change: Change) -> bool:
         return any(a.change == change for a in self._pending_proposals(pipeline))
@@ -374,7 +374,7 @@ class Commits:
             self._finish_uncommitted(pipeline, "refused", result.why)
             return False
         before = committed_state(pipeline)
-        if result is before and Policy.RECORD_NOOP not in policy_of(proposal.change):
+        if result is before and Policy.COMMIT_NOOP not in policy_of(proposal.change):
             if isinstance(before, ArrayState) and before.released:
                 pipeline.proposal = None
                 pipeline.awaiting_tombstone = [*pipeline.awaiting_tombstone, proposal][-QUEUE_MAX:]
@@ -383,8 +383,8 @@ class Commits:
             return True
         proposal.force = proposal.force and result is not before  # a no-op has forced nothing
         recent = pipeline.committed.recent_proposals if pipeline.committed else ()
-        if Policy.NO_RETRY_RECORD not in policy_of(proposal.change):
-            recent = (*recent, *self._inherited_ids(proposal.change), proposal.proposal_id)[
+        if Policy.SAFE_TO_REPEAT not in policy_of(proposal.change):
+            recent = (*recent, *self._proposal_ids_to_keep(proposal.change), proposal.proposal_id)[
                 -RECENT_PROPOSALS_MAX:
             ]
         version = self._stable_state.version(pipeline.key).next(self._stable_state.term)
@@ -404,20 +404,20 @@ class Commits:
     ) -> ArrayState:
         if proposal.old_copies and self._stable_state.cluster.level >= 5:
             return accept_old_copies(state, proposal.old_copies, version)
-        return settle_old_copies(state, self._stable_state.version_on_members(state.uuid))
+        return expire_old_copies(state, self._stable_state.version_on_members(state.uuid))
 
-    def _inherited_ids(self, change: Change) -> tuple[str, ...]:
+    def _proposal_ids_to_keep(self, change: Change) -> tuple[str, ...]:
         """Return a forgotten array's proposal IDs, which the cluster entry keeps for retries."""
         pipeline = self.pipelines.get(change.array) if isinstance(change, ForgetArray) else None
         if pipeline is None or pipeline.committed is None:
             return ()
-        asked = [
+        pending = [
             a.proposal_id
             for a in self._pending_proposals(pipeline)
             if not _is_still_queued(a, pipeline)
         ]
-        return tuple(dict.fromkeys((*pipeline.committed.recent_proposals, *asked)))[
-            -INHERITED_IDS_MAX:
+        return tuple(dict.fromkeys((*pipeline.committed.recent_proposals, *pending)))[
+            -KEPT_PROPOSAL_IDS_MAX:
         ]
 
     # --- replication ----------------------------------------------------------------------
@@ -430,7 +430,7 @@ class Commits:
         proposal: Proposal | None,
     ) -> None:
         pipeline.stage = Stage.REPLICATING
-        pipeline.entry, pipeline.before = entry, before
+        pipeline.entry, pipeline.previous_state = entry, before
         pipeline.proposal, pipeline.acks = proposal, set()
         self._stable_state.store(entry)
         # The runtime delivers this message after the journal write, so only a durable copy counts.
@@ -441,8 +441,8 @@ class Commits:
         self._backoff(pipeline, restart=True)
 
     def previous_voters(self, pipeline: Pipeline) -> ClusterState:
-        if pipeline.key == CLUSTER_KEY and isinstance(pipeline.before, ClusterState):
-            return pipeline.before
+        if pipeline.key == CLUSTER_KEY and isinstance(pipeline.previous_state, ClusterState):
+            return pipeline.previous_state
         return self._stable_state.cluster
 
     def _send_replicate(self, pipeline: Pipeline) -> None:
@@ -455,8 +455,8 @@ class Commits:
     def _voters(self) -> set[NodeId]:
         pipeline = self.pipelines.get(CLUSTER_KEY)
         sets = [self._stable_state.cluster]
-        if pipeline and isinstance(pipeline.before, ClusterState):
-            sets.append(pipeline.before)
+        if pipeline and isinstance(pipeline.previous_state, ClusterState):
+            sets.append(pipeline.previous_state)
         nodes = {v.node for s in sets for v in s.voters if v.node is not None}
         if not all(s.uuid for s in sets):  # at bootstrap, voters are known only by name
             nodes |= self._detector.up
@@ -482,13 +482,13 @@ class Commits:
             self._on_committed(pipeline, entry)
 
     def _on_committed(self, pipeline: Pipeline, entry: Entry) -> None:
-        before, proposal = pipeline.before, pipeline.proposal
-        pipeline.committed, pipeline.proposal, pipeline.before = entry, None, None
+        before, proposal = pipeline.previous_state, pipeline.proposal
+        pipeline.committed, pipeline.proposal, pipeline.previous_state = entry, None, None
         pipeline.stored_by, self._digest = set(pipeline.acks), None
         must: set[Incarnation] = set()
         for state in (before, entry.state):
             if isinstance(state, ArrayState):
-                must.update(x for x in state.running if pipeline.awaits(x, state))
+                must.update(x for x in state.running if pipeline.must_apply_on(x, state))
         removed = None if proposal is None else _removed_devices(before, entry.state)
         commit = UnappliedCommit(entry, frozenset(must), proposal, removed)
         if len(pipeline.unapplied) > 1 and all(
@@ -592,7 +592,7 @@ class Commits:
         if not ev.written and not ev.failed and entry.state.writable:
             return  # the write gate was closed; the write is retried once the lease is valid
         pipeline.superblock_errors = ev.failed
-        if why := self._why_not_distribute(pipeline, entry.state, ev):
+        if why := self._superblock_stall_reason(pipeline, entry.state, ev):
             pipeline.stall_reason = why
             return
         due = self.outages.members_to_fail(entry.state, ev.failed, self._env.now_ms)
@@ -608,7 +608,7 @@ class Commits:
             self._writer.superblock_failed(entry.state, device, why, due.get(device))
         self._distribute(pipeline)
 
-    def _why_not_distribute(
+    def _superblock_stall_reason(
         self, pipeline: Pipeline, state: ArrayState, ev: SuperblocksWritten
     ) -> str:
         """Return why the superblock writes must be retried before nodes get the commit, or ''."""
@@ -883,8 +883,8 @@ class Commits:
     def on_digest(self, node: NodeId, reported: int) -> None:
         if reported != self.expected_digest():
             self.catch_up(node)
-        elif len(self.pipelines) > SMALL_ARRAYS_MAX:
-            self._confirmed[node] = self._unblocked
+        elif len(self.pipelines) > ARRAYS_PER_MESSAGE_MAX:
+            self._unblocked_by_node[node] = self._unblocked
 
     def catch_up(self, node: NodeId) -> None:
         """Resend the commits and `UnblockWrites` that a node may lack, at a limited rate."""
@@ -892,10 +892,10 @@ class Commits:
         if not self._election.ready or self._env.now_ms < due_ms:
             return
         pause_ms = max(2 * self._env.timing.heartbeat_ms, self._backlog_ms())
-        pause_ms += REPLY_ALLOWANCE_MS * max(len(self.pipelines) - SMALL_ARRAYS_MAX, 0)
+        pause_ms += REPLY_ALLOWANCE_MS * max(len(self.pipelines) - ARRAYS_PER_MESSAGE_MAX, 0)
         # With many arrays a heartbeat often crosses a commit. So a node that seems behind for the
         # first time gets only the `UnblockWrites` sent since it was up to date, and next time all.
-        confirmed = self._confirmed.pop(node, {})
+        confirmed = self._unblocked_by_node.pop(node, {})
         self._next_catch_up_ms[node] = self._env.now_ms + pause_ms
         incarnation = self._detector.incarnations.get(node)
         for pipeline in self.pipelines.values():

@@ -30,7 +30,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
 from mdcluster.core.model.reasons import Code, Reason, reason_of
 from mdcluster.core.model.waits import Wait
 from mdcluster.core.rules.arrays import Refused
-from mdcluster.core.rules.sync.unowned import needs_stopped, reported_state
+from mdcluster.core.rules.sync.unowned import needs_stopped_array, reported_state
 
 DryRunCallback = Callable[[DryRunPlan | str], None]
 """Callback that receives the plan, or the reason for a refusal."""
@@ -54,84 +54,84 @@ class DryRunner:
 
     def on_dry_run(self, sender: Incarnation, msg: DryRun) -> None:
 
-        def advise(found: DryRunPlan | str) -> None:
+        def send_reply(found: DryRunPlan | str) -> None:
             plan, refusal = (None, found) if isinstance(found, str) else (found, "")
             code = reason_of(refusal, Code.CONFLICT).code if refusal else ""
             reply = DryRunReply(msg.term, msg.proposal, str(refusal), plan, code, cures_of(refusal))
             self._env.send(sender.node, reply)
 
-        proposer = [Proposal(msg.proposal, change, msg.force, None) for change in msg.changes]
-        first = proposer[0].change if proposer else None
+        proposals = [Proposal(msg.proposal, change, msg.force, None) for change in msg.changes]
+        first = proposals[0].change if proposals else None
         pipeline = self._commits.pipelines.get(key_of(first)) if first is not None else None
-        if len({key_of(proposal.change) for proposal in proposer} - {CLUSTER_KEY}) > 1:
-            advise(Reason(Code.INVALID, "a request can change only one array"))
+        if len({key_of(proposal.change) for proposal in proposals} - {CLUSTER_KEY}) > 1:
+            send_reply(Reason(Code.INVALID, "a request can change only one array"))
         elif refusal := self._commits.capacity_refusal(pipeline):
-            advise(refusal)
+            send_reply(refusal)
         elif isinstance(first, StartArray):
-            self._start(pipeline, proposer, first, advise)
+            self._start(pipeline, proposals, first, send_reply)
         else:
-            advise(self._plan(pipeline, proposer))
+            send_reply(self._plan(pipeline, proposals))
 
     def _start(
         self,
         pipeline: Pipeline | None,
-        proposer: list[Proposal],
+        proposals: list[Proposal],
         change: StartArray,
-        to: DryRunCallback,
+        done: DryRunCallback,
     ) -> None:
         state = pipeline.committed.state if pipeline and pipeline.committed else None
         state = reported_state(state) if isinstance(state, ArrayState) else None
-        refusal = self._plan(pipeline, proposer)
+        refusal = self._plan(pipeline, proposals)
         if (
             isinstance(refusal, str)
             or state is None
             or (state.running and (not state.exclusive or change.node in state.started_on))
         ):
-            to(refusal)
+            done(refusal)
             return
 
         if (stop := self._stop_before(change)) is not None and stop.node == change.node:
-            runner = tuple(x for x in self._detector.candidates() if x.node == stop.node)
+            running = tuple(x for x in self._detector.candidates() if x.node == stop.node)
             # The node has all members open already.
-            to(self._plan(pipeline, proposer, OpenResult(runner, ())))
+            done(self._plan(pipeline, proposals, OpenResult(running, ())))
             return
-        if proposer[0].proposal_id in self._opening:
+        if proposals[0].proposal_id in self._opening:
             return
-        self._opening.add(proposer[0].proposal_id)
+        self._opening.add(proposals[0].proposal_id)
 
         def opened(found: OpenResult | str) -> None:
-            self._opening.discard(proposer[0].proposal_id)
+            self._opening.discard(proposals[0].proposal_id)
             if isinstance(found, str):
-                to(reason_of(found, Code.PREPARE_FAILED))
+                done(reason_of(found, Code.PREPARE_FAILED))
             else:
-                to(self._plan(pipeline, proposer, found))
+                done(self._plan(pipeline, proposals, found))
 
-        self._planner.try_open(change, state, proposer[0].force and not state.running, opened)
+        self._planner.try_open(change, state, proposals[0].force and not state.running, opened)
 
     def _plan(
-        self, pipeline: Pipeline | None, proposer: list[Proposal], result: OpenResult | None = None
+        self, pipeline: Pipeline | None, proposals: list[Proposal], result: OpenResult | None = None
     ) -> DryRunPlan | str:
         """Evaluate the changes in sequence, each on the state that its predecessors produce."""
-        pipeline = pipeline or Pipeline(key_of(proposer[0].change) if proposer else "")
+        pipeline = pipeline or Pipeline(key_of(proposals[0].change) if proposals else "")
         states: dict[str, ArrayState | ClusterState] = {}
         made: list[Change] = list(result.failures) if result else []
-        outlooks = []
-        for proposal in proposer:
+        steps = []
+        for proposal in proposals:
             key = key_of(proposal.change)
             about = (
                 pipeline
                 if pipeline.key == key
                 else self._commits.pipelines.get(key) or Pipeline(key)
             )
-            outlook = self._plan_change(
+            step = self._plan_change(
                 about, proposal, states.get(key, committed_state(about)), made, result
             )
-            if isinstance(outlook, str):
-                return outlook
-            outlooks.append(outlook)
-            states[key] = outlook.after
+            if isinstance(step, str):
+                return step
+            steps.append(step)
+            states[key] = step.after
             made.append(proposal.change)
-        return DryRunPlan(tuple(outlooks), tuple(self._waits(pipeline, proposer)))
+        return DryRunPlan(tuple(steps), tuple(self._waits(pipeline, proposals)))
 
     def _plan_change(
         self,
@@ -145,31 +145,33 @@ class DryRunner:
             made = [stop, *made]
             before = reported_state(before) if isinstance(before, ArrayState) else before
         state = before if isinstance(before, ArrayState) else None
-        kind, asked = self._planner.required_round(proposal.change, state) or ("", set())
+        kind, participants = self._planner.required_round(proposal.change, state) or ("", set())
         running_nodes = result.nodes if result else ()
         if isinstance(proposal.change, CreateArray | AdoptArray):
-            running_nodes = tuple(sorted(asked))
+            running_nodes = tuple(sorted(participants))
         after = self._commits.evaluation.evaluate(pipeline, proposal, running_nodes, made)
         if isinstance(after, Refused):
             early = self._commits.evaluation.apply_wait(pipeline, proposal.change)
             return Reason(Code.BUSY, early) if early else after.why
         must = {x for s in (before, after) if isinstance(s, ArrayState) for x in s.running}
-        return PlannedChange(before, after, str(kind), tuple(sorted(asked)), tuple(sorted(must)))
+        return PlannedChange(
+            before, after, str(kind), tuple(sorted(participants)), tuple(sorted(must))
+        )
 
     def _stop_before(self, change: Change) -> StopArray | None:
         """If the array runs only for a sync, return the stop that must precede the change."""
         pipeline = self._commits.pipelines.get(getattr(change, "array", ""))
         state = committed_state(pipeline) if pipeline else None
-        if isinstance(state, ArrayState) and state.sync_only and needs_stopped(change):
+        if isinstance(state, ArrayState) and state.sync_only and needs_stopped_array(change):
             return StopArray(state.uuid, state.running[0].node)
         return None
 
-    def _waits(self, pipeline: Pipeline, proposer: list[Proposal]) -> list[str]:
+    def _waits(self, pipeline: Pipeline, proposals: list[Proposal]) -> list[str]:
         waits = [wait.text for wait in self._waiting() if wait.key == pipeline.key]
         busy = len(pipeline.queue) + (pipeline.stage is not Stage.IDLE)
         if busy:
             waits.append(f"{busy} earlier change(s) in the queue")
-        for proposal in proposer:
+        for proposal in proposals:
             if early := self._commits.evaluation.apply_wait(pipeline, proposal.change):
                 waits.append(early)
             if term := self._commits.evaluation.term_needed(proposal.change):

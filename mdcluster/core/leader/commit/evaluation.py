@@ -44,11 +44,11 @@ from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.quorum.stable_state import (
     StableState,
     is_quorum,
-    last_serial,
+    released_sync_serial,
     tombstone_version,
 )
 from mdcluster.core.rules.adoption import EVENTS_MAX
-from mdcluster.core.rules.arrays import Refused, apply_change, has_merged_bits
+from mdcluster.core.rules.arrays import Refused, apply_change, is_resyncing_dead_nodes
 from mdcluster.core.rules.cluster import capacity
 from mdcluster.core.rules.cluster.voters import (
     change_voters,
@@ -58,12 +58,12 @@ from mdcluster.core.rules.cluster.voters import (
 )
 from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.rules.exclusive import start_refusal
-from mdcluster.core.rules.forks import keeps_other_half
+from mdcluster.core.rules.forks import resolves_fork
 from mdcluster.core.rules.placement import is_last_node
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.snapshots import snapshot_conflict
 from mdcluster.core.rules.sync.crash_repair import is_repairing
-from mdcluster.core.rules.sync.unowned import starts_for_check
+from mdcluster.core.rules.sync.unowned import must_start_for_scrub
 from mdcluster.core.upgrade import level_refusal
 
 _SELF_CONTAINED = (
@@ -168,7 +168,7 @@ class ProposalEvaluator:
         if isinstance(change, FailMember) and cluster.level < 4:
             change = replace(change, io_error=False)  # older nodes cannot store this flag
         if isinstance(change, AdoptArray):
-            serial = last_serial(self._stable_state.cluster, change.array)
+            serial = released_sync_serial(self._stable_state.cluster, change.array)
             change = replace(change, state=replace(change.state, last_sync_serial=serial))
         if isinstance(change, VoterChange):
             assert isinstance(state, ClusterState)
@@ -203,7 +203,7 @@ class ProposalEvaluator:
         others = () if alone else self._remaining_arrays(pipeline.key, first)
         on_members = self._stable_state.version_on_members(pipeline.key)
         before = (step for step in first if isinstance(step, ArrayChange))
-        endings = self._fenced_endings(state)
+        endings = self._end_fenced_changes(state)
         for step in (*self._checkpoints(state, (*endings, change)), *endings, *before):
             judged = self._with_crash_details(pipeline, step)
             result = apply_change(
@@ -212,7 +212,7 @@ class ProposalEvaluator:
             if isinstance(result, Refused):
                 return result
             state = result
-        if starts_for_check(state, change, cluster.level):
+        if must_start_for_scrub(state, change, cluster.level):
             start = StartArray(change.array, node=self._env.me.node, sync_only=True)
             result = apply_change(state, start, others=others, prepared=(self._env.me,))
             if isinstance(result, Refused):
@@ -268,14 +268,14 @@ class ProposalEvaluator:
         about: Pipeline | None = pipeline
         if isinstance(change, EraseDevice):
             about = self._pipelines().get(change.array)
-            early = about is not None and self._may_use(about, change.device)
+            early = about is not None and self._may_still_use(about, change.device)
         elif isinstance(change, StartArray | AddRunningNode) or self._starts_for_check(
             pipeline, change
         ):
             early = self._is_stopping(pipeline)
         else:
             unapplied = not all(c.is_version_bump for c in pipeline.unapplied)
-            early = unapplied and Policy.NEEDS_APPLIED in policy_of(change)
+            early = unapplied and Policy.WAITS_FOR_APPLY in policy_of(change)
         if not early or about is None or about.committed is None:
             return ""
         name = about.committed.state.name
@@ -283,7 +283,7 @@ class ProposalEvaluator:
 
     def _starts_for_check(self, pipeline: Pipeline, change: Change) -> bool:
         state, level = committed_state(pipeline), self._stable_state.cluster.level
-        return isinstance(state, ArrayState) and starts_for_check(state, change, level)
+        return isinstance(state, ArrayState) and must_start_for_scrub(state, change, level)
 
     def _is_stopping(self, pipeline: Pipeline) -> bool:
         """Return whether a live node has yet to apply a commit that stops the array on it.
@@ -299,7 +299,7 @@ class ProposalEvaluator:
             for x in self._lagging(pipeline, commit)
         )
 
-    def _may_use(self, pipeline: Pipeline, device: DeviceId) -> bool:
+    def _may_still_use(self, pipeline: Pipeline, device: DeviceId) -> bool:
         return any(
             self._lagging(pipeline, commit)
             for commit in pipeline.unapplied
@@ -337,7 +337,7 @@ class ProposalEvaluator:
         """Return the term to exceed so that commit versions pass an adopted event count, or 0."""
         if not isinstance(change, AdoptArray):
             return 0
-        if change.array in self._pipelines() and not keeps_other_half(change):
+        if change.array in self._pipelines() and not resolves_fork(change):
             return 0
         if (
             self._stable_state.version(change.array).next(self._stable_state.term).events
@@ -429,7 +429,12 @@ class ProposalEvaluator:
         if not self._has_reachable_quorum(voters):
             return "the new voters would have no quorum; bring back the witness or another node"
         joins = isinstance(change, BindVoter) and voters.voter(change.node)
-        if joins and joins.node and self._upgrade and not self._upgrade.has_stored(joins.node):
+        if (
+            joins
+            and joins.node
+            and self._upgrade
+            and not self._upgrade.has_stored_timings(joins.node)
+        ):
             return f"{joins.name} gets its vote once it has stored the cluster's timings"
         for pipeline in self._pipelines().values():
             if pipeline.key == CLUSTER_KEY or pipeline.committed is None:
@@ -441,7 +446,7 @@ class ProposalEvaluator:
                 )
         return ""
 
-    def _fenced_endings(self, state: ArrayState | None) -> list[EndIncarnation]:
+    def _end_fenced_changes(self, state: ArrayState | None) -> list[EndIncarnation]:
         """End the fenced incarnations first, so that no stop counts their shutdown as clean."""
         running = state.running if state is not None else ()
         return [
@@ -479,14 +484,14 @@ class ProposalEvaluator:
 def _resize_wait(state: ArrayState | None, change: Change) -> str:
     if state is None or state.old_size_sectors is None:
         return ""
-    if Policy.NEEDS_SETTLED_SIZE not in policy_of(change):
+    if Policy.WAITS_FOR_GROW not in policy_of(change):
         return ""
     return f"{state.name}: waiting for every node to apply the new size"
 
 
 def _pending_bitmap_wait(state: ArrayState | None, change: Change) -> str:
     pending = state is not None and state.bitmap is BitmapMode.PENDING
-    if state is None or not pending or Policy.NEEDS_SETTLED_SIZE not in policy_of(change):
+    if state is None or not pending or Policy.WAITS_FOR_GROW not in policy_of(change):
         return ""
     return f"{state.name}: waiting until every node has added its bitmap"
 
@@ -504,14 +509,14 @@ def _widen_last_stop(
 
 
 def _bitmap_resync_wait(state: ArrayState | None, change: Change) -> str:
-    stills = Policy.STOPS_SYNC in policy_of(change)
-    if not stills or state is None or not has_merged_bits(state):
+    stops_sync = Policy.STOPS_SYNC in policy_of(change)
+    if not stops_sync or state is None or not is_resyncing_dead_nodes(state):
         return ""
     return f"{state.name}: waiting for the bitmap resync that follows a node failure"
 
 
 def _repair_wait(state: ArrayState | None, change: Change) -> str:
-    if state is None or not is_repairing(state) or Policy.NEEDS_IDLE not in policy_of(change):
+    if state is None or not is_repairing(state) or Policy.NEEDS_NO_SYNC not in policy_of(change):
         return ""
     return f"{state.name}: interrupting the background repair"
 

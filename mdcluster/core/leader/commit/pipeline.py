@@ -56,7 +56,7 @@ class Pipeline:
     stage: Stage = Stage.IDLE
     proposal: Proposal | None = None
     entry: Entry | None = None  # the entry being replicated or written to the superblocks
-    before: ArrayState | ClusterState | None = None
+    previous_state: ArrayState | ClusterState | None = None
     acks: set[NodeId] = field(default_factory=set)
     committed: Entry | None = None  # the newest entry committed in this term
     stored_by: set[NodeId] = field(default_factory=set)  # nodes known to have stored `committed`
@@ -83,7 +83,7 @@ class Pipeline:
     leave_records: dict[Incarnation, LeaveRecord] = field(default_factory=dict)
     superblock_errors: tuple[tuple[DeviceId, str], ...] = ()  # from the latest attempt
 
-    def awaits(self, incarnation: Incarnation, state: ArrayState) -> bool:
+    def must_apply_on(self, incarnation: Incarnation, state: ArrayState) -> bool:
         """Return False if the incarnation has recorded on disk that it stopped the array."""
         return incarnation not in self.leave_records or not self.leave_records[
             incarnation

@@ -56,8 +56,8 @@ from mdcluster.core.rules.exclusive import nodes_to_stop
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.core.rules.old_copies import AcceptedCopies
-from mdcluster.core.rules.re_add import SITES_LEVEL, needs_add_refusal
-from mdcluster.core.rules.sync.unowned import starts_for_check
+from mdcluster.core.rules.re_add import SITES_FEATURE_LEVEL, full_recovery_refusal
+from mdcluster.core.rules.sync.unowned import must_start_for_scrub
 
 MissingDevices = dict[DeviceId, str]
 StartRound = Callable[[ArrayId, set[Incarnation], OnRoundDone], None]
@@ -116,19 +116,19 @@ class RoundPlanner:
         if state is None:
             return None
         if isinstance(change, AddMember | ReAddMember | RestoreSuperblocks):
-            return RoundKind.CLAIM, self._users(state)
+            return RoundKind.CLAIM, self._running_or_candidates(state)
         if isinstance(change, StartArray) and not _on_node(set(state.running), change.node):
             return RoundKind.OPEN, _on_node(self._detector.candidates(), change.node)
         if isinstance(change, AddRunningNode) and change.incarnation not in self._running(state):
             return RoundKind.OPEN, {change.incarnation}
         if isinstance(change, SetSize) and change.data_sizes:
-            return RoundKind.RESHAPE, self._users(state)
+            return RoundKind.RESHAPE, self._running_or_candidates(state)
         return self._round_among_running(change, state)
 
     def _round_among_running(
         self, change: Change, state: ArrayState
     ) -> tuple[RoundKind, set[Incarnation]] | None:
-        if starts_for_check(state, change, self._stable_state.cluster.level):
+        if must_start_for_scrub(state, change, self._stable_state.cluster.level):
             return RoundKind.OPEN, {self._env.me}
         if isinstance(change, SplitMember | CompleteSplit) and self._running(state):
             return RoundKind.SPLIT, self._running(state)
@@ -204,7 +204,7 @@ class RoundPlanner:
     def _running(self, state: ArrayState) -> set[Incarnation]:
         return {x for x in state.running if x not in self._detector.fenced}
 
-    def _users(self, state: ArrayState) -> set[Incarnation]:
+    def _running_or_candidates(self, state: ArrayState) -> set[Incarnation]:
         """Return the incarnations that run the array, or else all that are able to run it."""
         return self._running(state) or self._detector.candidates()
 
@@ -224,7 +224,9 @@ class RoundPlanner:
                     "--why"
                 )
             problem = (
-                why or self._problem(round_) or self._old_copy(pipeline, proposal.change, round_)
+                why
+                or self._first_error(round_)
+                or self._old_copy(pipeline, proposal.change, round_)
             )
             if problem:
                 self._rounds.abandon(round_)
@@ -236,10 +238,12 @@ class RoundPlanner:
 
         adopt = proposal.change if isinstance(proposal.change, AdoptArray) else None
         array = proposal.change.array  # type: ignore[union-attr]
-        asked = incarnations | self._requesting_node(proposal)
+        participants = incarnations | self._requesting_node(proposal)
         if not isinstance(proposal.change, ReAddMember):
-            asked |= self._former_writers.answering
-        self._rounds.claim(array, members, asked, proposal.origin, proposal.force, done, adopt)
+            participants |= self._former_writers.answering
+        self._rounds.claim(
+            array, members, participants, proposal.origin, proposal.force, done, adopt
+        )
 
     def _requesting_node(self, proposal: Proposal) -> set[Incarnation]:
         """Return the incarnation on which the user named the devices, as a set of at most one."""
@@ -248,11 +252,11 @@ class RoundPlanner:
         incarnation = self._detector.incarnations.get(proposal.origin)
         return set() if incarnation is None else {incarnation}
 
-    def _problem(self, round_: Round) -> str:
-        if round_.named_on and round_.named_on not in {
+    def _first_error(self, round_: Round) -> str:
+        if round_.requesting_node and round_.requesting_node not in {
             incarnation.node for incarnation in round_.replies
         }:
-            name = self._env.name_of(round_.named_on)
+            name = self._env.name_of(round_.requesting_node)
             return f"lost the connection to node {name}, where the devices were named; try again"
         for incarnation, reply in sorted(round_.replies.items()):
             name = self._env.name_of(incarnation.node)
@@ -276,7 +280,7 @@ class RoundPlanner:
                         f"{version.events}, but the member had events "
                         f"{member.version_at_failure.events} when it failed"
                     )
-                    return Hint(needs_add_refusal(pipeline.committed.state, device, cause))
+                    return Hint(full_recovery_refusal(pipeline.committed.state, device, cause))
         return ""
 
     def _erase(self, pipeline: Pipeline, proposal: Proposal, change: EraseDevice) -> None:
@@ -342,16 +346,16 @@ class RoundPlanner:
 
         self._rounds.open(state.uuid, _openable(state), incarnations, done)
 
-    def _wait_for_members(self, ask: Proposal, found: OpenResult) -> str:
-        change, now_ms = ask.change, self._env.now_ms
+    def _wait_for_members(self, request: Proposal, found: OpenResult) -> str:
+        change, now_ms = request.change, self._env.now_ms
         if not isinstance(change, StartArray) or change.run or not change.run_after_wait:
             return ""
         proposal, since_ms = self._member_waits.pop(change.array, ("", 0))
-        since_ms = since_ms if proposal == ask.proposal_id else now_ms
+        since_ms = since_ms if proposal == request.proposal_id else now_ms
         wait_ms = self._env.config.degraded_wait_ms
         if not found.failures or now_ms - since_ms >= wait_ms:
             return ""
-        self._member_waits[change.array] = ask.proposal_id, since_ms
+        self._member_waits[change.array] = request.proposal_id, since_ms
         missing = ", ".join(failure.device for failure in found.failures)
         return f"waiting up to {wait_ms} ms (degraded_wait_ms) for {missing}"
 
@@ -390,7 +394,7 @@ class RoundPlanner:
         if able:
             return OpenResult(able, self._outdated_failures(state, round_) if force else ())
         gone = _missing_everywhere(list(found.values())) if found else {}
-        text = why or _describe_missing(found, self._env) or self._problem(round_)
+        text = why or _describe_missing(found, self._env) or self._first_error(round_)
         if unlisted and gone == unlisted:
             text = f"members not among the devices given: {', '.join(unlisted)}"
         text = text or "the node is not connected to the writer"
@@ -451,20 +455,20 @@ class RoundPlanner:
 
     # --- stop, read-only, split and reshape rounds ----------------------------------------
 
-    def _if_unused(self, ask: StartRound) -> StartRound:
+    def _if_unused(self, start_round: StartRound) -> StartRound:
         """Precede a round with a check that the array is not open, so a refusal stops no node."""
 
         def check(array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
             def checked(round_: Round, why: str) -> None:
-                if why or self._problem(round_):
+                if why or self._first_error(round_):
                     done(round_, why)
                 else:
-                    ask(array, round_.participants, done)
+                    start_round(array, round_.participants, done)
 
             if self._stable_state.cluster.level >= 3:
                 self._rounds.check_unused(array, incarnations, checked)
             else:
-                ask(array, incarnations, done)
+                start_round(array, incarnations, done)
 
         return check
 
@@ -487,11 +491,11 @@ class RoundPlanner:
         pipeline: Pipeline,
         state: ArrayState,
         verb: str,
-        ask: StartRound,
+        start_round: StartRound,
         incarnations: set[Incarnation],
     ) -> None:
         def done(round_: Round, why: str) -> None:
-            problem = why or self._problem(round_)
+            problem = why or self._first_error(round_)
             if problem:
                 self._rounds.abandon(round_)
                 self._commits.round_failed(
@@ -500,7 +504,7 @@ class RoundPlanner:
             elif not self._commits.round_done(pipeline, ()):
                 self._rounds.abandon(round_)  # the change was refused, so the nodes undo the round
 
-        ask(state.uuid, incarnations, done)
+        start_round(state.uuid, incarnations, done)
 
     # --- probing a failed member ----------------------------------------------------------
 
@@ -537,8 +541,8 @@ class RoundPlanner:
             if referee in stranded:
                 self._keep_for_writer_site(pipeline, state, referee, stranded[referee])
                 return
-            self._ties.note_no_tie(state.uuid)
-            if stranded and self._stable_state.cluster.level >= SITES_LEVEL:
+            self._ties.clear_outage(state.uuid)
+            if stranded and self._stable_state.cluster.level >= SITES_FEATURE_LEVEL:
                 proposal.change = replace(change, site_loss=True)
             if fine and not stranded and (last or self._env.config.local_fault == "leave"):
                 reason = "it is the last good member" if last else "policy local_fault = leave"
@@ -557,7 +561,7 @@ class RoundPlanner:
         After `path_retry_ms`, fail the mirrors that this site has `lost`, since it may be idle.
         """
         name = self._env.name_of(referee.node)
-        if self._ties.note_tie(state.uuid) >= (self._env.config.path_retry_ms or 0):
+        if self._ties.note_outage(state.uuid) >= (self._env.config.path_retry_ms or 0):
             for device in sorted(lost):
                 why = f"{name} cannot reach it"
                 self._commits.propose_internal(

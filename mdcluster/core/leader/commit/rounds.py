@@ -75,7 +75,7 @@ class Round:
     resend_ms: int
     message: Prepare | Probe | None = None
     claims: tuple[DeviceClaim, ...] = ()
-    named_on: NodeId | None = None
+    requesting_node: NodeId | None = None
     replies: dict[Incarnation, RoundReply] = field(default_factory=dict)
     # The superblocks' version when the round began. Commits may raise it during a dry run.
     on_members: CommitVersion = ZERO_VERSION
@@ -131,7 +131,7 @@ class Rounds:
         round_ = self._new(RoundKind.CLAIM, array, incarnations, done)
         paths = {m.device: m.path for m in members}
         round_.claims = tuple(DeviceClaim(d, p, b"") for d, p in paths.items())
-        round_.named_on = named_on
+        round_.requesting_node = named_on
         self._env.emit(WriteNonces(round_.op, array, members, force, adopt))
 
     def open(
@@ -220,7 +220,7 @@ class Rounds:
     def _send(self, round_: Round, incarnation: Incarnation, message: Prepare | Probe) -> None:
         if isinstance(message, Prepare) and self.missed_stop(round_.array, incarnation):
             return  # the round's timer will retry
-        if isinstance(message, Prepare) and incarnation.node == round_.named_on:
+        if isinstance(message, Prepare) and incarnation.node == round_.requesting_node:
             message = replace(message, paths_are_local=True)
         self._env.send(incarnation.node, message)
 

@@ -55,7 +55,7 @@ class SiteTieBreaker:
             on_done = lambda replies, _, m=mirror: probed(m, replies)  # noqa: E731
             self._rounds.probe(state.uuid, mirror, incarnations, on_done)
 
-    def note_tie(self, array: ArrayId) -> int:
+    def note_outage(self, array: ArrayId) -> int:
         """Record that the writer's site has lost a mirror. Return the outage's length in ms."""
         now_ms, timing = self._env.now_ms, self._env.timing
         gap_ms = 2 * timing.retry_max_ms
@@ -65,7 +65,7 @@ class SiteTieBreaker:
         self._outages[array] = since_ms, now_ms
         return now_ms - since_ms
 
-    def note_no_tie(self, array: ArrayId) -> None:
+    def clear_outage(self, array: ArrayId) -> None:
         self._outages.pop(array, None)
 
 

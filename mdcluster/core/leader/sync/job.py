@@ -54,7 +54,7 @@ from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules import geometry
 from mdcluster.core.rules.sync.bad_sectors import fitting_prefix, format_ranges, overflow_problem
 
-TRIES_MAX = 8
+STUCK_AFTER_FAILURES = 8
 """Consecutive failures after which a sync is stuck, and its backoff grows to `STUCK_RETRY_MS`."""
 STUCK_RETRY_MS = 60_000
 
@@ -95,7 +95,7 @@ class SyncJob:
         self._span = sync.span
         self._end = geometry.sync_end_sectors(state)
         if sync.span:
-            self._end = geometry.positions_of(state, sync.span[0])[1]
+            self._end = geometry.sync_positions_of(state, sync.span[0])[1]
         self._complete = max(start_sectors, sync.position_sectors)
         self._marked_from = max(self._complete, self._bitmap.resume_sectors)
         if self._slots_to_zero:
@@ -107,10 +107,12 @@ class SyncJob:
         self._coordinator = SuspendCoordinator(
             env, term, state, self.serial, others, serial_suspend
         )
-        self._pace = WindowPacer(env, limits, background=sync.background, optional=scrubs)
+        self._pacer = WindowPacer(env, limits, background=sync.background, optional=scrubs)
         self._activity = WriteActivity()
         self._copying: tuple[int, int] | None = None
-        self._lead_to = 0  # md may copy past the current window up to this sector; 0 forbids it
+        self._copy_ahead_to = (
+            0  # md may copy past the current window up to this sector; 0 forbids it
+        )
         self._in_dirty_range = False  # the last copy ended in a dirty range
         self._clean_to = 0  # no chunk is dirty between `_complete` and this position
         self._due_ms = 0  # earliest time for the next window
@@ -127,7 +129,7 @@ class SyncJob:
 
     def set_limits(self, limits: SyncLimits) -> None:
         """Apply new speed and window limits, and end any pause that the old limits caused."""
-        before, self._pace.limits = self._pace.limits, limits
+        before, self._pacer.limits = self._pacer.limits, limits
         if limits == replace(before, cpu_is_scarce=limits.cpu_is_scarce):
             return  # `cpu_is_scarce` changes so often that it would defeat the speed limit
         if self._phase is SyncPhase.RUNNING and self._env.now_ms < self._due_ms:
@@ -177,7 +179,7 @@ class SyncJob:
         """Return the sync's `--why` record, or None while it is copying normally."""
         if self.done:
             return None
-        if self._failures >= TRIES_MAX:
+        if self._failures >= STUCK_AFTER_FAILURES:
             text = f"failed {self._failures} times: {self._problem}; retrying within a minute"
             ends = "a retry succeeds, or the bad member is set faulty"
             return self._wait(WaitCause.RETRY, text, ends)
@@ -193,7 +195,7 @@ class SyncJob:
             ends = "each of these nodes has suspended writes to the window or is fenced"
             return self._wait(WaitCause.SUSPENDING, text, ends, self._coordinator.unconfirmed_names)
         if self._phase is SyncPhase.RUNNING and self._env.now_ms < self._due_ms:
-            if self._pace.background and not self._suspend_timeouts:
+            if self._pacer.background and not self._suspend_timeouts:
                 return None  # a background repair pauses by design
             text = f"is pausing for {self._due_ms - self._env.now_ms} ms: {self._why_paused()}"
             return self._wait(WaitCause.SPEED_LIMIT, text, "the pause is over")
@@ -222,7 +224,7 @@ class SyncJob:
     def _why_paused(self) -> str:
         if self._suspend_timeouts:
             return "nodes did not suspend writes in time"
-        return "other programs need the CPU" if self._pace.yields_cpu else "speed limit"
+        return "other programs need the CPU" if self._pacer.yields_cpu else "speed limit"
 
     def begin(self) -> None:
         self._apply(SyncEvent.BEGIN)
@@ -342,10 +344,10 @@ class SyncJob:
         """Record a failure, and return the delay before the retry in ms."""
         self._problem = problem
         self._failures += 1
-        if self._failures == TRIES_MAX:
+        if self._failures == STUCK_AFTER_FAILURES:
             self._notify_waiting()
         # The delay grows gradually, so that a brief outage does not delay the sync by a minute.
-        doublings = min(max(self._failures - TRIES_MAX + 1, 0), 20)
+        doublings = min(max(self._failures - STUCK_AFTER_FAILURES + 1, 0), 20)
         return min(self._backoff_ms(self._failures - 1) << doublings, STUCK_RETRY_MS)
 
     def _retry_bitmap_later(self, problem: str) -> None:
@@ -475,36 +477,42 @@ class SyncJob:
         skipped, or in a check or repair, which counts mismatches per window."""
         if self._slots_to_zero or self._pause_reasons or self.kind in SCRUB_KINDS:
             return False
-        return self._in_dirty_range and self._pace.idle_full_speed
+        return self._in_dirty_range and self._pacer.idle_full_speed
 
     def _update_idle(self) -> None:
-        self._pace.idle = self._activity.idle and self._coordinator.others_idle
+        self._pacer.idle = self._activity.idle and self._coordinator.others_idle
 
     def _window_end(self, lo: int) -> int:
         self._update_idle()
-        return min(self._pace.window_end(self._state, max(lo, self._clean_to)), self._end)
+        return min(self._pacer.window_end(self._state, max(lo, self._clean_to)), self._end)
 
     def _announce(self, hi: int) -> None:
         self._coordinator.announce(self._complete, hi)
-        self._pace.on_announced(self._complete, hi, self._coordinator.announced_ms)
+        self._pacer.on_announced(self._complete, hi, self._coordinator.announced_ms)
 
     def _copy(self, hi: int) -> None:
         window_lo, window_hi = self._coordinator.window
         confirmed = self._coordinator.confirmed
-        assert confirmed or hi == self._lead_to
+        assert confirmed or hi == self._copy_ahead_to
         assert window_lo <= self._complete < hi <= window_hi
         self._copying = (self._complete, hi)
-        self._lead_to = window_hi if hi < window_hi and self._may_copy_ahead and confirmed else 0
-        self._pace.on_copy_started()
+        self._copy_ahead_to = (
+            window_hi if hi < window_hi and self._may_copy_ahead and confirmed else 0
+        )
+        self._pacer.on_copy_started()
         self._suspend_timeouts = 0
-        self._env.emit(LimitSync(self.array, self.serial, hi, self._lead_to))
+        self._env.emit(LimitSync(self.array, self.serial, hi, self._copy_ahead_to))
         self._announce_ahead(self._copying)
 
     def _announce_ahead(self, copying: tuple[int, int]) -> None:
         """Resume writes to the copied range. At full speed, also suspend the next window."""
         lo, hi = self._coordinator.window
-        full_speed = self._pace.announces_ahead and not self._pause_reasons
-        ahead = self._window_end(hi) if full_speed and hi == max(copying[1], self._lead_to) else hi
+        full_speed = self._pacer.announces_ahead and not self._pause_reasons
+        ahead = (
+            self._window_end(hi)
+            if full_speed and hi == max(copying[1], self._copy_ahead_to)
+            else hi
+        )
         if (copying[0], ahead) != (lo, hi):
             self._announce(ahead)
 
@@ -521,18 +529,18 @@ class SyncJob:
             return
         self._failures, self._problem = 0, ""
         dirty_from = max(lo, min(self._clean_to, hi))
-        self._due_ms = self._pace.on_copied(dirty_from, hi, event.copied_sectors)
+        self._due_ms = self._pacer.on_copied(dirty_from, hi, event.copied_sectors)
         self._activity.sample(event.write_count, self._env.now_ms)
         self._update_idle()
         self._complete = hi
         self._mismatched += event.mismatched_sectors
         self._unreadable = union(self._unreadable, intersection(event.unreadable, self._span))
         self._in_dirty_range = event.next_dirty_sectors <= hi
-        if not self._lead_to:
-            self._skip(event.next_dirty_sectors)
+        if not self._copy_ahead_to:
+            self._skip_clean_range(event.next_dirty_sectors)
         self._notify("sync_moved")
-        if self._lead_to:
-            self._copy(self._lead_to)
+        if self._copy_ahead_to:
+            self._copy(self._copy_ahead_to)
         else:
             self._advance()
         self._checkpoint()  # comes last, so that suspended writes do not wait for the journal
@@ -550,7 +558,7 @@ class SyncJob:
         why = overflow_problem(union(self._state.unreadable, new))
         return f"no member can supply sectors {format_ranges(new[:1])}, and {why}"
 
-    def _skip(self, next_dirty_sectors: int) -> None:
+    def _skip_clean_range(self, next_dirty_sectors: int) -> None:
         """Skip clean chunks that extend beyond the suspended range. They need no suspension, since
         md does not copy chunks that this node dirties there later. With `marks_own_writes` md does
         copy them, so the next window includes them."""
@@ -564,7 +572,7 @@ class SyncJob:
             self._complete = clean_to
 
     def _checkpoint(self) -> None:
-        are_rare = self._pace.idle_full_speed or self._pace.yields_cpu
+        are_rare = self._pacer.idle_full_speed or self._pacer.yields_cpu
         due = self._checkpoints.is_due(self._complete, large_windows=are_rare)
         if due and self._complete < self._end and not self._span:
             self._checkpoints.note_proposed(self._complete)

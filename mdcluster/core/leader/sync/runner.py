@@ -17,9 +17,9 @@ from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.geometry import sync_end_sectors
 
-FAILING = "a member failure is being committed"
-QUIESCING = "the array is being paused"
-ENDING = "a committed change has cancelled it"
+PAUSE_FOR_FAILURE = "a member failure is being committed"
+PAUSE_FOR_QUIESCE = "the array is being paused"
+PAUSE_FOR_CANCEL = "a committed change has cancelled it"
 
 
 class SyncRunner:
@@ -57,8 +57,8 @@ class SyncRunner:
     def resume(self, array: ArrayId) -> None:
         if sync := self.jobs.get(array):
             if not self._replica.failures_pending(array):
-                sync.resume(FAILING)
-            sync.resume(QUIESCING)  # the change that paused the sync was refused
+                sync.resume(PAUSE_FOR_FAILURE)
+            sync.resume(PAUSE_FOR_QUIESCE)  # the change that paused the sync was refused
 
     def stop_all(self) -> None:
         """Stop all syncs. A `SyncStopped` event follows when a sync's last write has returned."""
@@ -77,7 +77,7 @@ class SyncRunner:
         sync = self.jobs.get(array)
         if sync is None or sync.done:
             return False
-        sync.pause(QUIESCING)
+        sync.pause(PAUSE_FOR_QUIESCE)
         if sync.idle if idle else sync.is_quiesced:
             return False
         self._quiesce_callbacks[array] = then
@@ -112,7 +112,7 @@ class SyncRunner:
         """Pause the array's sync until every node has applied the proposed member failure."""
         sync = self.jobs.get(array)
         if sync is not None:
-            sync.pause(FAILING)
+            sync.pause(PAUSE_FOR_FAILURE)
         self.check_quiesced(array, now=True)
 
     def drop(self, array: ArrayId) -> None:
@@ -168,9 +168,9 @@ class SyncRunner:
     def _any_suspended(self, array: ArrayId) -> bool:
         return any(h.array == array and h.lo_sectors < h.hi_sectors for h in self._reports())
 
-    def forward(self, array: ArrayId, hear: Callable[[SyncJob], None]) -> None:
+    def forward(self, array: ArrayId, handler: Callable[[SyncJob], None]) -> None:
         if sync := self.jobs.get(array):
-            hear(sync)
+            handler(sync)
 
     def on_suspend_ack(self, sender: Incarnation, msg: SuspendRangeAck) -> None:
         sync, left = self.jobs.get(msg.array), self.orphaned_ranges.get(msg.array)
@@ -202,7 +202,7 @@ class SyncRunner:
         sync = self.jobs.get(state.uuid)
         if sync is None or (state.sync is not None and state.sync.serial == sync.serial):
             return True
-        sync.pause(ENDING)
+        sync.pause(PAUSE_FOR_CANCEL)
         if self._replica.failures_pending(state.uuid):
             sync.abort_window()
         return not sync.copying
@@ -233,9 +233,13 @@ class SyncRunner:
         """Resend the current suspended ranges to a daemon that has connected or restarted."""
         for sync in self.jobs.values():
             sync.on_restarted(incarnation)
-        for held in self._detector.reports[incarnation].suspended_ranges:
-            left = self.orphaned_ranges.pop(held.array, None)  # `lift_orphaned_ranges` starts anew
-            if left is not None and held.array not in self.jobs:  # a sync would use the same timer
+        for suspended in self._detector.reports[incarnation].suspended_ranges:
+            left = self.orphaned_ranges.pop(
+                suspended.array, None
+            )  # `lift_orphaned_ranges` starts anew
+            if (
+                left is not None and suspended.array not in self.jobs
+            ):  # a sync would use the same timer
                 self._env.timers.cancel(left.timer_key)
 
     def on_fenced(self, incarnation: Incarnation) -> None:

@@ -21,7 +21,7 @@ from mdcluster.core.local.suspensions import request_serial
 from mdcluster.core.messages import SuspendRange, SuspendRangeAck
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.core.rules.geometry import suspend_range
+from mdcluster.core.rules.geometry import range_to_suspend
 
 
 class SuspendCoordinator:
@@ -117,7 +117,7 @@ class SuspendCoordinator:
             self._env.timers.cancel(self.timer_key)
 
     def _request(self, window: tuple[int, int], complete: int, nodes: set[Incarnation]) -> None:
-        lo, hi = suspend_range(self._state, *window)
+        lo, hi = range_to_suspend(self._state, *window)
         self.window = window
         serial = self._next_serial()
         self._message = SuspendRange(self._term, self._state.uuid, serial, lo, hi, complete)

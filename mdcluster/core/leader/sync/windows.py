@@ -53,15 +53,15 @@ def midpoint(state: ArrayState, lo_sectors: int, hi_sectors: int) -> int:
 
 
 def next_window_size(
-    size_sectors: int, window_sectors: int, held_ms: int, target_ms: int, limits: SyncLimits
+    size_sectors: int, window_sectors: int, suspended_ms: int, target_ms: int, limits: SyncLimits
 ) -> int:
-    """Return the next window size, given that `window_sectors` were suspended for `held_ms`.
+    """Return the next window size, given that `window_sectors` were suspended for `suspended_ms`.
     The size moves towards a duration of `target_ms`, by at most -50% or +25%. An unusually short
     window, such as at the end of the array, does not increase the size."""
-    ideal = window_sectors * target_ms // max(held_ms, 1)
+    ideal = window_sectors * target_ms // max(suspended_ms, 1)
     bounded = max(size_sectors // 2, min(ideal, size_sectors * 5 // 4))
     if 2 * window_sectors < size_sectors:
-        bounded = size_sectors if held_ms <= target_ms else min(bounded, size_sectors)
+        bounded = size_sectors if suspended_ms <= target_ms else min(bounded, size_sectors)
     return max(limits.window_min_sectors, min(bounded, limits.window_max_sectors))
 
 
@@ -93,12 +93,12 @@ class WindowPacer:
         self.idle = False
         self._idle_sectors = 0
         self._announced_ms: dict[int, int] = {}  # window end -> when nodes were asked to suspend
-        self._copied_since_ms = 0
+        self._copy_started_ms = 0
         self._done_ms = 0  # when the last window was completed
         self._windows_done = 0
         self._trials: set[int] = set()  # ends of the windows that were resized to measure overhead
         self._last_regular = (0, 0)  # sectors and ms of the last window of normal size
-        self._fixed_ms: deque[int] = deque(maxlen=TRIALS_KEPT)
+        self._overheads_ms: deque[int] = deque(maxlen=TRIALS_KEPT)
 
     @property
     def yields_cpu(self) -> bool:
@@ -119,7 +119,7 @@ class WindowPacer:
         return self._windows_done % TRIAL_EVERY == TRIAL_EVERY - 1
 
     def window_end(self, state: ArrayState, lo_sectors: int) -> int:
-        size, limits = self.size_sectors, self._bounds()
+        size, limits = self.size_sectors, self._effective_limits()
         size = min(size, limits.window_max_sectors)
         if self.idle_full_speed:
             size = min(max(size, self._idle_sectors), limits.window_max_sectors)
@@ -128,7 +128,7 @@ class WindowPacer:
             size = size // 2 if half else min(2 * size, limits.window_max_sectors)
         return window_end(state, lo_sectors, size, limits.window_max_sectors)
 
-    def _bounds(self) -> SyncLimits:
+    def _effective_limits(self) -> SyncLimits:
         limits = self.limits
         if not limits.speed_max_kib:
             return limits
@@ -143,14 +143,14 @@ class WindowPacer:
         self._announced_ms = {**open_ends, hi: since_ms}
 
     def on_copy_started(self) -> None:
-        self._copied_since_ms = self._env.now_ms
+        self._copy_started_ms = self._env.now_ms
 
     def on_copied(self, lo: int, hi: int, dirty_sectors: int | None = None) -> int:
         """Record a completed window, and return the earliest time in ms for the next window."""
         now_ms, sectors = self._env.now_ms, hi - lo
         dirty = sectors if dirty_sectors is None else min(dirty_sectors, sectors)
         sectors = min(sectors, max(dirty, SPARSE_SECTORS))
-        since_ms = self._announced_ms.pop(hi, self._copied_since_ms)
+        since_ms = self._announced_ms.pop(hi, self._copy_started_ms)
         took_ms = now_ms - max(since_ms, self._done_ms)
         self._done_ms, self._windows_done = now_ms, self._windows_done + 1
         fits = sectors * self._idle_window_ms() // max(took_ms, 1)
@@ -160,7 +160,11 @@ class WindowPacer:
         else:
             self._last_regular = sectors, took_ms
             self.size_sectors = next_window_size(
-                self.size_sectors, sectors, now_ms - since_ms, self._target_ms(), self._bounds()
+                self.size_sectors,
+                sectors,
+                now_ms - since_ms,
+                self._target_ms(),
+                self._effective_limits(),
             )
         self._trials = {end for end in self._trials if end > hi}
         due_ms = since_ms + min_duration_ms(sectors, self.limits.speed_max_kib)
@@ -177,14 +181,16 @@ class WindowPacer:
     def _estimate_fixed_cost(self, sectors: int, took_ms: int) -> None:
         regular, regular_ms = self._last_regular
         if regular and sectors != regular:
-            self._fixed_ms.append((took_ms * regular - regular_ms * sectors) // (regular - sectors))
+            self._overheads_ms.append(
+                (took_ms * regular - regular_ms * sectors) // (regular - sectors)
+            )
 
     def _target_ms(self) -> int:
         """Return the target time for which a window stays suspended."""
         timing = self._env.timing
-        if len(self._fixed_ms) < TRIALS_MIN:
+        if len(self._overheads_ms) < TRIALS_MIN:
             return timing.hold_target_ms
-        worth_ms = 2 * int(median(self._fixed_ms))
+        worth_ms = 2 * int(median(self._overheads_ms))
         if self.announces_ahead:
             worth_ms *= 2  # a window is also suspended while its predecessor is copied
         return max(timing.hold_target_ms, min(worth_ms, timing.hold_deadline_ms // 2))

@@ -8,20 +8,20 @@ from collections.abc import Sequence
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.ids import MEMBERS_MAX, NODES_MAX, SMALL_ARRAYS_MAX
+from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, MEMBERS_MAX, NODES_MAX
 from mdcluster.core.model.reasons import Code, Reason
 
 MANY_ARRAYS_LEVEL = 4
-REPLICAS_MAX = SMALL_ARRAYS_MAX * NODES_MAX
+REPLICAS_MAX = ARRAYS_PER_MESSAGE_MAX * NODES_MAX
 """Limit on arrays times voters, which is the number of acknowledgements a new writer collects."""
-CLUSTER_MEMBERS_MAX = SMALL_ARRAYS_MAX * MEMBERS_MAX
+CLUSTER_MEMBERS_MAX = ARRAYS_PER_MESSAGE_MAX * MEMBERS_MAX
 """Limit on the members of all arrays together, so that one reply to mdcadm can list them all."""
 
 
 def array_problem(cluster: ClusterState, arrays: int) -> str:
-    if arrays > SMALL_ARRAYS_MAX and cluster.level < MANY_ARRAYS_LEVEL:
+    if arrays > ARRAYS_PER_MESSAGE_MAX and cluster.level < MANY_ARRAYS_LEVEL:
         cause = (
-            f"more than {SMALL_ARRAYS_MAX} arrays need feature level {MANY_ARRAYS_LEVEL}, and the "
+            f"more than {ARRAYS_PER_MESSAGE_MAX} arrays need feature level {MANY_ARRAYS_LEVEL}, and the "
             f"cluster is at {cluster.level}"
         )
         return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
@@ -31,14 +31,14 @@ def array_problem(cluster: ClusterState, arrays: int) -> str:
 
 
 def witness_problem(arrays: int) -> str:
-    if arrays <= SMALL_ARRAYS_MAX:
+    if arrays <= ARRAYS_PER_MESSAGE_MAX:
         return ""
-    cause = f"a cluster with a witness can have at most {SMALL_ARRAYS_MAX} arrays"
+    cause = f"a cluster with a witness can have at most {ARRAYS_PER_MESSAGE_MAX} arrays"
     return Reason(Code.LIMIT, cause, "use another voter instead of the witness, or fewer arrays")
 
 
 def voter_problem(voters: int, arrays: int) -> str:
-    if arrays <= SMALL_ARRAYS_MAX or voters * arrays <= REPLICAS_MAX:
+    if arrays <= ARRAYS_PER_MESSAGE_MAX or voters * arrays <= REPLICAS_MAX:
         return ""
     cause = f"a cluster of {voters} voters can have at most {REPLICAS_MAX // voters} arrays"
     return Reason(Code.LIMIT, cause, "remove a voter or release arrays first")

@@ -40,8 +40,8 @@ def bootstrap_entry(proposal: ClusterState, names: dict[NodeId, str], seed: str)
 
     `names` maps UUIDs to names, and must cover all voters. `seed` makes the cluster's UUID unique.
     """
-    at_line = {name: node for node, name in names.items()}
-    voters = tuple(Voter(v.name, at_line[v.name], v.priority) for v in proposal.voters)
+    node_by_name = {name: node for node, name in names.items()}
+    voters = tuple(Voter(v.name, node_by_name[v.name], v.priority) for v in proposal.voters)
     digits = blake2b(seed.encode(), digest_size=16).hexdigest()
     uuid = "-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:]))
     return Entry(CLUSTER_KEY, ZERO_VERSION, ClusterState(uuid, proposal.name, voters))

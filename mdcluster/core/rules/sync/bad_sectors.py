@@ -21,12 +21,12 @@ from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.geometry import array_size_sectors, needs_sync
 from mdcluster.core.rules.sync.crash_repair import with_full_recovery
 
-SUSPECT_MAX: Final = 8
+SUSPECT_RANGES_MAX: Final = 8
 MEMBER_RANGES_MAX: Final = 2
 UNREADABLE_MAX: Final = 32
 UNREADABLE_MAX_SECTORS: Final = 32 * 2048
 """The limits on unreadable ranges keep md's bad block list within one sysfs page."""
-SPAN_MAX_SECTORS: Final = 1024 * 2048
+REPAIR_RANGE_MAX_SECTORS: Final = 1024 * 2048
 """Largest range for one repair of bad sectors, since an interrupted one starts over."""
 
 
@@ -41,7 +41,7 @@ def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | 
         return state if listed == state.unreadable else replace(state, unreadable=listed)
     if ranges.intersection(ranges.intersection(found, range_in_repair(state)), state.unreadable):
         state = replace(state, sync=None)  # the running repair may have missed this new write
-    return _with_suspects(state, found)
+    return _with_suspect_ranges(state, found)
 
 
 def unreadable_in(state: ArrayState) -> Ranges:
@@ -77,7 +77,7 @@ def roles_for_spares(state: ArrayState, free: Sequence[int]) -> list[int]:
 def on_return(state: ArrayState, member: Member) -> ArrayState:
     """Schedule a repair of a re-added member's bad sectors, to run after its recovery."""
     state = state.with_member(replace(member, bad_sectors=()))
-    return _with_suspects(state, member.bad_sectors)
+    return _with_suspect_ranges(state, member.bad_sectors)
 
 
 def overflow_problem(unreadable: Ranges) -> str:
@@ -90,14 +90,14 @@ def overflow_problem(unreadable: Ranges) -> str:
     )
 
 
-def _with_suspects(state: ArrayState, more: Ranges) -> ArrayState:
-    suspect = ranges.coarsened(ranges.union(state.suspect_ranges, more), SUSPECT_MAX)
+def _with_suspect_ranges(state: ArrayState, more: Ranges) -> ArrayState:
+    suspect = ranges.merged_to_count(ranges.union(state.suspect_ranges, more), SUSPECT_RANGES_MAX)
     return state if suspect == state.suspect_ranges else replace(state, suspect_ranges=suspect)
 
 
 def retry_unreadable(state: ArrayState) -> ArrayState:
     """Schedule a repair of the unreadable ranges, which tries to read them again."""
-    return _with_suspects(state, state.unreadable)
+    return _with_suspect_ranges(state, state.unreadable)
 
 
 def range_in_repair(state: ArrayState) -> Ranges:
@@ -113,14 +113,16 @@ def may_repair_range(state: ArrayState, *, during_recovery: bool = False) -> boo
     return bool(state.suspect_ranges and state.running) and not busy
 
 
-def next_span(state: ArrayState) -> Range:
+def next_repair_range(state: ArrayState) -> Range:
     lo, hi = state.suspect_ranges[0]
-    return lo, min(hi, lo + SPAN_MAX_SECTORS)
+    return lo, min(hi, lo + REPAIR_RANGE_MAX_SECTORS)
 
 
 def range_repaired(state: ArrayState, span: Ranges, unreadable: Ranges) -> ArrayState:
     """Record that the repair of `span` has ended. No member could read `unreadable`."""
-    suspect = ranges.coarsened(ranges.difference(state.suspect_ranges, span), SUSPECT_MAX)
+    suspect = ranges.merged_to_count(
+        ranges.difference(state.suspect_ranges, span), SUSPECT_RANGES_MAX
+    )
     state = replace(state, suspect_ranges=suspect)
     listed = ranges.difference(state.unreadable, ranges.difference(span, unreadable))
     if listed == state.unreadable or state.snapshot is not None or overflow_problem(listed):

@@ -19,7 +19,7 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules.geometry import may_scrub, redundant, sync_end_sectors
 
 
-def after_lost_bits(state: ArrayState, unsent_failures: Container[DeviceId] = ()) -> ArrayState:
+def after_bitmap_loss(state: ArrayState, unsent_failures: Container[DeviceId] = ()) -> ArrayState:
     """Return the state after a crash that may have lost bitmap bits.
 
     `unsent_failures` lists the failed members that got every write the crashed host acknowledged.

@@ -26,12 +26,12 @@ from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.geometry import (
     may_scrub,
     needs_sync,
-    positions_of,
     redundant,
     sync_end_sectors,
+    sync_positions_of,
 )
-from mdcluster.core.rules.hints import restore_mirror, wait_for_sync_hint
-from mdcluster.core.rules.replacement import fail_replaced
+from mdcluster.core.rules.hints import restore_mirror_hint, wait_for_sync_hint
+from mdcluster.core.rules.replacement import fail_replaced_member
 from mdcluster.core.rules.statecheck import MISMATCHED_MAX
 from mdcluster.core.rules.sync import bad_sectors
 from mdcluster.core.rules.sync.crash_repair import advance_repair
@@ -66,13 +66,13 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
     if change.ranged:
         return _begin_range_repair(state)
     first = state.repair_sectors if change.background else 0
-    looks = first if may_scrub(state) else None
+    scrub_start = first if may_scrub(state) else None
     starts = {
         SyncKind.BITMAP: 0 if any(slot.dirty for slot in state.slots) else None,
         SyncKind.RESYNC: state.resync_sectors,
         SyncKind.RECOVER: min((m.recovery_sectors for m in recovering), default=None),
-        SyncKind.CHECK: looks,
-        SyncKind.REPAIR: looks,
+        SyncKind.CHECK: scrub_start,
+        SyncKind.REPAIR: scrub_start,
     }
     start = starts[change.kind]
     if start is None:
@@ -87,8 +87,8 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
 def _begin_range_repair(state: ArrayState) -> ArrayState | str:
     if not bad_sectors.may_repair_range(state, during_recovery=state.sync is not None):
         return f"{state.name}: no repair of bad sectors is due"
-    span, serial = bad_sectors.next_span(state), state.last_sync_serial + 1
-    start = positions_of(state, span)[0]
+    span, serial = bad_sectors.next_repair_range(state), state.last_sync_serial + 1
+    start = sync_positions_of(state, span)[0]
     sync = ActiveSync(serial, SyncKind.REPAIR, start, background=True, span=(span,))
     return replace(state, sync=sync, last_sync_serial=serial)
 
@@ -100,7 +100,7 @@ def _why_no_sync(state: ArrayState, change: BeginSync) -> str:
     if due is not None:
         return Reason(Code.BUSY, f"a sync ({due}) is pending", wait_for_sync_hint(state))
     cause = "the array has no redundancy, so there is nothing to compare"
-    return Hint(cause, "; first ", restore_mirror(state))
+    return Hint(cause, "; first ", restore_mirror_hint(state))
 
 
 def cancel_scrub(state: ArrayState) -> ArrayState | str:
@@ -113,8 +113,8 @@ def cancel_scrub(state: ArrayState) -> ArrayState | str:
 
 
 def without_scrub(state: ArrayState) -> ArrayState:
-    looking = state.sync is not None and state.sync.kind in SCRUB_KINDS
-    return replace(state, sync=None) if looking else state
+    scrubbing = state.sync is not None and state.sync.kind in SCRUB_KINDS
+    return replace(state, sync=None) if scrubbing else state
 
 
 def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
@@ -163,7 +163,7 @@ def end_sync(state: ArrayState, change: EndSync) -> ArrayState | str:
     # All recovering members are complete, since adding one midway would have ended this sync.
     for member in _recovering(state):
         if member.replacement:
-            ended = fail_replaced(ended, member)
+            ended = fail_replaced_member(ended, member)
         done = replace(
             member,
             state=MemberState.IN_SYNC,
@@ -196,7 +196,7 @@ def end_obsolete_sync(state: ArrayState) -> ArrayState:
         return state
     if state.sync_blocked:
         return replace(state, sync=None)
-    vain = {
+    obsolete = {
         SyncKind.RESYNC: state.resync_sectors is None,
         SyncKind.RECOVER: not _recovering(state),
         SyncKind.BITMAP: not any(slot.dirty for slot in state.slots),
@@ -207,7 +207,7 @@ def end_obsolete_sync(state: ArrayState) -> ArrayState:
             else may_scrub(state)
         ),
     }
-    return replace(state, sync=None) if vain[state.sync.kind] else state
+    return replace(state, sync=None) if obsolete[state.sync.kind] else state
 
 
 def rewind_recoveries(state: ArrayState) -> ArrayState:

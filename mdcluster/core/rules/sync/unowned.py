@@ -21,13 +21,13 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.rules.geometry import needs_sync, redundant
 
-UNOWNED_LEVEL: Final = 5
+UNOWNED_FEATURE_LEVEL: Final = 5
 
 
 def is_unowned(state: ArrayState, level: int) -> bool:
     """Return whether this is a single-node array that no node has activated or stopped."""
     idle = state.sync_only or not state.active
-    return level >= UNOWNED_LEVEL and state.exclusive and idle and not state.kept_stopped
+    return level >= UNOWNED_FEATURE_LEVEL and state.exclusive and idle and not state.kept_stopped
 
 
 def is_sync_due(state: ArrayState, level: int) -> bool:
@@ -38,12 +38,12 @@ def is_sync_due(state: ArrayState, level: int) -> bool:
     if not is_unowned(state, level) or state.sync_blocked:
         return False
     members = (*state.members, *state.removed)
-    away = any(m.bitmap_covered and m.state is MemberState.FAULTY for m in members)
+    awaits_return = any(m.bitmap_covered and m.state is MemberState.FAULTY for m in members)
     repairs = bool(state.suspect_ranges) or (state.repair_sectors is not None and redundant(state))
-    return repairs or needs_sync(replace(state, slots=()) if away else state) is not None
+    return repairs or needs_sync(replace(state, slots=()) if awaits_return else state) is not None
 
 
-def starts_for_check(state: ArrayState | None, change: Change, level: int) -> bool:
+def must_start_for_scrub(state: ArrayState | None, change: Change, level: int) -> bool:
     """Return whether the writer must start an unused single-node array for this check or repair."""
     if not (isinstance(change, BeginSync) and change.kind in SCRUB_KINDS and not change.background):
         return False
@@ -52,7 +52,7 @@ def starts_for_check(state: ArrayState | None, change: Change, level: int) -> bo
     return needs_sync(state) is None or is_sync_due(state, level)
 
 
-def needs_stopped(change: Change) -> bool:
+def needs_stopped_array(change: Change) -> bool:
     """Return whether an array that runs only to be synced has to stop before this change."""
     if isinstance(change, StartArray):
         return not change.sync_only

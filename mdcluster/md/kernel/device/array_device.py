@@ -31,9 +31,9 @@ MD_TIMEOUT_S: Final = 10.0
 DISK_TIMEOUT_S: Final = 300.0
 """How long a disk may take to answer. SCSI commonly makes five retries of 30 s, plus bus resets."""
 UNRESPONSIVE_S: Final = 1.0
-_OPEN_S: Final = 0.5
-_PENDING: Final = "write-pending"
-WRITE_BLOCKING_STATES: Final = ("clean", _PENDING)
+_OPEN_WAIT_S: Final = 0.5
+_WRITE_PENDING: Final = "write-pending"
+WRITE_BLOCKING_STATES: Final = ("clean", _WRITE_PENDING)
 """The array states in which md blocks the next write until the driver writes "active". Suspending
 writes in these states would wait for that write (md.c, md_write_start and mddev_suspend)."""
 
@@ -44,7 +44,7 @@ def kernel_version() -> tuple[int, int]:
 
 
 TESTED_KERNELS: Final = ((6, 1), (6, 12), (7, 3))
-OLD_MD: Final = (6, 1)
+OLD_MD_SERIES: Final = (6, 1)
 """The only kernel series known to lack the md changes of Linux 6.7 to 6.9. Vendors backport those,
 so any other kernel before 6.9 gets the work-arounds for both the old and the new behaviour."""
 
@@ -55,7 +55,7 @@ class ArrayDevice:
     def __init__(
         self, state: ArrayState, *, read_only: bool, kernel_name: str, root: Path, dev: Path
     ) -> None:
-        self.visible_sectors = state.exposed_sectors
+        self.visible_sectors = state.block_device_sectors
         # The array's state as md has it now, which may lag behind the latest commit.
         self.state = replace(state, size_sectors=state.used_sectors, old_size_sectors=None)
         self.read_only = read_only  # md itself writes nothing, on a spectator or for a snapshot.
@@ -64,10 +64,10 @@ class ArrayDevice:
         self.dir = ArrayDir(kernel_name or kernel_names(state.name)[0], root)
         self.root, self.dev = root, dev
         self.geometry: Geometry = geometry_of(self.state)
-        self.thread: Path | None = None  # the /proc directory of md's raid thread
-        self.opened: MdDevice | None = None
+        self.raid_thread: Path | None = None  # the /proc directory of md's raid thread
+        self.handle: MdDevice | None = None
         self._wants_open = False
-        self._opening = threading.Lock()
+        self._open_lock = threading.Lock()
 
     @property
     def name(self) -> str:
@@ -78,7 +78,7 @@ class ArrayDevice:
         return str(self.dev / self.dir.name)
 
     @property
-    def holders(self) -> int:
+    def holder_count(self) -> int:
         """The number of block devices stacked on the array. Mounts and programs are not counted."""
         try:
             return len(os.listdir(self.dir.path.parent / "holders"))
@@ -98,17 +98,17 @@ class ArrayDevice:
 
     @property
     def write_pending(self) -> bool:
-        return self.dir.state == _PENDING
+        return self.dir.state == _WRITE_PENDING
 
     @property
     def thread_idle(self) -> bool:
         """Whether the raid thread is asleep, which shows that md is retrying no failed request."""
-        if self.thread is None:
-            self.thread = self.find_thread()
+        if self.raid_thread is None:
+            self.raid_thread = self.find_thread()
         try:
-            text = (self.thread / "stat").read_text() if self.thread else ""
+            text = (self.raid_thread / "stat").read_text() if self.raid_thread else ""
         except OSError:
-            self.thread = None
+            self.raid_thread = None
             return False
         state = re.search(r"\) (\S)", text)
         return state is not None and state[1] in "SI"
@@ -123,8 +123,8 @@ class ArrayDevice:
         return int(self.dir.read("mismatch_cnt"))
 
     @property
-    def is_old_md(self) -> bool:
-        return kernel_version() == OLD_MD
+    def is_linux_6_1(self) -> bool:
+        return kernel_version() == OLD_MD_SERIES
 
     def wait_until(
         self, condition: Callable[[], bool], problem: str, timeout_s: float = MD_TIMEOUT_S
@@ -139,7 +139,7 @@ class ArrayDevice:
         """Fail a member, preferably by ioctl, which needs no md lock. If the running array is not
         open yet, use sysfs: open(2) would wait behind a sync(2) that may wait for this member."""
         try:
-            if (opened := self.opened) is not None:
+            if (opened := self.handle) is not None:
                 opened.set_disk_faulty(number)
             elif self._wants_open:
                 self.member_dir(number).write("state", "faulty")
@@ -163,25 +163,25 @@ class ArrayDevice:
             except DriverError as error:
                 log.warning("array %s: cannot protect it from being stopped: %s", self.name, error)
                 return
-            with self._opening:
-                if self._wants_open and self.opened is None:
-                    self.opened = device
+            with self._open_lock:
+                if self._wants_open and self.handle is None:
+                    self.handle = device
                     return
             device.close()
 
         self._wants_open = True
         thread = threading.Thread(target=open_device, name="md open", daemon=True)
         thread.start()
-        thread.join(_OPEN_S)
+        thread.join(_OPEN_WAIT_S)
 
     def close(self) -> None:
         """Close the device. A close that waits for sync(2) finishes in the background."""
-        with self._opening:
-            opened, self.opened, self._wants_open = self.opened, None, False
+        with self._open_lock:
+            opened, self.handle, self._wants_open = self.handle, None, False
         if opened is not None:
             thread = threading.Thread(target=opened.close, name="md close", daemon=True)
             thread.start()
-            thread.join(_OPEN_S)
+            thread.join(_OPEN_WAIT_S)
 
     def member_dir(self, number: tuple[int, int]) -> MemberDir:
         return self.dir.member(block_name(number, self.root).replace("/", "!"))

@@ -16,7 +16,7 @@ from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
 class AttachedMember:
     entry: Member
     path: str
-    number: tuple[int, int]
+    disk_number: tuple[int, int]
     dir: MemberDir
     committed_in_sync: bool  # A commit lists the member as in sync. md may set `in_sync` earlier.
     failed: bool = False  # The driver has stopped using the member.
@@ -24,31 +24,31 @@ class AttachedMember:
     transition_count: int = 0  # how often `in_transition` has been set
     # Sectors already copied to this member from a failed mirror, which must not be copied again.
     rescued_ranges: list[tuple[int, int]] = field(default_factory=list)
-    # With an error gate, `dir` describes the gate, while `path` and `number` describe the disk.
+    # With an error gate, `dir` describes the gate, while `path` and `disk_number` describe the disk.
     gate: ErrorGate | None = None
     unblock_count: int = 0  # This lets `ArrayWatcher` tell a repeated write error from the old one.
     # md's `blocked` flag is set here for another member, on which raid10 would ignore the flag.
-    blocked_as_proxy: bool = False
+    blocked_for_other: bool = False
 
     @property
     def disk(self) -> Disk:
-        return Disk(self.path, self.number)
+        return Disk(self.path, self.disk_number)
 
     @property
     def md_number(self) -> tuple[int, int]:
         """The major and minor number that md uses: the error gate's, or else the disk's."""
-        return self.gate.device.number if self.gate else self.number
+        return self.gate.device.number if self.gate else self.disk_number
 
     @property
     def is_gone(self) -> bool:
         return self.gate.device.member_is_gone if self.gate else self.dir.is_gone
 
     @property
-    def phase(self) -> GatePhase | None:
+    def gate_phase(self) -> GatePhase | None:
         return self.gate.phase if self.gate else None
 
     @property
-    def in_outage(self) -> bool:
+    def has_path_outage(self) -> bool:
         return self.gate is not None and self.gate.state.in_outage
 
     @property
@@ -56,7 +56,9 @@ class AttachedMember:
         """Whether the error gate delays I/O until all nodes have applied this member's failure."""
         if self.gate is None:
             return False
-        return self.gate.state.reported or (self.failed and self.phase is GatePhase.ISOLATED)
+        return self.gate.state.failure_reported or (
+            self.failed and self.gate_phase is GatePhase.ISOLATED
+        )
 
     @property
     def device(self) -> DeviceId:
@@ -65,10 +67,10 @@ class AttachedMember:
     @property
     def has_outstanding_io(self) -> bool:
         """Whether the member may have outstanding requests, in flight or queued for a lost path."""
-        place = self.dir
-        if any(place.in_flight):
+        member_dir = self.dir
+        if any(member_dir.in_flight):
             return True
-        return place.has_no_path and place.slot >= 0 and "faulty" not in place.flags
+        return member_dir.has_no_path and member_dir.slot >= 0 and "faulty" not in member_dir.flags
 
     def set_in_transition(self, on: bool) -> None:
         """Tell `ArrayWatcher` that the driver is changing the member's state, or has finished."""
@@ -83,23 +85,23 @@ class AttachedMember:
 
 def status_of(member: AttachedMember) -> MemberStatus:
     """Read the member's status from sysfs. A member that has vanished counts as faulty."""
-    entry, place = member.entry, member.dir
+    entry, member_dir = member.entry, member.dir
     try:
-        flags, errors = place.flags, len(place.unacknowledged_bad_blocks)
-        if not errors and "write_error" in flags and place.bad_blocks:
+        flags, errors = member_dir.flags, len(member_dir.unacknowledged_bad_blocks)
+        if not errors and "write_error" in flags and member_dir.bad_blocks:
             errors = 1  # md adds no entry for a failed write to a block that it lists already.
     except SysfsError:
         flags, errors = frozenset({"faulty"}), 0
     faulty = ("faulty" in flags and not member.in_transition) or (
         member.failed and bool(member.gate)
     )
-    stands_in = member.blocked_as_proxy and not errors and "faulty" not in flags
+    only_for_other = member.blocked_for_other and not errors and "faulty" not in flags
     return MemberStatus(
         member.device,
         entry.role,
         in_sync=member.committed_in_sync and "in_sync" in flags and not faulty,
         faulty=faulty,
-        blocked=("blocked" in flags and not stands_in) or member.held_at_gate,
+        blocked=("blocked" in flags and not only_for_other) or member.held_at_gate,
         unacknowledged_errors=0 if faulty else errors,
     )
 

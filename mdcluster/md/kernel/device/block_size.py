@@ -18,7 +18,7 @@ from typing import BinaryIO, Final
 
 from mdcluster.blockdev import attribute, sysfs_dir
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.device.array_device import OLD_MD, kernel_version
+from mdcluster.md.kernel.device.array_device import OLD_MD_SERIES, kernel_version
 from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir, SysfsError
 from mdcluster.metadata.superblock import SECTOR
 
@@ -27,7 +27,7 @@ _LOOP_CONFIGURE: Final = 0x4C0A
 _LO_FLAGS_AUTOCLEAR: Final = 4
 _LOOP_CONFIG: Final = struct.Struct("=II52xI240x")
 """struct loop_config of linux/loop.h: fd, block_size and info.lo_flags."""
-_PLACEHOLDER_BYTES: Final = 1 << 20
+_LOOP_BYTES: Final = 1 << 20
 _TRIES: Final = 50
 _RETRY_S: Final = 0.02
 
@@ -41,19 +41,21 @@ def start_readonly(array: ArrayDir, block_bytes: int, deferred_paths: Iterable[s
     """Start a configured array read-only, with blocks of at least `block_bytes`, or raise.
     `deferred_paths` are members that will be attached later. Their block sizes count too, because
     newer kernels refuse a new member with larger blocks than the array has."""
-    sizes = {member: _block_bytes(member.block) for member in array.members()}
+    sizes = {member: _block_bytes(member.block_dir) for member in array.members()}
     others = (_block_bytes(device) for device in map(sysfs_dir, deferred_paths) if device)
     wanted = max([block_bytes, *sizes.values(), *others])
     roles = {member.slot: size for member, size in sizes.items() if member.slot >= 0}
-    if wanted <= max([SECTOR, *roles.values()]) or _set_attribute(array, wanted):
+    if wanted <= max([SECTOR, *roles.values()]) or _try_set_block_size(array, wanted):
         array.write("array_state", "readonly")
     elif array.read("level") == "raid10" and kernel_version() < (6, 9):
         _set_limits_by_failed_start(array, wanted, min(roles))
         # A vendor's kernel may have the raid10 of Linux 6.9, which needs an attached spare instead.
-        with nullcontext() if kernel_version() == OLD_MD else _placeholder(array, wanted):
+        with (
+            nullcontext() if kernel_version() == OLD_MD_SERIES else _temporary_spare(array, wanted)
+        ):
             array.write("array_state", "readonly")
     else:
-        with _placeholder(array, wanted):
+        with _temporary_spare(array, wanted):
             array.write("array_state", "readonly")
     if wanted > SECTOR and (found := block_bytes_of(array)) < wanted:
         raise DriverError(f"{array.name} needs blocks of {wanted} bytes, but md gave it {found}")
@@ -64,7 +66,7 @@ def _block_bytes(device: Path) -> int:
     return int(attribute(disk, "queue/logical_block_size") or 0)
 
 
-def _set_attribute(array: ArrayDir, block_bytes: int) -> bool:
+def _try_set_block_size(array: ArrayDir, block_bytes: int) -> bool:
     """Try to set `logical_block_size`. Older kernels lack it, and md can refuse (lbs_store)."""
     try:
         array.write("logical_block_size", block_bytes)
@@ -79,7 +81,7 @@ def _set_limits_by_failed_start(array: ArrayDir, block_bytes: int, taken_role: i
     raid10_run takes the limits of the device attached last, and keeps them if the start fails. A
     temporary loop device is given an occupied role, so the start fails and md never uses it.
     """
-    with _placeholder(array, block_bytes) as placeholder:
+    with _temporary_spare(array, block_bytes) as placeholder:
         placeholder.write("slot", taken_role)
         with suppress(SysfsError):
             array.write("array_state", "readonly")
@@ -87,7 +89,7 @@ def _set_limits_by_failed_start(array: ArrayDir, block_bytes: int, taken_role: i
 
 
 @contextmanager
-def _placeholder(array: ArrayDir, block_bytes: int) -> Iterator[MemberDir]:
+def _temporary_spare(array: ArrayDir, block_bytes: int) -> Iterator[MemberDir]:
     """Attach an empty loop device with this block size as a spare, while this context is open."""
     with ExitStack() as stack:
         try:
@@ -114,7 +116,7 @@ def _memory_file() -> BinaryIO:
 def _open_loop(block_bytes: int) -> tuple[str, int]:
     """Create a loop device, and return its name and descriptor."""
     with _memory_file() as backing:
-        backing.truncate(_PLACEHOLDER_BYTES)
+        backing.truncate(_LOOP_BYTES)
         config = _LOOP_CONFIG.pack(backing.fileno(), block_bytes, _LO_FLAGS_AUTOCLEAR)
         for _ in range(_TRIES):
             with open("/dev/loop-control", "rb", buffering=0) as control:

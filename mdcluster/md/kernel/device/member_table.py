@@ -31,10 +31,10 @@ class MemberTable:
     gates: ErrorGates | None
     members: Mapping[DeviceId, AttachedMember] = field(default_factory=dict)
     # The in-sync members that have failed since writes were last unblocked.
-    just_failed: tuple[AttachedMember, ...] = ()
+    failed_since_unblock: tuple[AttachedMember, ...] = ()
     was_degraded: bool = False  # md has run degraded, so its next sync also copies those writes.
     on_members_changed: Callable[[], None] = lambda: None
-    on_failure_due: Callable[[], None] = lambda: None
+    on_member_failing: Callable[[], None] = lambda: None
 
     @property
     def name(self) -> str:
@@ -59,10 +59,10 @@ class MemberTable:
 
     @property
     def in_outage(self) -> bool:
-        return any(member.in_outage for member in self.members.values())
+        return any(member.has_path_outage for member in self.members.values())
 
     @property
-    def waits_at_gate(self) -> bool:
+    def io_waits_at_gate(self) -> bool:
         """Whether an error gate holds I/O until a path or this node's I/O lease returns."""
         gates = (member.gate for member in self.members.values())
         return self.in_outage or any(gate and gate.state.paused for gate in gates)
@@ -76,7 +76,7 @@ class MemberTable:
                     return True
         return self.md.dir.has_io_in_flight and not self.pending_failure()
 
-    def why_not_change(self) -> str:
+    def why_members_cannot_change(self) -> str:
         """Return why a change of members would block, or ''. The reason is a pending failure, or a
         member that has completed none of its requests for `UNRESPONSIVE_S`."""
         end_s = time.monotonic() + UNRESPONSIVE_S
@@ -105,7 +105,7 @@ class MemberTable:
         return ""
 
     @property
-    def is_delay_explained(self) -> bool:
+    def waits_for_disk_or_failure(self) -> bool:
         """Whether a pending failure or a slow disk explains a delay, so that md is not hung."""
         return bool(self.pending_failure()) or self.waits_for_devices
 
@@ -138,7 +138,7 @@ class MemberTable:
         if member.gate is not None:
             member.gate.mirrors = partial(self._mirrors, member)
             member.gate.is_last_copy = partial(self._is_last_copy_in_md, member)
-            member.gate.on_failure_due = lambda: self.on_failure_due()  # noqa: PLW0108 - late binding
+            member.gate.on_member_failing = lambda: self.on_member_failing()  # noqa: PLW0108 - late binding
         self.members = {**self.members, member.device: member}
 
     def _mirrors(self, member: AttachedMember) -> list[list[Disk]]:
@@ -173,14 +173,14 @@ class MemberTable:
 
     def mark_failed(self, member: AttachedMember) -> None:
         if not member.failed and (member.committed_in_sync or "in_sync" in member.dir.flags):
-            self.just_failed += (member,)
+            self.failed_since_unblock += (member,)
         member.failed = self.was_degraded = True
 
     @property
-    def recently_failed(self) -> list[AttachedMember]:
+    def failed_with_blocked_writes(self) -> list[AttachedMember]:
         """Failed members that may have completed a write that is still blocked. md will report that
         write as successful (raid1.c, raid1_end_write_request: R1BIO_Uptodate stays set)."""
-        return [*self.just_failed, *(m for m in self.in_sync if "faulty" in m.dir.flags)]
+        return [*self.failed_since_unblock, *(m for m in self.in_sync if "faulty" in m.dir.flags)]
 
     def is_last_good(self, member: AttachedMember) -> bool:
         """Return whether `member` has the only in-sync copy of some data."""

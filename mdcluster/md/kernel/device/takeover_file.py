@@ -15,11 +15,11 @@ from typing import Any, Final
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.md.driver import DriverError
 
-NOTES_BYTES_MAX: Final = 64 * 1024
+FILE_BYTES_MAX: Final = 64 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class TakeoverNotes:
+class TakeoverFile:
     """The contents of one array's takeover file. `members` maps kernel names to (device number,
     UUID, path). For the error gates named in `gated`, the number and path describe the disk below.
     `TakeoverState`, `MemberTable` and `AttachedMember` explain the other fields."""
@@ -30,11 +30,11 @@ class TakeoverNotes:
     members: Mapping[str, tuple[tuple[int, int], DeviceId, str]]
     full_sync: bool = False
     gated: tuple[str, ...] = ()
-    just_failed: tuple[DeviceId, ...] = ()
-    blocked_as_proxy: tuple[DeviceId, ...] = ()
+    failed_since_unblock: tuple[DeviceId, ...] = ()
+    blocked_for_other: tuple[DeviceId, ...] = ()
 
 
-def write_notes(path: Path, notes: TakeoverNotes) -> None:
+def write_takeover_file(path: Path, notes: TakeoverFile) -> None:
     text = json.dumps(
         {
             # Format 2 makes a daemon from before error gates refuse to take over the array.
@@ -45,8 +45,8 @@ def write_notes(path: Path, notes: TakeoverNotes) -> None:
             "members": notes.members,
             "copies_all": notes.full_sync,
             "gated": notes.gated,
-            "just_failed": notes.just_failed,
-            "standing_in": notes.blocked_as_proxy,
+            "just_failed": notes.failed_since_unblock,
+            "standing_in": notes.blocked_for_other,
         }
     )
     fresh = path.with_name(path.name + ".new")
@@ -58,10 +58,10 @@ def write_notes(path: Path, notes: TakeoverNotes) -> None:
         raise DriverError(f"{path} cannot be written: {error.strerror}") from None
 
 
-def read_notes(path: Path) -> TakeoverNotes | None:
+def read_takeover_file(path: Path) -> TakeoverFile | None:
     try:
         with path.open("rb") as file:
-            raw = json.loads(file.read(NOTES_BYTES_MAX))
+            raw = json.loads(file.read(FILE_BYTES_MAX))
         if raw.get("format", 1) not in (1, 2):
             raise DriverError(
                 f"{path} was written by a newer version of mdcluster; install that version again"
@@ -73,12 +73,12 @@ def read_notes(path: Path) -> TakeoverNotes | None:
         raise DriverError(f"{path}: cannot read the record of a running array: {error}") from None
 
 
-def _parsed(raw: Any) -> TakeoverNotes:
+def _parsed(raw: Any) -> TakeoverFile:
     members = {
         str(name): ((int(major), int(minor)), DeviceId(str(device)), str(path))
         for name, ((major, minor), device, path) in raw["members"].items()
     }
-    return TakeoverNotes(
+    return TakeoverFile(
         ArrayId(str(raw["array"])),
         int(raw["slot_offset_sectors"]),
         bool(raw["read_only"]),

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.member_table import MemberTable
-from mdcluster.md.kernel.device.takeover_file import TakeoverNotes, write_notes
+from mdcluster.md.kernel.device.takeover_file import TakeoverFile, write_takeover_file
 
 
 @dataclass(eq=False)
@@ -28,20 +28,20 @@ class TakeoverState:
     def save(self) -> None:
         """Write the takeover file and wake `ArrayWatcher`. Call this whenever its fields change."""
         with self._write_lock:  # The lock keeps older contents from overwriting newer ones.
-            write_notes(self.path, self._snapshot())
+            write_takeover_file(self.path, self._snapshot())
         self.table.on_members_changed()
 
-    def _snapshot(self) -> TakeoverNotes:
+    def _snapshot(self) -> TakeoverFile:
         members = [*self.table.members.values()]
-        return TakeoverNotes(
+        return TakeoverFile(
             self.md.state.uuid,
             self.slot_offset_sectors,
             self.md.read_only,
-            {m.dir.name: (m.number, m.device, m.path) for m in members},
+            {m.dir.name: (m.disk_number, m.device, m.path) for m in members},
             self.full_sync or self.grown,
             tuple(m.dir.name for m in members if m.gate),
-            tuple(m.device for m in self.table.just_failed),
-            tuple(m.device for m in members if m.blocked_as_proxy),
+            tuple(m.device for m in self.table.failed_since_unblock),
+            tuple(m.device for m in members if m.blocked_for_other),
         )
 
     def set_full_sync(self, on: bool) -> None:

@@ -20,13 +20,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import ERROR_GATE_PREFIX, attribute, write_cache
+from mdcluster.blockdev import ERROR_GATE_PREFIX, attribute, write_cache_mode
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.error_gates.state import GatePosition
 from mdcluster.md.kernel.linux.dm import DmDevice, DmError
 from mdcluster.md.kernel.linux.sysfs import SYS
 
-REMOVE_S: Final = 3.0
+REMOVE_WAIT_S: Final = 3.0
 """How long to wait for programs to close an error gate's device before it is removed."""
 SUSPEND_SETTLE_S: Final = 0.01
 """How long a device-mapper suspend gets to block new I/O after turning `queue_if_no_path` off."""
@@ -41,7 +41,7 @@ class GateDevice:
         name = f"{ERROR_GATE_PREFIX}{member[0]}_{member[1]}"
         self._gate = DmDevice(name)
         self._park = DmDevice(f"{name}-park")
-        self._shim = DmDevice(f"{name}-path")
+        self._linear_shim = DmDevice(f"{name}-path")
         self._main_path = self._park_path = ""  # the two paths of the multipath table, MAJOR:MINOR
         self._sectors = 0
         self.number = (0, 0)
@@ -52,7 +52,7 @@ class GateDevice:
 
     @property
     def member_is_gone(self) -> bool:
-        return not _sysfs(_text(self.member)).exists()
+        return not _sysfs(_major_minor(self.member)).exists()
 
     # --- creation and removal ------------------------------------------------------------------
 
@@ -73,22 +73,24 @@ class GateDevice:
             self.remove()
             raise
 
-    def find(self) -> None:
+    def load_device_numbers(self) -> None:
         self.number = self._gate.status().number
-        self._sectors = int(attribute(_sysfs(_text(self.number)), "size") or 0)
-        self._park_path = _text(self._park.status().number)
-        self._main_path = _text(self._shim.status().number if self._shim.exists() else self.member)
+        self._sectors = int(attribute(_sysfs(_major_minor(self.number)), "size") or 0)
+        self._park_path = _major_minor(self._park.status().number)
+        self._main_path = _major_minor(
+            self._linear_shim.status().number if self._linear_shim.exists() else self.member
+        )
 
     def adopt(self, *, faulty: bool) -> GatePosition:
         """Take over an earlier daemon's error gate, and return whether it is open, closed or
         failing I/O. `faulty` means that md has already failed the member."""
-        self.find()
+        self.load_device_numbers()
         table = self._gate.status(table=True)
         queues = "queue_if_no_path" in table.fields
         if table.suspended:  # The earlier daemon was killed in `pass_errors`.
             self.load_table()
         elif faulty and not queues:
-            self.drop_parked()
+            self.fail_parked_io()
             return GatePosition.ERROR
         elif not queues or self.failed_paths()[0]:
             self.close()
@@ -103,10 +105,10 @@ class GateDevice:
     def remove(self, *, deferred: bool = True) -> None:
         """Remove the devices. A busy one raises DmError, or with `deferred` is removed on close."""
         if self._park.exists() and self._park.status().suspended:
-            self.drop_parked()
-        end_s = time.monotonic() + REMOVE_S
-        for device in (self._gate, self._park, self._shim):
-            while not _removed(device):
+            self.fail_parked_io()
+        end_s = time.monotonic() + REMOVE_WAIT_S
+        for device in (self._gate, self._park, self._linear_shim):
+            while not _try_remove(device):
                 if time.monotonic() >= end_s:
                     device.remove(deferred=deferred)
                     break
@@ -115,8 +117,8 @@ class GateDevice:
     def _create_linear(self, device: DmDevice) -> str:
         if not device.exists():
             device.create(self._uuid(device))
-            device.set_table(self._sectors, "linear", f"{_text(self.member)} 0")
-        return _text(device.status().number)
+            device.set_table(self._sectors, "linear", f"{_major_minor(self.member)} 0")
+        return _major_minor(device.status().number)
 
     def _uuid(self, device: DmDevice) -> str:
         """Return a UUID like those of LVM's internal volumes, which LVM, blkid and fdisk skip."""
@@ -129,10 +131,10 @@ class GateDevice:
     def failed_paths(self) -> tuple[bool, bool]:
         """Return whether dm-multipath has failed the direct path, and the path through `_park`."""
         words = self._gate.status().fields
-        main, side = (
+        main, park = (
             words[words.index(path) + 1] == "F" for path in (self._main_path, self._park_path)
         )
-        return main, side
+        return main, park
 
     def close(self) -> None:
         """Fail both dm-multipath paths, so that new requests queue instead of reaching the disk."""
@@ -165,19 +167,19 @@ class GateDevice:
     def suspend_park(self) -> None:
         self._park.suspend()
 
-    def begin_standby(self) -> None:
+    def enable_auto_park(self) -> None:
         """Prepare to run without a daemon: after a path error, I/O waits in `_park` at no cost."""
         self.suspend_park()
         self.park()
 
-    def end_standby(self) -> None:
+    def disable_auto_park(self) -> None:
         self._gate.message(f"fail_path {self._park_path}")
         self.unpark()
 
     def unpark(self) -> None:
         self._park.resume()
 
-    def drop_parked(self) -> None:
+    def fail_parked_io(self) -> None:
         """Fail the requests that wait in the suspended `_park` device. Empty flushes succeed."""
         if self._park.status().suspended:
             self._park.set_table(self._sectors or 1, "error")
@@ -187,7 +189,7 @@ class GateDevice:
         suspended meanwhile, because new requests would fail while it has no working path."""
         with ThreadPoolExecutor(1) as pool:
             suspending = pool.submit(self._gate.suspend)
-            while not suspending.done() and self._queues():
+            while not suspending.done() and self._has_queue_if_no_path():
                 time.sleep(0.002)
             wait([suspending], timeout=SUSPEND_SETTLE_S)
             self.unpark()
@@ -196,40 +198,44 @@ class GateDevice:
 
     @property
     def member_sectors(self) -> int:
-        return int(attribute(_sysfs(_text(self.member)), "size") or 0)
+        return int(attribute(_sysfs(_major_minor(self.member)), "size") or 0)
 
     @property
     def is_smaller_than_disk(self) -> bool:
-        return self.member_sectors > int(attribute(_sysfs(_text(self.number)), "size") or 0)
+        return self.member_sectors > int(attribute(_sysfs(_major_minor(self.number)), "size") or 0)
 
     @property
     def drops_flushes(self) -> bool:
         """Whether the error gate drops flushes that the disk needs. A device-mapper device keeps
         the cache mode that its disk had when the table was loaded."""
-        modes = [write_cache(_sysfs(_text(number))) for number in (self.member, self.number)]
+        modes = [
+            write_cache_mode(_sysfs(_major_minor(number))) for number in (self.member, self.number)
+        ]
         return modes == ["write back", "write through"]
 
     def reload(self) -> None:
         """Pick up the disk's size and cache mode. The error gate must be open, with no writes."""
         self._sectors = self.member_sectors
         self._reset_park()
-        if self._shim.exists():
-            self._shim.set_table(self._sectors, "linear", f"{_text(self.member)} 0")
+        if self._linear_shim.exists():
+            self._linear_shim.set_table(self._sectors, "linear", f"{_major_minor(self.member)} 0")
         self.load_table()
 
-    def _queues(self) -> bool:
+    def _has_queue_if_no_path(self) -> bool:
         return "queue_if_no_path" in self._gate.status(table=True).fields
 
     def _reset_park(self) -> None:
-        self._park.set_table(self._sectors, "linear", f"{_text(self.member)} 0")
+        self._park.set_table(self._sectors, "linear", f"{_major_minor(self.member)} 0")
 
     def load_table(self) -> None:
         """Load a new dm-multipath table, which sends I/O straight to the member."""
         if self._park.status().target == "error":
             self._reset_park()
         # dm-multipath would apply a SCSI device handler (ALUA) to both paths, and refuse the table.
-        shim = self._shim.exists() or _has_device_handler(_sysfs(_text(self.member)))
-        self._main_path = self._create_linear(self._shim) if shim else _text(self.member)
+        shim = self._linear_shim.exists() or _has_device_handler(_sysfs(_major_minor(self.member)))
+        self._main_path = (
+            self._create_linear(self._linear_shim) if shim else _major_minor(self.member)
+        )
         groups = " ".join(
             f"round-robin 0 1 1 {path} 1" for path in (self._main_path, self._park_path)
         )
@@ -250,7 +256,7 @@ def remove_unused_gates() -> None:
                     GateDevice((int(major), int(minor))).remove()
 
 
-def _removed(device: DmDevice) -> bool:
+def _try_remove(device: DmDevice) -> bool:
     try:
         device.remove()
     except DmError as error:
@@ -265,7 +271,7 @@ def _has_device_handler(device: Path) -> bool:
     return attribute(disk, "device/dh_state") not in ("", "detached")
 
 
-def _text(number: tuple[int, int]) -> str:
+def _major_minor(number: tuple[int, int]) -> str:
     return f"{number[0]}:{number[1]}"
 
 

@@ -105,27 +105,27 @@ class _Probe:
 
 class ErrorGate:
     """One member's error gate. `MemberTable.add` sets its callbacks: `mirrors`, `is_last_copy`, and
-    `on_failure_due`, which is called when the member's failure should be proposed."""
+    `on_member_failing`, which is called when the member's failure should be proposed."""
 
     def __init__(
-        self, disk: Disk, device: GateDevice, policy: GatePolicy, position: GatePosition
+        self, disk: Disk, device: GateDevice, policy: GatePolicy, applied_position: GatePosition
     ) -> None:
         self.disk, self.device = disk, device
-        self.state = GateState(policy, INHERITED_PHASES[position])
+        self.state = GateState(policy, INHERITED_PHASES[applied_position])
         self.mirrors: Mirrors = lambda: [[]]
         self.is_last_copy: Callable[[], bool] = lambda: False
-        self.on_failure_due: Callable[[], None] = lambda: None
+        self.on_member_failing: Callable[[], None] = lambda: None
         self.report_count = 0
         self.path_errors = 0
-        self._position = position
+        self._applied_position = applied_position
         self._parked = False
         self._probe = _Probe(disk, policy.retry_ms)
         self._lock = threading.Lock()  # It guards state and dm messages. No I/O waits under it.
-        self._moving = threading.Lock()
+        self._position_lock = threading.Lock()
         self._wake = threading.Event()
         self._has_thread = False
         self._in_total_outage = False
-        self._ended = False
+        self._unmanaged = False
 
     @property
     def phase(self) -> GatePhase:
@@ -140,30 +140,37 @@ class ErrorGate:
     def handle(self, event: GateEvent) -> None:
         """Apply `event`. If the error gate must close or fail I/O, it does before this returns."""
         with self._lock:
-            if self._ended or not self.state.apply(event, monotonic_ms()):
+            if self._unmanaged or not self.state.apply(event, monotonic_ms()):
                 return
             self.path_errors += event is GateEvent.PATH_ERROR
             self._close_if_required()
         self.wake_thread()
 
-    def check(self) -> None:
+    def check_paths(self) -> None:
         """Close the error gate and start retrying if dm-multipath has failed a path in use."""
         with self._lock:
-            if self._ended or self._position not in (GatePosition.OPEN, GatePosition.RETRY):
+            if self._unmanaged or self._applied_position not in (
+                GatePosition.OPEN,
+                GatePosition.RETRY,
+            ):
                 return
-            main, side = self.device.failed_paths()
-            if not (main or (side and self._position is GatePosition.RETRY)):
+            main, park = self.device.failed_paths()
+            if not (main or (park and self._applied_position is GatePosition.RETRY)):
                 return
         self.begin_outage()
 
     def begin_outage(self) -> None:
-        if self.phase is GatePhase.IN_USE and monotonic_ms() >= self.state.passing_until_ms:
+        if self.phase is GatePhase.IN_USE and monotonic_ms() >= self.state.pass_errors_until_ms:
             log.warning("%s: I/O failed; it is held and retried", self.disk.path)
         self.handle(GateEvent.PATH_ERROR)
 
     def _close_if_required(self) -> None:
         position = self.state.position
-        if self._ended or self._position in (position, GatePosition.PASS, GatePosition.ERROR):
+        if self._unmanaged or self._applied_position in (
+            position,
+            GatePosition.PASS_ERRORS,
+            GatePosition.ERROR,
+        ):
             return
         if position is GatePosition.CLOSED:
             self.device.close()
@@ -171,7 +178,7 @@ class ErrorGate:
             self.device.fail_io()
         else:
             return
-        self._position, self._parked = position, False
+        self._applied_position, self._parked = position, False
 
     def wake_thread(self) -> None:
         with self._lock:
@@ -180,15 +187,15 @@ class ErrorGate:
         if idle:
             threading.Thread(target=self._run, name="gate", daemon=True).start()
 
-    def stop_proposing(self) -> None:
+    def stop_reporting_failure(self) -> None:
         """Keep retrying I/O, but never ask to fail the member, as this node leaves the array."""
         with self._lock:
-            self.state.reported, self.state.leaving = False, True
+            self.state.failure_reported, self.state.leaving = False, True
 
     def stop_managing(self) -> None:
         """Ignore all further events, and leave the device-mapper devices as they are."""
         with self._lock:
-            self._ended = True
+            self._unmanaged = True
             self.state = GateState(self.state.policy, GatePhase.RELEASED)
 
     # --- calls that may wait for the member's I/O ----------------------------------------------
@@ -196,7 +203,7 @@ class ErrorGate:
     def pause(self, on: bool) -> None:
         """Make all I/O wait, including reads, or let it resume."""
         with self._lock:
-            if self._ended or self.state.paused == on:
+            if self._unmanaged or self.state.paused == on:
                 return
             self.state.paused = on
             self._close_if_required()
@@ -208,16 +215,19 @@ class ErrorGate:
 
     def reload(self) -> None:
         """Pick up the disk's new size. Suspend all writes first, since an error may reach md."""
-        with self._moving:
-            if self.phase is not GatePhase.IN_USE or self._position is not GatePosition.OPEN:
+        with self._position_lock:
+            if (
+                self.phase is not GatePhase.IN_USE
+                or self._applied_position is not GatePosition.OPEN
+            ):
                 raise DriverError(f"{self.disk.path}: its error gate is closed, and cannot grow")
             self._replace_table(self.device.reload)
-        self.check()
+        self.check_paths()
 
     def release(self) -> None:
         """Fail all waiting and future I/O of the member. `state.py` says when that is safe."""
         self.handle(GateEvent.COMMITTED_FAULTY)
-        self.handle(GateEvent.DROPPED_EVERYWHERE)
+        self.handle(GateEvent.FAULTY_ON_ALL_NODES)
 
     def proposal_refused(self) -> None:
         with self._lock:
@@ -225,34 +235,34 @@ class ErrorGate:
 
     def _apply_position(self) -> None:
         """Make the device-mapper devices pass, delay or fail I/O, as `state.position` requires."""
-        with self._moving:
+        with self._position_lock:
             position = self.state.position
-            if self._ended:
+            if self._unmanaged:
                 return
             if position is GatePosition.ERROR:
-                self.device.drop_parked()
-            elif self._position is GatePosition.ERROR:
+                self.device.fail_parked_io()
+            elif self._applied_position is GatePosition.ERROR:
                 self._replace_table(self.device.load_table)
             elif position is GatePosition.CLOSED:
                 self._park()
-            elif position is GatePosition.PASS:
+            elif position is GatePosition.PASS_ERRORS:
                 self._park()
                 if self._parked:
                     self._replace_table(self.device.pass_errors)
                     self.handle(GateEvent.ERRORS_PASSED)
-            elif position is not self._position:
+            elif position is not self._applied_position:
                 self._open(position)
 
     def _replace_table(self, load_table: Callable[[], None]) -> None:
         """Replace the dm table. Errors can reach md meanwhile, so this is safe only while writes
         are suspended, or if the member has the only copy and therefore cannot be failed."""
         with self._lock:
-            self._position = GatePosition.PASS
+            self._applied_position = GatePosition.PASS_ERRORS
         try:
             load_table()
         finally:
             with self._lock:
-                self._position, self._parked = GatePosition.OPEN, False
+                self._applied_position, self._parked = GatePosition.OPEN, False
                 self._close_if_required()
 
     def _park(self) -> None:
@@ -260,7 +270,7 @@ class ErrorGate:
             return
         self.device.suspend_park()
         with self._lock:
-            if self._position is GatePosition.CLOSED:
+            if self._applied_position is GatePosition.CLOSED:
                 self.device.park()
                 self._parked = True
 
@@ -271,13 +281,13 @@ class ErrorGate:
             if position is GatePosition.RETRY:
                 self.device.park()
             self.device.open(retry=position is GatePosition.RETRY)
-            self._position, self._parked = position, False
+            self._applied_position, self._parked = position, False
         self.device.unpark()
 
     def _run(self) -> None:
         mirrors: dict[Disk, _Probe] = {}
         problem = ""
-        self._probe = _Probe(self.disk, self.state.policy.retry_ms, self._probed)
+        self._probe = _Probe(self.disk, self.state.policy.retry_ms, self._on_probe_done)
         while True:
             self._wake.clear()
             phase = self.phase
@@ -285,13 +295,13 @@ class ErrorGate:
                 self._apply_position()
                 self._step(mirrors)
             except DriverError as error:
-                if str(error) != problem and not self._ended:
+                if str(error) != problem and not self._unmanaged:
                     problem = str(error)
                     log.error("%s: its error gate: %s", self.disk.path, error)
             else:
                 problem = ""
             with self._lock:
-                if self._ended or (self.phase is phase and not problem and self._is_idle()):
+                if self._unmanaged or (self.phase is phase and not problem and self._is_idle()):
                     self._has_thread = False
                     return
             answered = any(
@@ -301,11 +311,11 @@ class ErrorGate:
             self._in_total_outage = is_long and not answered
             self._wake.wait(_TOTAL_OUTAGE_TICK_S if self._in_total_outage else TICK_S)
 
-    def _probed(self) -> None:
+    def _on_probe_done(self) -> None:
         """Retry early if the disk answers after all disks were down, or if md may get errors."""
-        passes = monotonic_ms() < self.state.passing_until_ms and self.is_last_copy()
+        errors_pass = monotonic_ms() < self.state.pass_errors_until_ms and self.is_last_copy()
         if (
-            (passes or self._in_total_outage)
+            (errors_pass or self._in_total_outage)
             and self._probe.reachability.has_answered_for(0)
             and not self.state.paused
         ):
@@ -314,14 +324,14 @@ class ErrorGate:
     def _is_idle(self) -> bool:
         if self.state.in_outage or self.phase is GatePhase.FAILING:
             return False
-        closed = self._position is GatePosition.CLOSED
-        return self._position is self.state.position and (self._parked or not closed)
+        closed = self._applied_position is GatePosition.CLOSED
+        return self._applied_position is self.state.position and (self._parked or not closed)
 
     def _step(self, mirrors: dict[Disk, _Probe]) -> None:
         if self.phase in (GatePhase.OUTAGE, GatePhase.FAILING):
             own, gone = self._probe.poll(), self.device.member_is_gone
             self._report_if_due(own, mirrors)
-            event = self.state.after_probe(
+            event = self.state.event_after_probe(
                 monotonic_ms(), own, is_last=self.is_last_copy(), gone=gone
             )
             if event is GateEvent.GIVE_UP:
@@ -330,13 +340,13 @@ class ErrorGate:
             if event is not None and not is_early:
                 self.handle(event)
         elif self.phase is GatePhase.RETRYING:
-            done = self._position is GatePosition.RETRY and not self.device.retry_in_flight
-            self.check()
+            done = self._applied_position is GatePosition.RETRY and not self.device.retry_in_flight
+            self.check_paths()
             if done and self.phase is GatePhase.RETRYING and self.phase_age_s >= TICK_S:
                 log.info("%s: I/O works again", self.disk.path)
                 self.handle(GateEvent.RETRY_SUCCEEDED)
         else:
-            self.check()  # A path error may have gone unnoticed while the dm table was replaced.
+            self.check_paths()  # A path error may have gone unnoticed while the dm table was replaced.
 
     def _report_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
         retry_ms = self.state.policy.retry_ms
@@ -348,8 +358,8 @@ class ErrorGate:
             if not self.state.should_propose_failure(monotonic_ms(), own, mirrors):
                 return
             self.report_count += 1
-            self.state.reported = True
-        self.on_failure_due()
+            self.state.failure_reported = True
+        self.on_member_failing()
 
 
 class ErrorGates:
@@ -373,7 +383,7 @@ class ErrorGates:
         """Take over an earlier daemon's error gate. `faulty` means md has failed the member."""
         device = GateDevice(disk.number)
         gate = self._watch(ErrorGate(disk, device, self.policy, device.adopt(faulty=faulty)))
-        gate.check()
+        gate.check_paths()
         gate.wake_thread()
         return gate
 
@@ -395,7 +405,7 @@ class ErrorGates:
             gate.stop_managing()
             with suppress(DriverError):
                 if is_open and not gate.device.retry_in_flight:
-                    gate.device.begin_standby()
+                    gate.device.enable_auto_park()
 
     def _watch(self, gate: ErrorGate) -> ErrorGate:
         with self._lock:
@@ -418,7 +428,7 @@ class ErrorGates:
                 gates = list(self._gates.values())
             for gate in gates:
                 with suppress(DriverError):  # The error gate is being removed.
-                    gate.check()
+                    gate.check_paths()
             poller.poll()
         os.close(control)
         os.close(stop)

@@ -44,38 +44,45 @@ class GateEvent(Enum):
     GIVE_UP = auto()
     COMMITTED_IN_USE = auto()
     COMMITTED_FAULTY = auto()
-    DROPPED_EVERYWHERE = auto()
+    FAULTY_ON_ALL_NODES = auto()
 
 
 class GatePosition(Enum):
     OPEN = auto()
     CLOSED = auto()
     RETRY = auto()
-    PASS = auto()  # The I/O is retried once, and its errors reach md.
+    PASS_ERRORS = auto()  # The I/O is retried once, and its errors reach md.
     ERROR = auto()
 
 
-_COMMITTED = {GateEvent.COMMITTED_FAULTY: GatePhase.ISOLATED}
-_LAST_COPY = {GateEvent.PASS_ERRORS: GatePhase.PASSING_ERRORS, GateEvent.GIVE_UP: GatePhase.FAILING}
+_ON_COMMITTED_FAULTY = {GateEvent.COMMITTED_FAULTY: GatePhase.ISOLATED}
+_ON_LAST_COPY = {
+    GateEvent.PASS_ERRORS: GatePhase.PASSING_ERRORS,
+    GateEvent.GIVE_UP: GatePhase.FAILING,
+}
 TRANSITIONS: Final[dict[GatePhase, dict[GateEvent, GatePhase]]] = {
-    GatePhase.IN_USE: {GateEvent.PATH_ERROR: GatePhase.OUTAGE, **_COMMITTED},
-    GatePhase.OUTAGE: {GateEvent.PROBE_ANSWERED: GatePhase.RETRYING, **_LAST_COPY, **_COMMITTED},
+    GatePhase.IN_USE: {GateEvent.PATH_ERROR: GatePhase.OUTAGE, **_ON_COMMITTED_FAULTY},
+    GatePhase.OUTAGE: {
+        GateEvent.PROBE_ANSWERED: GatePhase.RETRYING,
+        **_ON_LAST_COPY,
+        **_ON_COMMITTED_FAULTY,
+    },
     GatePhase.RETRYING: {
         GateEvent.PATH_ERROR: GatePhase.OUTAGE,
         GateEvent.RETRY_SUCCEEDED: GatePhase.IN_USE,
-        **_COMMITTED,
+        **_ON_COMMITTED_FAULTY,
     },
-    GatePhase.PASSING_ERRORS: {GateEvent.ERRORS_PASSED: GatePhase.IN_USE, **_COMMITTED},
-    GatePhase.FAILING: {GateEvent.PROBE_ANSWERED: GatePhase.IN_USE, **_COMMITTED},
-    GatePhase.INHERITED: {GateEvent.COMMITTED_IN_USE: GatePhase.OUTAGE, **_COMMITTED},
-    GatePhase.ISOLATED: {GateEvent.DROPPED_EVERYWHERE: GatePhase.RELEASED},
+    GatePhase.PASSING_ERRORS: {GateEvent.ERRORS_PASSED: GatePhase.IN_USE, **_ON_COMMITTED_FAULTY},
+    GatePhase.FAILING: {GateEvent.PROBE_ANSWERED: GatePhase.IN_USE, **_ON_COMMITTED_FAULTY},
+    GatePhase.INHERITED: {GateEvent.COMMITTED_IN_USE: GatePhase.OUTAGE, **_ON_COMMITTED_FAULTY},
+    GatePhase.ISOLATED: {GateEvent.FAULTY_ON_ALL_NODES: GatePhase.RELEASED},
     GatePhase.RELEASED: {},
 }
 POSITIONS: Final = {
     GatePhase.IN_USE: GatePosition.OPEN,
     GatePhase.OUTAGE: GatePosition.CLOSED,
     GatePhase.RETRYING: GatePosition.RETRY,
-    GatePhase.PASSING_ERRORS: GatePosition.PASS,
+    GatePhase.PASSING_ERRORS: GatePosition.PASS_ERRORS,
     GatePhase.FAILING: GatePosition.ERROR,
     GatePhase.INHERITED: GatePosition.CLOSED,
     GatePhase.ISOLATED: GatePosition.CLOSED,
@@ -100,18 +107,21 @@ class GatePolicy:
 class Reachability:
     """The start and end of the latest unbroken series of successful test reads of a disk."""
 
-    first_ms: int | None = None
-    last_ms: int = 0
+    answering_since_ms: int | None = None
+    last_probe_ms: int = 0
 
     def record(self, began_ms: int, ended_ms: int, *, answered: bool, retry_ms: int) -> None:
         if not answered:
-            self.first_ms = None
-        elif self.first_ms is None or ended_ms - began_ms > max(retry_ms, SLOW_PROBE_MS):
-            self.first_ms = ended_ms
-        self.last_ms = ended_ms
+            self.answering_since_ms = None
+        elif self.answering_since_ms is None or ended_ms - began_ms > max(retry_ms, SLOW_PROBE_MS):
+            self.answering_since_ms = ended_ms
+        self.last_probe_ms = ended_ms
 
     def has_answered_for(self, span_ms: int) -> bool:
-        return self.first_ms is not None and self.last_ms - self.first_ms >= span_ms
+        return (
+            self.answering_since_ms is not None
+            and self.last_probe_ms - self.answering_since_ms >= span_ms
+        )
 
 
 @dataclass(slots=True)
@@ -121,15 +131,15 @@ class GateState:
     phase_start_ms: int = 0
     outage_start_ms: int = 0  # `path_retry_ms` is counted from this time.
     retried: bool = False  # The delayed I/O has been retried since the path error, and failed.
-    reported: bool = False  # The member's failure has been proposed to the cluster.
-    passing_until_ms: int = 0
+    failure_reported: bool = False  # The member's failure has been proposed to the cluster.
+    pass_errors_until_ms: int = 0
     leaving: bool = False  # This node is leaving the array, so it must not ask to fail the member.
     paused: bool = False  # This node has no I/O lease.
 
     @property
     def position(self) -> GatePosition:
         position = POSITIONS[self.phase]
-        flows = position in (GatePosition.OPEN, GatePosition.RETRY, GatePosition.PASS)
+        flows = position in (GatePosition.OPEN, GatePosition.RETRY, GatePosition.PASS_ERRORS)
         return GatePosition.CLOSED if self.paused and flows else position
 
     @property
@@ -144,24 +154,24 @@ class GateState:
         if phase is GatePhase.OUTAGE:
             self.retried = self.phase is GatePhase.RETRYING
             self.outage_start_ms = self.outage_start_ms if self.retried else now_ms
-        self.reported &= phase is not GatePhase.RELEASED
+        self.failure_reported &= phase is not GatePhase.RELEASED
         self.phase, self.phase_start_ms = phase, now_ms
         return True
 
-    def after_probe(
+    def event_after_probe(
         self, now_ms: int, own: Reachability, *, is_last: bool, gone: bool = False
     ) -> GateEvent | None:
         """Return the event that the member's latest test read causes, if any. `is_last` means that
         some of its data has no other copy, and `gone` that the host has deleted the device."""
-        if self.paused or (own.last_ms <= self.phase_start_ms and not gone):
+        if self.paused or (own.last_probe_ms <= self.phase_start_ms and not gone):
             return None
         retry_ms, answers = self.policy.retry_ms, own.has_answered_for(0) and not gone
         is_over = now_ms >= self.outage_start_ms + retry_ms
         if self.phase is GatePhase.OUTAGE and is_last:
             # If test reads succeed but the disk still rejects a request, waiting cannot help.
             refuses = is_over and self.retried and own.has_answered_for(retry_ms)
-            if answers and (refuses or now_ms < self.passing_until_ms):
-                self.passing_until_ms = now_ms + PASS_ERRORS_WINDOW_MS
+            if answers and (refuses or now_ms < self.pass_errors_until_ms):
+                self.pass_errors_until_ms = now_ms + PASS_ERRORS_WINDOW_MS
                 return GateEvent.PASS_ERRORS
             if is_over and not answers and (gone or not self.policy.queue):
                 return GateEvent.GIVE_UP
@@ -176,7 +186,7 @@ class GateState:
         retry_ms = self.policy.retry_ms
         if (
             self.phase is not GatePhase.OUTAGE
-            or self.reported
+            or self.failure_reported
             or now_ms < self.outage_start_ms + retry_ms
         ):
             return False
@@ -187,5 +197,5 @@ class GateState:
 
     def proposal_refused(self, now_ms: int) -> None:
         """Wait `path_retry_ms` again, as the cluster has refused to fail the only copy."""
-        if self.reported:
-            self.reported, self.outage_start_ms = False, now_ms
+        if self.failure_reported:
+            self.failure_reported, self.outage_start_ms = False, now_ms

@@ -15,7 +15,7 @@ _BUFFER_BYTES: Final = 1024
 """`fcntl.ioctl` releases Python's global interpreter lock only for buffers up to this size."""
 _HEADER: Final = struct.Struct("=3IIIIiIIIQ128s129s7x")
 _TARGET: Final = struct.Struct("=QQiI16s")
-_REQUEST: Final = 3 << 30 | _HEADER.size << 16 | 0xFD << 8
+_IOCTL_BASE: Final = 3 << 30 | _HEADER.size << 16 | 0xFD << 8
 _CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS, _MESSAGE, _ARM_POLL = 3, 4, 6, 9, 12, 14, 16
 _SUSPENDED, _TABLE, _SKIP_LOCKFS, _NOFLUSH, _DEFERRED = 1 << 1, 1 << 4, 1 << 10, 1 << 11, 1 << 17
 _UDEV_COOKIE: Final = 0x4F << 16
@@ -98,7 +98,7 @@ def open_control() -> int:
 
 def arm_poll(fd: int) -> None:
     """Make this descriptor of the control device readable at the next event of any device."""
-    fcntl.ioctl(fd, _REQUEST | _ARM_POLL, _request(""))
+    fcntl.ioctl(fd, _IOCTL_BASE | _ARM_POLL, _request(""))
 
 
 def _request(
@@ -121,7 +121,7 @@ def _call(
 ) -> bytes:
     buffer, fd = _request(name, data, flags, targets, cookie, uuid), open_control()
     try:
-        fcntl.ioctl(fd, _REQUEST | command, buffer)
+        fcntl.ioctl(fd, _IOCTL_BASE | command, buffer)
     except OSError as error:
         raise DmError(name, error) from None
     finally:

@@ -21,7 +21,7 @@ MD_MAJOR: Final = 9
 _ARRAY_INFO: Final = struct.Struct("=18i")
 SET_ARRAY_INFO: Final = 1 << 30 | _ARRAY_INFO.size << 16 | MD_MAJOR << 8 | 0x23
 SET_DISK_FAULTY: Final = MD_MAJOR << 8 | 0x29
-_NAMES: Final = {SET_ARRAY_INFO: "SET_ARRAY_INFO", SET_DISK_FAULTY: "SET_DISK_FAULTY"}
+_IOCTL_NAMES: Final = {SET_ARRAY_INFO: "SET_ARRAY_INFO", SET_DISK_FAULTY: "SET_DISK_FAULTY"}
 
 
 class MdDevice:
@@ -62,7 +62,7 @@ class MdDevice:
         try:
             return _helper.call(_syscalls.ioctl, self._handle, request, argument)
         except OSError as error:
-            what = f"{self.path}: {_NAMES[request]}: {error.strerror}"
+            what = f"{self.path}: {_IOCTL_NAMES[request]}: {error.strerror}"
             if error.errno == errno.EBUSY:
                 raise ArrayBusyError(f"{what}; it is in use") from None
             raise DriverError(what) from None

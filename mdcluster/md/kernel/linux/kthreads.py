@@ -12,16 +12,16 @@ class KernelThreads:
 
     def find(self, name: str) -> Path | None:
         """Return the /proc directory of the thread called `name`. Any thread may call this."""
-        place = self._by_name.get(name)
-        if place is not None and _name_of(place) == name:
-            return place
-        places = [place for place in self._proc.iterdir() if place.name.isdecimal()]
-        self._by_name = found = {_name_of(place): place for place in reversed(places)}
+        proc_dir = self._by_name.get(name)
+        if proc_dir is not None and _name_of(proc_dir) == name:
+            return proc_dir
+        proc_dirs = [place for place in self._proc.iterdir() if place.name.isdecimal()]
+        self._by_name = found = {_name_of(place): place for place in reversed(proc_dirs)}
         return found.get(name)
 
 
-def _name_of(place: Path) -> str:
+def _name_of(proc_dir: Path) -> str:
     try:
-        return (place / "comm").read_text(errors="replace").strip()
+        return (proc_dir / "comm").read_text(errors="replace").strip()
     except OSError:  # The thread has ended.
         return ""

@@ -20,15 +20,15 @@ DROP_DEADLINE_MS = 1000
 class PageCaches:
     def __init__(self) -> None:
         self._workers = Workers(ARRAYS_MAX)
-        self._join_count_at_drop: dict[ArrayId, int] = {}
+        self._dropped_at_join_epoch: dict[ArrayId, int] = {}
 
     async def drop_if_due(self, state: ArrayState, device: str) -> None:
         """Drop the page cache once each time this node becomes the array's only user. `device` is
         the array's kernel name, or '' unless the array is exclusive and runs here."""
         if not device or len(state.running) != 1:
-            self._join_count_at_drop.pop(state.uuid, None)
-        elif self._join_count_at_drop.get(state.uuid) != state.last_join_epoch:
-            self._join_count_at_drop[state.uuid] = state.last_join_epoch
+            self._dropped_at_join_epoch.pop(state.uuid, None)
+        elif self._dropped_at_join_epoch.get(state.uuid) != state.last_join_epoch:
+            self._dropped_at_join_epoch[state.uuid] = state.last_join_epoch
             try:
                 # Dropping pages starts writeback, which may block until this commit is applied.
                 await self._workers.run(

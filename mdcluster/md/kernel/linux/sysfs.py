@@ -136,27 +136,27 @@ class MemberDir:
         return None if text == "none" else _number(text)
 
     @property
-    def block(self) -> Path:
+    def block_dir(self) -> Path:
         """The member's sysfs directory as a block device, which has `stat` and `inflight`."""
         return _cached_join(self.path, "block")
 
     @property
     def is_gone(self) -> bool:
         """Whether the disk was pulled or unmapped. md still lists such a disk as a member."""
-        return not self.block.exists()
+        return not self.block_dir.exists()
 
     @property
     def has_no_path(self) -> bool:
         """Whether the disk's transport is blocked on all paths. Its requests then wait in a queue,
         and do not count as in flight (block/blk-mq.c, blk_mq_check_inflight)."""
-        return _has_no_path(self.block)
+        return _has_no_path(self.block_dir)
 
     def enable_iostats(self) -> None:
         """Turn on `queue/iostats`. The driver needs it to see I/O in flight and sync progress."""
-        for place in (self.block, self.block / ".."):
+        for directory in (self.block_dir, self.block_dir / ".."):
             with suppress(SysfsError):
-                if read_attribute(place / "queue/iostats") == "0":
-                    write_attribute(place / "queue/iostats", 1)
+                if read_attribute(directory / "queue/iostats") == "0":
+                    write_attribute(directory / "queue/iostats", 1)
                 return
 
     @property
@@ -190,10 +190,10 @@ class MemberDir:
         """Whether the kernel keeps I/O statistics for the device. It keeps none for multipath NVMe
         on Linux 6.1, or for its partitions on any version. A count of 0 shows that, because every
         disk is read before it is attached. Error gates start at 0, but always have statistics."""
-        return self.sectors_transferred > 0 or (self.block / "dm").exists()
+        return self.sectors_transferred > 0 or (self.block_dir / "dm").exists()
 
     def _read_counters(self, attribute: str) -> list[int]:
-        return _numbers(_cached_join(self.block, attribute))
+        return _numbers(_cached_join(self.block_dir, attribute))
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,12 +306,12 @@ def _has_no_path(block: Path) -> bool:
         below = []  # A partition has no `slaves` directory.
     if below or (block / "dm").exists():
         return all(map(_has_no_path, below))
-    for place in (block, block / ".."):
+    for directory in (block, block / ".."):
         with suppress(SysfsError):
-            return read_attribute(place / "device/state") in _UNREACHABLE
+            return read_attribute(directory / "device/state") in _UNREACHABLE
         with suppress(SysfsError):  # For multipath NVMe, `device` is the subsystem.
-            if (place / "device/subsysnqn").exists():
-                return "live" not in map(read_attribute, place.glob("device/nvme*/state"))
+            if (directory / "device/subsysnqn").exists():
+                return "live" not in map(read_attribute, directory.glob("device/nvme*/state"))
     return False
 
 

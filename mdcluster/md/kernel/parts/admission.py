@@ -23,8 +23,8 @@ class WritesBlockedError(DriverError):
 class WriteAdmission:
     md: ArrayDevice
     table: MemberTable
-    record: TakeoverState
-    activated: bool = False
+    takeover: TakeoverState
+    writes_allowed: bool = False
     activation_lock: threading.Lock = field(default_factory=threading.Lock)
     early_release_lock: threading.Lock = field(default_factory=threading.Lock)
     """Locked in `MemberFailures._release_early`, whose brief `blocked` flag is no new failure."""
@@ -33,7 +33,7 @@ class WriteAdmission:
     @property
     def why_writes_wait(self) -> str:
         """The reason why md blocks all writes although no member has failed, or ''."""
-        waits = not self.activated and self.md.dir.exists() and self.md.write_pending
+        waits = not self.writes_allowed and self.md.dir.exists() and self.md.write_pending
         return "writes wait until the array is activated" if waits else ""
 
     def activate(self) -> None:
@@ -41,19 +41,19 @@ class WriteAdmission:
         with self.activation_lock:
             if self.md.read_only or self.table.pending_failure():
                 return
-            self.activated = True
+            self.writes_allowed = True
             # If a mirror is unreachable, a blocked write may exist only on the failed member.
             # `ArrayWatcher` then unblocks writes once the mirror is back.
-            if not (self.table.just_failed and self.table.in_outage):
+            if not (self.table.failed_since_unblock and self.table.in_outage):
                 self._admit()
         for name, step in list(self._postponed.items()):
             self.run_or_postpone(name, step)
 
     def _admit(self) -> None:
         """Unblock all writes. The members that have just failed are out of date from now on."""
-        if self.table.just_failed:
-            self.table.just_failed = ()
-            self.record.save()
+        if self.table.failed_since_unblock:
+            self.table.failed_since_unblock = ()
+            self.takeover.save()
         for member in self.table.members.values():
             member.rescued_ranges.clear()
         if not self.md.rejects_writes:
@@ -62,7 +62,7 @@ class WriteAdmission:
     def end_write_pending(self) -> None:
         """End a write-pending state that md entered by itself, if `activate` has allowed writes."""
         with self.activation_lock:
-            waits = self.activated and not self.md.rejects_writes and self.md.write_pending
+            waits = self.writes_allowed and not self.md.rejects_writes and self.md.write_pending
             if waits and not self.table.pending_failure():
                 self._admit()
 

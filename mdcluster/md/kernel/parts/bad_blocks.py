@@ -20,9 +20,11 @@ class BadBlocks:
     md: ArrayDevice
     table: MemberTable
     unreadable: Ranges = ()  # the array sectors that no member can supply, as of the last commit
-    window: Range | None = None  # the range that md may copy now; None once the sync is stopped
+    sync_window: Range | None = (
+        None  # the range that md may copy now; None once the sync is stopped
+    )
     repair_pending: bool = False  # The committed state lists sectors that need a repair.
-    source_failed: bool = False  # A trial read of a recovery's source has failed.
+    recovery_source_failed: bool = False  # A trial read of a recovery's source has failed.
 
     def set_unreadable(self, unreadable: Ranges) -> None:
         self.add_to_all_members(ranges.difference(unreadable, self.unreadable))
@@ -54,7 +56,7 @@ class BadBlocks:
             )
         ]
 
-    def rewritten_ranges(self) -> Ranges:
+    def overwritten_unreadable(self) -> Ranges:
         listed = [
             (m, _ranges(m.dir.bad_blocks)) for m in self.table.with_role if m.committed_in_sync
         ]
@@ -71,7 +73,7 @@ class BadBlocks:
         blocks the members concerned (raid1.c, fix_sync_read_error), and the driver copies the
         window again. A failed write still shows as `write_error`. Return False if no sync runs.
         """
-        window = self.window
+        window = self.sync_window
         if window is None:
             return False
         for member in self.table.with_role:

@@ -13,28 +13,28 @@ from mdcluster.md.kernel.parts.read_policy import ReadPolicy
 class Bitmap:
     md: ArrayDevice
     table: MemberTable
-    record: TakeoverState
+    takeover: TakeoverState
     reads: ReadPolicy
     slot: LocalBitmapSlot | None = None
 
-    def mark_implicit_chunks(self) -> None:
+    def mark_chunks_md_will_copy(self) -> None:
         """Set the bits of chunks that md will copy although the bitmap does not ask for it, so that
         other nodes suspend writes there. While a role is vacant, they suspend every window anyway
         (`core/leader/sync/job.py`). While a new member recovers, md does not use the bitmap."""
         assert self.slot is not None
         if not all(m.entry.bitmap_covered for m in self.table.recovering):
             return
-        if self.record.full_sync and not self.table.vacant_roles:
+        if self.takeover.full_sync and not self.table.vacant_roles:
             self.slot.set(0, self.md.geometry.array_sectors)
         elif self.table.was_degraded:
-            self.slot.merge_own()
+            self.slot.resync_own_bits()
 
     def configure(self, slot_offset_sectors: int, *, has_header: bool, fresh: bool = False) -> None:
         """Prepare the slot and md's bitmap settings. The caller then writes `bitmap/location`."""
         self.slot = LocalBitmapSlot(self, slot_offset_sectors, has_header=has_header)
         for member in self.table.members.values():
             if not member.failed:
-                self.slot.write_layout(member.path, fresh=fresh)
+                self.slot.convert_on_member(member.path, fresh=fresh)
         if not has_header:
             put = self.md.dir.write
             put("bitmap/metadata", "external")
@@ -50,5 +50,5 @@ class Bitmap:
 
     def set_slot(self, slot: LocalBitmapSlot | None) -> None:
         self.slot = slot
-        self.record.slot_offset_sectors = -1 if slot is None else slot.offset_sectors
-        self.record.save()
+        self.takeover.slot_offset_sectors = -1 if slot is None else slot.offset_sectors
+        self.takeover.save()

@@ -60,7 +60,7 @@ class BlockedWrites:
         in-sync member has, so a member that stays in use first gets the writes that it missed.
         """
         failed = frozenset(failed)
-        while self.add_failed(failed):
+        while self.add_unblockable(failed):
             if self._may_unblock():
                 time.sleep(SAMPLE_GAP_S)
                 if (
@@ -71,7 +71,7 @@ class BlockedWrites:
                     self.md.dir.write("array_state", "active")
             time.sleep(POLL_S)
 
-    def add_failed(self, failed: Iterable[DeviceId]) -> bool:
+    def add_unblockable(self, failed: Iterable[DeviceId]) -> bool:
         """Add members to a running `unblock`. Return whether md may be awaiting failed writes."""
         with self._lock:
             if self._md_wait_count:
@@ -124,16 +124,16 @@ class BlockedWrites:
 
     def _copy_all_missed_writes(self, members: Iterable[AttachedMember]) -> bool:
         """Copy to these members the writes that they missed. Return False if some may be left."""
-        for member in filter(self._shares_data, members):
+        for member in filter(self._has_mirror, members):
             extents = member.dir.unacknowledged_bad_blocks
             if len(extents) >= EXTENTS_PER_PAGE:
                 return False  # sysfs may have truncated md's bad block list.
             self.copy_missed_writes(member, extents)
         return True
 
-    def _shares_data(self, member: AttachedMember) -> bool:
+    def _has_mirror(self, member: AttachedMember) -> bool:
         """Return whether a write that `member` refused may have succeeded on a mirror."""
-        mirrors = (*self.table.in_sync_besides(member), *self.table.recently_failed)
+        mirrors = (*self.table.in_sync_besides(member), *self.table.failed_with_blocked_writes)
         others, role = {m.entry.role for m in mirrors}, member.entry.role
         return any(
             role in group and not group.isdisjoint(others) for group in self.md.geometry.mirror_sets

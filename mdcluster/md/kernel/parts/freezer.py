@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 class Freezer:
     md: ArrayDevice
     table: MemberTable
-    blocked: BlockedWrites
+    blocked_writes: BlockedWrites
     syncing: bool = False
     _frozen: bool = False  # This driver froze the array. Any program can undo that in sysfs.
     _refreeze_lock: threading.Lock = field(default_factory=threading.Lock)
@@ -38,15 +38,15 @@ class Freezer:
         """Stop any sync, and keep md from starting another. md's sync thread may be waiting for a
         failed write (raid10.c, raise_barrier). This method unblocks writes that failed on an only
         copy, and `KernelDriver.hasten` unblocks other failed writes."""
-        run_in_thread(self._freeze, self.blocked.unblock_last_copy)
+        run_in_thread(self._freeze, self.blocked_writes.unblock_last_copy)
 
     def _freeze(self) -> None:
         """Write "frozen" until no sync runs. Linux 6.1 misses a sync thread that is just starting
         (md.c, action_store), and that thread would copy as soon as `sync_max` is raised again."""
-        with self.blocked.md_waiting():
+        with self.blocked_writes.md_waiting():
             set_writable(self.md.dir.path / "sync_action", True)
             self.md.dir.write("sync_action", "frozen")
-            timeout_s = DISK_TIMEOUT_S if self.table.is_delay_explained else MD_TIMEOUT_S
+            timeout_s = DISK_TIMEOUT_S if self.table.waits_for_disk_or_failure else MD_TIMEOUT_S
             self.md.wait_until(self._is_sync_stopped, "md did not stop copying", timeout_s)
             self.table.retry_while_busy(partial(self.md.dir.write, "sync_min", 0))
             self.table.retry_while_busy(partial(self.md.dir.write, "sync_max", 0))
@@ -54,8 +54,8 @@ class Freezer:
 
     @property
     def was_unfrozen(self) -> bool:
-        at_rest = self._frozen and not (self.md.read_only or self.md.rejects_writes)
-        return at_rest and self.md.dir.read("sync_action") != "frozen"
+        should_be_frozen = self._frozen and not (self.md.read_only or self.md.rejects_writes)
+        return should_be_frozen and self.md.dir.read("sync_action") != "frozen"
 
     def refreeze(self) -> None:
         with self._refreeze_lock:
@@ -77,7 +77,7 @@ class Freezer:
             self._frozen = frozen
             raise
 
-    def announce_sync(self) -> None:
+    def suspend_refreeze(self) -> None:
         """Keep `refreeze` from stopping the sync that the driver is about to start."""
         self.refreeze()
         with self._refreeze_lock:

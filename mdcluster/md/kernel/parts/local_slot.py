@@ -4,7 +4,7 @@ md keeps the bits in memory and in the slot on each member. They are raw before 
 bitmap metadata), and follow md's own header since then (`metadata/bitmap_slot.py`). A sync copies
 only the chunks that md has marked as *needed*: chunks that were set when the array started, or were
 set through `bitmap_set_bits`. An application's write sets a bit without marking it as needed.
-`LocalBitmapSlot._needed` tracks the chunks that md is known to have marked.
+`LocalBitmapSlot._resync_bits` tracks the chunks that md is known to have marked.
 """
 
 import logging
@@ -24,7 +24,7 @@ from mdcluster.metadata.superblock import BLOCK, SECTOR, SUPER_OFFSET_BYTES
 
 log = logging.getLogger(__name__)
 
-TEXT_BYTES_MAX: Final = 4000
+SYSFS_WRITE_BYTES_MAX: Final = 4000
 """One write to a sysfs attribute is at most a page."""
 BIT_CLEAR_DELAY_S: Final = 5
 """The minimum time without a write before md clears a bit (`bitmap/time_base`)."""
@@ -45,35 +45,35 @@ class LocalBitmapSlot:
         self._chunk_sectors = array.md.state.bitmap_chunk_sectors
         self._array_sectors = array.md.geometry.array_sectors
         self._chunk_count = raw.chunk_count(self._array_sectors, self._chunk_sectors)
-        self._bytes = array.md.state.slot_pages * BLOCK
-        self._needed = bytearray(self._bytes)
+        self._size_bytes = array.md.state.slot_pages * BLOCK
+        self._resync_bits = bytearray(self._size_bytes)
         self._header = b""
         if has_header:
             self._header = bitmap_slot.encode_slot_header(
-                self._array_sectors, self._chunk_sectors, self._bytes, BIT_CLEAR_DELAY_S
+                self._array_sectors, self._chunk_sectors, self._size_bytes, BIT_CLEAR_DELAY_S
             )
 
     def covers_size(self, size_sectors: int) -> bool:
         """Return whether the slot is large enough if md uses `size_sectors` of each member."""
         geometry = replace(self._array.md.geometry, size_sectors=size_sectors)
-        return raw.slot_bytes(geometry.array_sectors, self._chunk_sectors) <= self._bytes
+        return raw.slot_bytes(geometry.array_sectors, self._chunk_sectors) <= self._size_bytes
 
     def resize(self) -> None:
         """Follow a resize of the array. On every host md flags the new space for resync, in memory
         only (md-bitmap.c, md_bitmap_resize)."""
         before, self._array_sectors = self._chunk_count, self._array.md.geometry.array_sectors
         self._chunk_count = raw.chunk_count(self._array_sectors, self._chunk_sectors)
-        raw.set_range(self._needed, before, max(before, self._chunk_count))
-        raw.clear_range(self._needed, self._chunk_count, 8 * self._bytes)
+        raw.set_range(self._resync_bits, before, max(before, self._chunk_count))
+        raw.clear_range(self._resync_bits, self._chunk_count, 8 * self._size_bytes)
 
     @property
     def size_sectors(self) -> int:
-        return self._bytes // SECTOR
+        return self._size_bytes // SECTOR
 
-    def write_layout(self, path: str, *, fresh: bool = False) -> None:
+    def convert_on_member(self, path: str, *, fresh: bool = False) -> None:
         """Convert one member's bitmap slot to this kernel's format. `fresh` clears all its bits."""
         at_bytes = self.offset_sectors * SECTOR
-        if self._header and self._chunk_count > 8 * (self._bytes - len(self._header)):
+        if self._header and self._chunk_count > 8 * (self._size_bytes - len(self._header)):
             raise DriverError(
                 f"array {self._array.md.name}: this kernel needs a {len(self._header)}-byte header "
                 "in each bitmap slot, and there is no room; run mdcadm --release and then --adopt, "
@@ -81,8 +81,8 @@ class LocalBitmapSlot:
             )
         try:
             with DeviceReader(path) as reader:
-                found = reader.read(at_bytes, self._bytes)
-            empty = self._header.ljust(self._bytes, b"\0")
+                found = reader.read(at_bytes, self._size_bytes)
+            empty = self._header.ljust(self._size_bytes, b"\0")
             for data in (empty,) if fresh else bitmap_slot.conversion_writes(found, self._header):
                 # A node may write its own bitmap slot without passing the write gate.
                 with DeviceWriter(path, lambda: None) as writer:
@@ -103,15 +103,15 @@ class LocalBitmapSlot:
         try:
             for path in (path for path, bits in found.items() if bits not in (None, wanted)):
                 with DeviceReader(path) as reader:
-                    head = reader.read(at_bytes, self._bytes)[: len(self._header)]
+                    head = reader.read(at_bytes, self._size_bytes)[: len(self._header)]
                 with DeviceWriter(path, lambda: None) as writer:  # Our slot needs no write gate.
-                    writer.write(at_bytes, (head + wanted)[: self._bytes])
+                    writer.write(at_bytes, (head + wanted)[: self._size_bytes])
         except MetadataError as error:
             raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
 
-    def mark_needed_again(self) -> None:
+    def restore_resync_bits(self) -> None:
         """Flag the dirty chunks for resync, which md omits if it loads a bitmap after the start."""
-        self._set_bits_in_md(list(raw.extents(bytes(self._needed), self._chunk_count)))
+        self._set_bits_in_md(list(raw.extents(bytes(self._resync_bits), self._chunk_count)))
 
     def set(self, lo_sectors: int, hi_sectors: int) -> None:
         """Durably set the bits of these array sectors, so that the next sync copies them."""
@@ -123,8 +123,8 @@ class LocalBitmapSlot:
         erases those slots next, so wait until the bits are on disk. md itself does not wait for a
         bitmap page that is already being written (md-bitmap.c, __bitmap_unplug)."""
         bits = raw.union(self._read_union(offset) for offset in offsets_sectors)
-        # Set the bits in `_needed` again, as md has cleared those of a window that later failed.
-        self._set_bits_in_md(raw.extents(raw.union((bits, self._needed)), self._chunk_count))
+        # Set the bits in `_resync_bits` again, as md has cleared those of a window that later failed.
+        self._set_bits_in_md(raw.extents(raw.union((bits, self._resync_bits)), self._chunk_count))
         self._array.md.wait_until(
             lambda: self._is_on_disk(bits), "md did not write the requested bitmap bits"
         )
@@ -134,7 +134,7 @@ class LocalBitmapSlot:
         merged = raw.union((found, bits))
         return raw.count(merged, self._chunk_count) == raw.count(found, self._chunk_count)
 
-    def merge_own(self) -> None:
+    def resync_own_bits(self) -> None:
         """Flag all dirty chunks of our bitmap for resync. They cover the writes a member missed."""
         self.merge([self.offset_sectors])
 
@@ -157,20 +157,20 @@ class LocalBitmapSlot:
         to_the_end = hi_sectors >= self._array_sectors
         end = self._chunk_count if to_the_end else hi_sectors // self._chunk_sectors
         if first < end:
-            raw.clear_range(self._needed, first, end)
+            raw.clear_range(self._resync_bits, first, end)
 
-    def needed_sectors(self, lo_sectors: int, hi_sectors: int) -> int:
-        return sum(hi - lo for lo, hi in self.needed_ranges(lo_sectors, hi_sectors))
+    def sectors_to_copy(self, lo_sectors: int, hi_sectors: int) -> int:
+        return sum(hi - lo for lo, hi in self.ranges_to_copy(lo_sectors, hi_sectors))
 
-    def needed_ranges(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
+    def ranges_to_copy(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
         """Yield the parts of [lo, hi) that md has to copy."""
         hi = min(hi_sectors, self._array_sectors)
         return raw.sector_extents(
-            bytes(self._needed), hi, self._chunk_sectors, lo_sectors=lo_sectors
+            bytes(self._resync_bits), hi, self._chunk_sectors, lo_sectors=lo_sectors
         )
 
-    def next_needed(self, from_sectors: int) -> int | None:
-        return next((lo for lo, _ in self.needed_ranges(from_sectors, self._array_sectors)), None)
+    def next_to_copy(self, from_sectors: int) -> int | None:
+        return next((lo for lo, _ in self.ranges_to_copy(from_sectors, self._array_sectors)), None)
 
     def next_dirty_sector(self, from_sectors: int) -> int | None:
         return next((lo for lo, _ in self.dirty_ranges(from_sectors, self._array_sectors)), None)
@@ -183,18 +183,18 @@ class LocalBitmapSlot:
 
     def _mark(self, bits: bytes) -> None:
         for first, end in raw.extents(bits, self._chunk_count):
-            raw.set_range(self._needed, first, end)
+            raw.set_range(self._resync_bits, first, end)
 
     def _set_bits_in_md(self, extents: Iterable[tuple[int, int]]) -> None:
         """Set these chunks' bits and flag them for resync. md also lowers `resync_start`."""
         text = ""
         for first, end in extents:
             word = f"{first}-{end - 1} " if end - first > 1 else f"{first} "
-            if len(text) + len(word) > TEXT_BYTES_MAX:
+            if len(text) + len(word) > SYSFS_WRITE_BYTES_MAX:
                 self._array.md.dir.write("bitmap_set_bits", text)
                 text = ""
             text += word
-            raw.set_range(self._needed, first, end)
+            raw.set_range(self._resync_bits, first, end)
         if text:
             self._array.md.dir.write("bitmap_set_bits", text)
         self._array.reads.apply()
@@ -204,7 +204,7 @@ class LocalBitmapSlot:
         found = self._read(offset_sectors)
         if bad := [path for path, bits in found.items() if bits is None]:
             log.warning(UNREADABLE_SLOT_WARNING, self._array.md.name, bad[0], offset_sectors)
-            return b"\xff" * self._bytes
+            return b"\xff" * self._size_bytes
         return raw.union(filter(None, found.values()))
 
     def _read(self, offset_sectors: int) -> dict[str, bytes | None]:
@@ -224,7 +224,9 @@ class LocalBitmapSlot:
         if the superblock cannot be read either."""
         with DeviceReader(path) as reader:
             try:
-                return bitmap_slot.strip_header(reader.read(offset_sectors * SECTOR, self._bytes))
+                return bitmap_slot.strip_header(
+                    reader.read(offset_sectors * SECTOR, self._size_bytes)
+                )
             except DeviceError:
                 reader.read(SUPER_OFFSET_BYTES, BLOCK)
                 return None

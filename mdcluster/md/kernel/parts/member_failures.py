@@ -30,7 +30,7 @@ from mdcluster.md.kernel.parts.read_policy import READ_ERRORS_MAX, ReadPolicy
 
 BAD_BLOCKS_MAX = 512
 """The capacity of md's bad block list (MAX_BADBLOCKS of include/linux/badblocks.h)."""
-EARLY_RELEASE_S = 1.0
+GATE_RELEASE_DELAY_S = 1.0
 """How long a closed error gate delays errors for nodes that are still applying a member failure."""
 
 
@@ -38,15 +38,15 @@ EARLY_RELEASE_S = 1.0
 class MemberFailures:
     md: ArrayDevice
     table: MemberTable
-    record: TakeoverState
+    takeover: TakeoverState
     admission: WriteAdmission
-    blocked: BlockedWrites
+    blocked_writes: BlockedWrites
     freezer: Freezer
     reads: ReadPolicy
     bitmap: Bitmap  # unused; kept so that the constructor stays compatible
     refused_writes: int = 0  # how often writes failed for good because the only copy rejected them
 
-    def close_dropped_gates(self, state: ArrayState) -> None:
+    def close_gates_of_dropped(self, state: ArrayState) -> None:
         """Close the error gates of members that `state` has dropped, without waiting. Two kinds of
         member are left to `fail`: one that md needs until its replacement is in sync, and one that
         `--split` removes, which must still get the writes in flight."""
@@ -60,7 +60,7 @@ class MemberFailures:
             )
             if member.device in in_use:
                 member.gate.handle(GateEvent.COMMITTED_IN_USE)
-            elif member.phase is GatePhase.INHERITED or not (
+            elif member.gate_phase is GatePhase.INHERITED or not (
                 needed or state.is_split(member.device)
             ):
                 member.gate.handle(GateEvent.COMMITTED_FAULTY)
@@ -68,7 +68,7 @@ class MemberFailures:
     def fail(self, device: DeviceId, drain_s: float) -> None:
         """Stop using a member. Its error gate closes, and `unblock` later sets it faulty in md. A
         member without an error gate is set faulty here, once its writes have drained, `drain_s` has
-        passed, or `fail_early` has ended the wait."""
+        passed, or `stop_waiting_for` has ended the wait."""
         member = self.table.attached(device)
         if member.failed and "faulty" in member.dir.flags:
             return
@@ -81,19 +81,19 @@ class MemberFailures:
                 f"array {self.md.name}: {member.path} is the last good member, it cannot be failed"
             )
         with self.admission.activation_lock:
-            self.admission.activated = False
+            self.admission.writes_allowed = False
         if member.gate:
             member.gate.handle(GateEvent.COMMITTED_FAULTY)
         self.table.mark_failed(member)
-        self.record.save()
+        self.takeover.save()
         member.set_in_transition(False)
         # Stop the sync even if md has already failed the member. The sync thread may be waiting for
-        # a failed write, and `fail_early` can end that wait only while this method is running.
+        # a failed write, and `stop_waiting_for` can end that wait only while this method is running.
         if self.freezer.syncing:
             self.freezer.freeze()
         if "faulty" in member.dir.flags:
             return
-        if member.phase is GatePhase.ISOLATED and member.entry.role >= 0:
+        if member.gate_phase is GatePhase.ISOLATED and member.entry.role >= 0:
             self.md.dir.write(
                 "max_read_errors", READ_ERRORS_MAX if self.table.has_single_copy else 0
             )
@@ -107,52 +107,54 @@ class MemberFailures:
         self.reads.set_read_error_policy()
 
     def _block_writes(self, member: AttachedMember) -> None:
-        """Set `blocked` on the member. For any write, raid10 checks that flag only on its lowest
+        """Set `blocked_writes` on the member. For any write, raid10 checks that flag only on its lowest
         roles (raid10.c, wait_blocked_dev), so a member in one of those roles is blocked too."""
         member.dir.write("state", "blocked")
         copies = self.md.geometry.copies
         if self.md.state.level == 10 and member.entry.role >= copies:
             first = (m for m in self.table.with_role if m.entry.role < copies)
             if other := next(first, None):
-                other.blocked_as_proxy = True
-                self.record.save()
+                other.blocked_for_other = True
+                self.takeover.save()
                 other.dir.write("state", "blocked")
 
-    def _unblock_proxies(self) -> None:
+    def _clear_blocked_for_other(self) -> None:
         for member in self.table.members.values():
-            if member.blocked_as_proxy:
+            if member.blocked_for_other:
                 if "faulty" not in member.dir.flags and not member.dir.unacknowledged_bad_blocks:
                     member.dir.write("state", "-blocked")
-                member.blocked_as_proxy = False
-                self.record.save()
+                member.blocked_for_other = False
+                self.takeover.save()
 
-    def report(self, member: AttachedMember) -> None:
+    def report_io_error(self, member: AttachedMember) -> None:
         """Report that user-space I/O to a member has failed. md has not seen the error, so close
-        the error gate or set `blocked`. `ArrayWatcher` then tells the cluster."""
+        the error gate or set `blocked_writes`. `ArrayWatcher` then tells the cluster."""
         if member.gate and not is_reachable(member.disk):
             member.gate.begin_outage()
         elif not self.table.is_last_good(member):
-            member.blocked_as_proxy = False
+            member.blocked_for_other = False
             self._block_writes(member)
 
     @staticmethod
     def _may_have_writes_in_flight(member: AttachedMember) -> bool:
         """Return whether the member may have writes in flight. The kernel cannot count those for a
         device that is gone or has no path."""
-        place = member.dir
-        unknown = not member.gate and (place.is_gone or place.has_no_path)
-        waits = unknown or place.writes_in_flight > 0
-        return waits and "faulty" not in place.flags
+        member_dir = member.dir
+        unknown = not member.gate and (member_dir.is_gone or member_dir.has_no_path)
+        waits = unknown or member_dir.writes_in_flight > 0
+        return waits and "faulty" not in member_dir.flags
 
-    def fail_early(self, failed: frozenset[DeviceId], *, applied_everywhere: bool) -> None:
+    def stop_waiting_for(self, failed: frozenset[DeviceId], *, applied_everywhere: bool) -> None:
         """Stop waiting for failed members' I/O. With `applied_everywhere`, no node uses them."""
         members = [m for m in self.table.members.values() if m.device in failed]
         may_release = partial(_may_release, applied_everywhere=applied_everywhere)
         gated = [m for m in members if m.gate and may_release(m.gate)]
-        if self.blocked.md_waits:  # md holds its lock, so a new `faulty` flag would block writes.
+        if (
+            self.blocked_writes.md_waits
+        ):  # md holds its lock, so a new `faulty` flag would block writes.
             self.release_awaited_gates(failed, applied_everywhere=applied_everywhere)
             if applied_everywhere or gated:
-                self.blocked.unblock(failed)
+                self.blocked_writes.unblock(failed)
             return
         for member in members:
             if member in gated:
@@ -168,7 +170,7 @@ class MemberFailures:
         self, failed: frozenset[DeviceId], *, applied_everywhere: bool
     ) -> None:
         """Make these members' error gates fail their I/O, if md waits for it under its lock."""
-        for member in list(self.table.members.values()) if self.blocked.md_waits else ():
+        for member in list(self.table.members.values()) if self.blocked_writes.md_waits else ():
             gate = member.gate
             if (
                 gate
@@ -182,7 +184,7 @@ class MemberFailures:
         with self.admission.early_release_lock:
             if not self.table.is_last_good(member):
                 self.table.mark_failed(member)
-                self.record.save()
+                self.takeover.save()
             self._release_gate(member)
             if "faulty" in member.dir.flags:
                 member.dir.write("state", "-write_error")
@@ -193,9 +195,9 @@ class MemberFailures:
         does not retry them sector by sector. If a mirror is failing too, the order is reversed, so
         that md records the missed writes."""
         assert member.gate is not None
-        if any(m.in_outage for m in self.table.members.values() if m is not member):
+        if any(m.has_path_outage for m in self.table.members.values() if m is not member):
             member.gate.release()
-            end_s = time.monotonic() + EARLY_RELEASE_S
+            end_s = time.monotonic() + GATE_RELEASE_DELAY_S
             while member.dir.writes_in_flight and time.monotonic() < end_s:
                 time.sleep(POLL_S)
         try:
@@ -207,7 +209,7 @@ class MemberFailures:
             member.gate.release()
 
     def unblock(self, device: DeviceId) -> None:
-        """Clear md's `blocked` flag of a member. Writes that the only copy rejected now fail. md's
+        """Clear md's `blocked_writes` flag of a member. Writes that the only copy rejected now fail. md's
         record of write errors is cleared first, even for a faulty member, or a raid10 would wait in
         each later write to those blocks (raid10.c, wait_blocked_dev)."""
         member = self.table.members.get(device)
@@ -217,8 +219,8 @@ class MemberFailures:
             self._release_gate(member)
             self.reads.set_read_error_policy()
         status = status_of(member)
-        holds = not status.faulty and (status.blocked or status.unacknowledged_errors)
-        if holds and not self.table.is_last_good(member):
+        blocks_writes = not status.faulty and (status.blocked or status.unacknowledged_errors)
+        if blocks_writes and not self.table.is_last_good(member):
             raise DriverError(
                 f"array {self.md.name}: {member.path} is not faulty; its writes stay blocked"
             )
@@ -232,14 +234,14 @@ class MemberFailures:
             if member.gate:
                 member.gate.proposal_refused()
             # Before Linux 6.7, the sysfs writes below need md's lock, so end md's wait first.
-            self.blocked.unblock_last_copy()
+            self.blocked_writes.unblock_last_copy()
             self._fail_diverged_mirrors(member)
-            self._acknowledge(member)
+            self._acknowledge_bad_blocks(member)
         # With `write_error` set, md would leave the member out of later writes to its bad blocks.
         member.dir.write("state", "-write_error")
         member.dir.write("state", "-blocked")
         member.unblock_count += 1
-        self._unblock_proxies()
+        self._clear_blocked_for_other()
 
     def _fail_diverged_mirrors(self, last: AttachedMember) -> None:
         """Fail the recovering mirrors of `last`, which may have a write that `last` rejected. A
@@ -251,14 +253,14 @@ class MemberFailures:
         }
         for member in self.table.recovering:
             if member.entry.role in roles and "in_sync" not in member.dir.flags:
-                self.report(member)
+                self.report_io_error(member)
 
-    def _acknowledge(self, member: AttachedMember) -> None:
+    def _acknowledge_bad_blocks(self, member: AttachedMember) -> None:
         """Rewrite each bad block of the member from a mirror, and acknowledge it. This loops, since
         one sysfs read shows only a page of md's list, and new entries may appear meanwhile."""
         for _ in range(BAD_BLOCKS_MAX):
             extents = member.dir.unacknowledged_bad_blocks
-            self.blocked.copy_missed_writes(member, extents)
+            self.blocked_writes.copy_missed_writes(member, extents)
             for first, length in extents:
                 member.dir.write("bad_blocks", f"{first} {length}")
             if not extents:
@@ -276,12 +278,12 @@ def _forbid_rewrites(faulty: AttachedMember) -> None:
 
     thread = threading.Thread(target=set_failfast, name="failfast", daemon=True)
     thread.start()
-    thread.join(EARLY_RELEASE_S)
+    thread.join(GATE_RELEASE_DELAY_S)
 
 
 def _may_release(gate: ErrorGate, *, applied_everywhere: bool) -> bool:
     """Return whether md may see the errors of a member that the cluster has failed. Other nodes
     have closed their error gates, and with `applied_everywhere` have also applied the commit."""
     if gate.phase is GatePhase.ISOLATED:
-        return applied_everywhere or gate.phase_age_s >= EARLY_RELEASE_S
-    return gate.state.in_outage and (applied_everywhere or gate.state.reported)
+        return applied_everywhere or gate.phase_age_s >= GATE_RELEASE_DELAY_S
+    return gate.state.in_outage and (applied_everywhere or gate.state.failure_reported)

@@ -25,63 +25,66 @@ def block_reads(table: MemberTable) -> None:
     drop_page_cache(table.md.device_path)
 
 
-def fail_member(array: ArrayDevice, member: AttachedMember) -> None:
+def fail_member(md: ArrayDevice, member: AttachedMember) -> None:
     """Fail a member, even if no other member has its data."""
     member.failed = True
-    set_faulty(array, member.dir, member.md_number)
+    set_faulty(md, member.dir, member.md_number)
 
 
-def set_faulty(array: ArrayDevice, place: MemberDir, number: tuple[int, int]) -> None:
+def set_faulty(md: ArrayDevice, member_dir: MemberDir, number: tuple[int, int]) -> None:
     try:
-        if "faulty" not in place.flags:
-            array.dir.write("fail_last_dev", 1)
+        if "faulty" not in member_dir.flags:
+            md.dir.write("fail_last_dev", 1)
             # Once the last member has failed, md returns EBUSY but still sets the device faulty.
             with suppress(DriverError):
-                array.set_faulty(number)
-        if "faulty" not in place.flags:
-            raise DriverError(f"array {array.name}: md did not set {place.name} faulty")
-        if "blocked" in place.flags:
-            place.write("state", "-blocked")
+                md.set_faulty(number)
+        if "faulty" not in member_dir.flags:
+            raise DriverError(f"array {md.name}: md did not set {member_dir.name} faulty")
+        if "blocked" in member_dir.flags:
+            member_dir.write("state", "-blocked")
     except SysfsError:
-        if place.path.exists():  # Otherwise another thread has removed the device.
+        if member_dir.path.exists():  # Otherwise another thread has removed the device.
             raise
 
 
 def make_readable(reads: ReadPolicy, member: AttachedMember) -> None:
     """Make md read from an attached member, and drop any other member that has the same role."""
-    array, role, place = reads.md, member.entry.role, member.dir
+    md, role, member_dir = reads.md, member.entry.role, member.dir
     for other in reads.table.members.values():
         if other is not member and other.dir.slot == role and not other.entry.replacement:
-            fail_member(array, other)
-            _set_role(array, other.dir, -1)
+            fail_member(md, other)
+            _set_role(md, other.dir, -1)
     member.set_in_transition(True)
     try:
         with reads.resync_start_cleared():
-            _set_role(array, place, role)
-            set_faulty(array, place, member.number)
-            _set_role(array, place, -1)
-            place.write("state", "insync")
-            place.write("state", "re-add")
-            array.wait_until(
-                lambda: place.slot == role or reads.blocked, f"md did not take {member.path} back"
+            _set_role(md, member_dir, role)
+            set_faulty(md, member_dir, member.disk_number)
+            _set_role(md, member_dir, -1)
+            member_dir.write("state", "insync")
+            member_dir.write("state", "re-add")
+            md.wait_until(
+                lambda: member_dir.slot == role or reads.blocked,
+                f"md did not take {member.path} back",
             )
     except DriverError:
-        fail_member(array, member)  # The next attempt removes the member and starts afresh.
+        fail_member(md, member)  # The next attempt removes the member and starts afresh.
         raise
     finally:
         member.set_in_transition(False)
     if reads.blocked:  # Another thread has blocked reads meanwhile.
-        fail_member(array, member)
+        fail_member(md, member)
 
 
-def _set_role(array: ArrayDevice, place: MemberDir, role: int) -> None:
+def _set_role(md: ArrayDevice, member_dir: MemberDir, role: int) -> None:
     """Give a device `role`, or no role if it is -1. Retry, as md's thread changes roles too."""
 
     def moved() -> bool:
         with suppress(SysfsError):
             if role >= 0:
-                place.write("state", "insync")  # Otherwise an incomplete raid10 refuses the device.
-            place.write("slot", role if role >= 0 else "none")
-        return place.slot == role
+                member_dir.write(
+                    "state", "insync"
+                )  # Otherwise an incomplete raid10 refuses the device.
+            member_dir.write("slot", role if role >= 0 else "none")
+        return member_dir.slot == role
 
-    array.wait_until(moved, f"md did not change the role of {place.name}")
+    md.wait_until(moved, f"md did not change the role of {member_dir.name}")

@@ -24,7 +24,9 @@ class ReadPolicy:
     ranges: SuspendedRanges
     freezer: Freezer
     pinned: bool = True
-    avoided: frozenset[DeviceId] = frozenset()  # A raid1 reads these members only as a last resort.
+    avoided_members: frozenset[DeviceId] = (
+        frozenset()
+    )  # A raid1 reads these members only as a last resort.
     blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
 
     def apply(self) -> None:
@@ -47,16 +49,16 @@ class ReadPolicy:
             members = self.table.members.values()
             good = [m for m in members if m.committed_in_sync and "in_sync" in m.dir.flags]
             first = min(good, key=lambda m: m.entry.role, default=None)
-        all_are = self.uses_failfast
-        avoided = self.avoided if self.md.state.level == 1 and not self.pinned else ()
+        all_write_mostly = self.uses_failfast
+        avoided = self.avoided_members if self.md.state.level == 1 and not self.pinned else ()
         wanted = {
-            member: all_are
+            member: all_write_mostly
             or member.device in avoided
             or (first not in (None, member) and member.entry.role >= 0)
             for member in self.table.members.values()
         }
         changed = any(on != ("write_mostly" in m.dir.flags) for m, on in wanted.items())
-        with self.ranges.drained() if changed else nullcontext():
+        with self.ranges.suspended_if_md_drains() if changed else nullcontext():
             for member, on in wanted.items():
                 member.set_flag("writemostly", "write_mostly", on=on)
 

@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 class MemberRoles:
     md: ArrayDevice
     table: MemberTable
-    record: TakeoverState
+    takeover: TakeoverState
     admission: WriteAdmission
     ranges: SuspendedRanges
     freezer: Freezer
@@ -50,38 +50,38 @@ class MemberRoles:
     def attach(self, entry: Member, path: str) -> AttachedMember:
         """Attach a disk. An in-sync member gets its role now, and others later by `give_role`."""
         number = _device_number(path)
-        place = self.md.member_dir(number)
+        member_dir = self.md.member_dir(number)
         # Without mdcluster's udev rule, stock `mdadm -I` may already have added the disk.
-        if place.path.exists():
-            self._detach(place, number)
+        if member_dir.path.exists():
+            self._detach(member_dir, number)
             self._wait_until_closed(path)
         if self.bitmap.slot is not None:
-            self.bitmap.slot.write_layout(path)
+            self.bitmap.slot.convert_on_member(path)
         member = AttachedMember(
-            entry, path, number, place, committed_in_sync=entry.state is MemberState.IN_SYNC
+            entry, path, number, member_dir, committed_in_sync=entry.state is MemberState.IN_SYNC
         )
         if self.table.gates and self.table.wants_gates and self.table.gates.may_create():
-            for stranger in filter(_is_gate, self.table.unknown_devices):
-                self._remove_unknown_device(stranger)
+            for unknown in filter(_is_gate, self.table.unknown_devices):
+                self._remove_unknown_device(unknown)
             member.gate = self.table.gates.create(Disk(path, number))
-            member.dir = place = self.md.member_dir(member.md_number)
+            member.dir = member_dir = self.md.member_dir(member.md_number)
         number = member.md_number
         try:
             self.md.dir.write("new_dev", f"{number[0]}:{number[1]}")
-            place.write("offset", entry.data_offset_sectors)
-            place.write("size", self.md.state.size_sectors // 2)
-            place.write("state", "external_bbl")
+            member_dir.write("offset", entry.data_offset_sectors)
+            member_dir.write("size", self.md.state.size_sectors // 2)
+            member_dir.write("state", "external_bbl")
             self.bad_blocks.add_to_member(member)
             if member.committed_in_sync:
-                place.write("slot", entry.role)
+                member_dir.write("slot", entry.role)
         except DriverError:
-            if place.path.exists():
-                self._detach(place, number)
+            if member_dir.path.exists():
+                self._detach(member_dir, number)
             if member.gate and self.table.gates:
                 self.table.gates.remove(member.gate)
             raise
         self.table.add(member)
-        self.record.save()
+        self.takeover.save()
         return member
 
     def reattach(self, member: AttachedMember) -> None:
@@ -93,7 +93,9 @@ class MemberRoles:
             self.md.wait_until(lambda: self.table.is_quiet, "md did not finish its writes")
             member.set_in_transition(True)
             problem = ""
-            while not self._is_replaced(member):  # Never give up, or writes would miss the member.
+            while not self._is_reattached(
+                member
+            ):  # Never give up, or writes would miss the member.
                 try:
                     self._attach_again(member)
                 except DriverError as error:
@@ -104,7 +106,7 @@ class MemberRoles:
             log.info("array %s: %s was attached again", self.md.name, member.path)
             self.admission.end_write_pending_while_suspended()
 
-    def _is_replaced(self, old: AttachedMember) -> bool:
+    def _is_reattached(self, old: AttachedMember) -> bool:
         new = self.table.members.get(old.device)
         return new is not None and new is not old and new.dir.slot == old.entry.role
 
@@ -114,9 +116,9 @@ class MemberRoles:
                 self.md.set_faulty(member.md_number)
                 member.dir.write("state", "-blocked")
                 self.admission.end_write_pending_while_suspended()
-            self._detach(member.dir, member.number)
+            self._detach(member.dir, member.disk_number)
             self.table.remove(member.device)
-            self.record.save()
+            self.takeover.save()
         self._wait_until_closed(member.path)
         self.add(member.entry, member.path)
 
@@ -139,21 +141,21 @@ class MemberRoles:
             return
         if member.held_at_gate and member.entry.role >= 0:
             self.admission.raise_if_writes_blocked()
-        with self.ranges.drained():
+        with self.ranges.suspended_if_md_drains():
             member.set_in_transition(member.entry.role < 0)  # A removed spare has not failed.
             self._detach(member.dir, member.md_number)
         self.table.remove(member.device)
-        self.record.save()
+        self.takeover.save()
 
-    def _detach(self, place: MemberDir, number: tuple[int, int]) -> None:
+    def _detach(self, member_dir: MemberDir, number: tuple[int, int]) -> None:
         """Set a device faulty, then remove it. "remove" alone would give a spare a vacant role, and
         then find it busy (md.c, state_store and remove_and_add_spares)."""
         running = self.md.dir.state != "inactive"
         if running and self.md.read_only:
-            read_only.set_faulty(self.md, place, number)
-        elif running and "faulty" not in place.flags:
+            read_only.set_faulty(self.md, member_dir, number)
+        elif running and "faulty" not in member_dir.flags:
             self.md.set_faulty(number)
-        self.table.retry_while_busy(partial(place.write, "state", "remove"))
+        self.table.retry_while_busy(partial(member_dir.write, "state", "remove"))
 
     def add(self, entry: Member, path: str) -> None:
         """Add a spare, a recovering member or an in-sync member, or give a spare its role."""
@@ -167,7 +169,7 @@ class MemberRoles:
         if spare is None:
             if entry.bitmap_covered and self.bitmap.slot is not None:
                 self.bitmap.slot.merge_from_member(path)
-            with self.ranges.drained():
+            with self.ranges.suspended_if_md_drains():
                 member = self.attach(wanted, path)
         else:
             member = spare
@@ -183,7 +185,7 @@ class MemberRoles:
             in_sync = entry.state is MemberState.IN_SYNC
             self.give_role(member, None if in_sync else 0)
             if in_sync:
-                with self.ranges.drained():
+                with self.ranges.suspended_if_md_drains():
                     self._finish_recovery([member])
                 member.committed_in_sync, member.entry = True, entry
             self.reads.apply()
@@ -193,7 +195,7 @@ class MemberRoles:
             elif member.dir.slot < 0:
                 self._detach(member.dir, member.md_number)
                 self.table.remove(entry.device)
-                self.record.save()
+                self.takeover.save()
             raise
 
     def _check_role(self, entry: Member) -> None:
@@ -216,7 +218,7 @@ class MemberRoles:
         if member.entry.bitmap_covered and valid_sectors is not None:
             member.dir.write("state", "insync")
         else:
-            self.record.set_full_sync(True)
+            self.takeover.set_full_sync(True)
         for other in self.table.members.values():
             if other is not member and other.dir.slot == member.entry.role:
                 other.dir.write("state", "want_replacement")
@@ -242,7 +244,7 @@ class MemberRoles:
             for member in fresh:
                 read_only.make_readable(self.reads, member)
         elif fresh:
-            with self.ranges.all_suspended(), self._replaced_by(fresh):
+            with self.ranges.all_suspended(), self._hiding_replaced(fresh):
                 self.set_recovery_start(fresh, None)
                 self._finish_recovery(fresh)
         for member in members:
@@ -251,7 +253,7 @@ class MemberRoles:
         self.reads.apply()
 
     @contextmanager
-    def _replaced_by(self, fresh: Iterable[AttachedMember]) -> Iterator[None]:
+    def _hiding_replaced(self, fresh: Iterable[AttachedMember]) -> Iterator[None]:
         """Keep `ArrayWatcher` from reporting the old members that md fails after a `--replace`."""
         roles = {m.entry.role for m in fresh if m.entry.replacement}
         replaced = [m for m in self.table.in_sync if m.entry.role in roles]
@@ -294,7 +296,7 @@ class MemberRoles:
         try:
             self.md.set_faulty(member.md_number)
             member.dir.write("state", "-blocked")
-            if self.admission.activated:
+            if self.admission.writes_allowed:
                 self.md.dir.write("array_state", "active")
             self.table.retry_while_busy(partial(member.dir.write, "slot", "none"))
             member.dir.write("state", "re-add")
@@ -315,7 +317,7 @@ class MemberRoles:
         of them may be the only member left when the missing member returns.
         """
         exposed = [m for m in self.table.recovering if not m.entry.replacement]
-        if self.md.state.level != 1 or self.md.is_old_md:
+        if self.md.state.level != 1 or self.md.is_linux_6_1:
             exposed = []
         shared = self.bitmap.slot if self.table.recovering and self.table.vacant_roles else None
         if not exposed and shared is None:
@@ -335,21 +337,23 @@ class MemberRoles:
     def prevent_auto_recovery(self) -> None:
         """Keep md from starting its own recovery. After a failed `--replace` it would use any spare
         instead (raid1.c, raid1_add_disk), and it would give a vacant role to a non-member disk."""
-        for place in self.table.unknown_devices:
-            self._remove_unknown_device(place)
+        for member_dir in self.table.unknown_devices:
+            self._remove_unknown_device(member_dir)
         replaced = {m.entry.role for m in self.table.members.values() if m.entry.replacement}
         for member in self.table.members.values():
             if member.committed_in_sync and not member.failed and member.entry.role not in replaced:
                 member.set_flag("want_replacement", "want_replacement", on=False)
 
-    def _remove_unknown_device(self, place: MemberDir) -> None:
+    def _remove_unknown_device(self, member_dir: MemberDir) -> None:
         """Remove a device left by an interrupted `attach` or by `mdadm -I`. mdadm sets no data
         offset, so a recovery would overwrite the superblock (md.c, md_add_new_disk)."""
-        log.warning("array %s: removed %s, which is not a member", self.md.name, place.name)
-        with self.ranges.drained():
-            if "faulty" not in place.flags:  # md would give a working spare a role on "remove".
-                place.write("state", "faulty")
-            self.table.retry_while_busy(partial(place.write, "state", "remove"))
+        log.warning("array %s: removed %s, which is not a member", self.md.name, member_dir.name)
+        with self.ranges.suspended_if_md_drains():
+            if (
+                "faulty" not in member_dir.flags
+            ):  # md would give a working spare a role on "remove".
+                member_dir.write("state", "faulty")
+            self.table.retry_while_busy(partial(member_dir.write, "state", "remove"))
 
     @contextmanager
     def _spares_detached(self) -> Iterator[None]:
@@ -368,7 +372,7 @@ class MemberRoles:
     def _finish_recovery(self, members: Iterable[AttachedMember]) -> None:
         """Run an empty recovery, so that md marks `members` as in sync and does nothing else."""
         self.prevent_auto_recovery()
-        self.freezer.announce_sync()
+        self.freezer.suspend_refreeze()
         with self._spares_detached(), self.reads.resync_start_cleared():
             try:
                 self.md.dir.write("sync_max", "max")
@@ -377,13 +381,13 @@ class MemberRoles:
                     lambda: all("in_sync" in m.dir.flags for m in members),
                     "md did not activate a recovered member",
                 )
-                self.record.set_full_sync(False)
+                self.takeover.set_full_sync(False)
             finally:
                 self.freezer.freeze()
 
 
-def _is_gate(place: MemberDir) -> bool:
-    return is_error_gate(place.block)
+def _is_gate(member_dir: MemberDir) -> bool:
+    return is_error_gate(member_dir.block_dir)
 
 
 def _is_open_exclusively(path: str) -> bool:

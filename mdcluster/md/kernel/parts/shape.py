@@ -23,7 +23,7 @@ from mdcluster.md.raid import geometry_of
 class ArrayShape:
     md: ArrayDevice
     table: MemberTable
-    record: TakeoverState
+    takeover: TakeoverState
     admission: WriteAdmission
     ranges: SuspendedRanges
     freezer: Freezer
@@ -38,15 +38,17 @@ class ArrayShape:
             raise DriverError(
                 f"array {self.md.name}: cannot change the number of devices of a raid10"
             )
-        held = [m for m in self.table.members.values() if m.dir.slot >= 0]
-        if self.freezer.syncing or len(held) > raid_disks:
+        with_role = [m for m in self.table.members.values() if m.dir.slot >= 0]
+        if self.freezer.syncing or len(with_role) > raid_disks:
             why = (
-                "a sync is running" if self.freezer.syncing else f"{len(held)} members have a role"
+                "a sync is running"
+                if self.freezer.syncing
+                else f"{len(with_role)} members have a role"
             )
             raise DriverError(
                 f"array {self.md.name}: cannot change to {raid_disks} raid devices: {why}"
             )
-        if raid_disks == self.md.state.raid_disks and any(m.failed for m in held):
+        if raid_disks == self.md.state.raid_disks and any(m.failed for m in with_role):
             raise DriverError(f"array {self.md.name}: a faulty member still has its role")
         # md renumbers the roles only if `raid_disks` changes, so an unchanged value is raised by
         # one and lowered again. Lowering it first would let md clear bitmap bits.
@@ -60,9 +62,9 @@ class ArrayShape:
         self.table.was_degraded = True
         self.md.state = replace(self.md.state, raid_disks=raid_disks)
         self.md.geometry = geometry_of(self.md.state)
-        for member in held:
+        for member in with_role:
             member.entry = replace(member.entry, role=member.dir.slot)
-        self.record.save()
+        self.takeover.save()
 
     def set_size(self, size_sectors: int, visible_sectors: int) -> None:
         """Use `size_sectors` of each member, and expose `visible_sectors` of that to applications.
@@ -93,9 +95,9 @@ class ArrayShape:
             for member in self.table.members.values():
                 member.dir.write("size", size_sectors // 2)
         elif self.bitmap.slot is not None and self.table.was_degraded:
-            self.bitmap.slot.merge_own()
-        self.record.grown = self.record.grown or size_sectors > self.md.state.size_sectors
-        self.record.save()
+            self.bitmap.slot.resync_own_bits()
+        self.takeover.grown = self.takeover.grown or size_sectors > self.md.state.size_sectors
+        self.takeover.save()
         with self.ranges.all_suspended():
             self.md.dir.write("component_size", size_sectors // 2)
         self.md.state = replace(self.md.state, size_sectors=size_sectors)
@@ -116,7 +118,7 @@ class ArrayShape:
                     gate.reload()
 
     def _capacity_sectors(self, member: AttachedMember) -> int:
-        disk = self.md.root / "dev/block" / f"{member.number[0]}:{member.number[1]}"
+        disk = self.md.root / "dev/block" / f"{member.disk_number[0]}:{member.disk_number[1]}"
         now = int(attribute(disk, "size") or 0) - member.entry.data_offset_sectors
         return max(now, member.entry.data_size_sectors)
 
@@ -152,8 +154,8 @@ class ArrayShape:
                     fresh = chunk_sectors not in (0, self.md.state.bitmap_chunk_sectors)
                     if fresh:
                         self.md.state = replace(self.md.state, bitmap_chunk_sectors=chunk_sectors)
-                    has_head = not (self.md.dir.path / "bitmap/metadata").exists()
-                    self.bitmap.configure(slot_offset_sectors, has_header=has_head, fresh=fresh)
+                    has_header = not (self.md.dir.path / "bitmap/metadata").exists()
+                    self.bitmap.configure(slot_offset_sectors, has_header=has_header, fresh=fresh)
                     self._set_bitmap_location(f"+{slot_offset_sectors}")
             finally:
                 self.bitmap.set_slot(self.bitmap.slot if self.bitmap.is_in_use() else None)
@@ -162,7 +164,7 @@ class ArrayShape:
         """Set `bitmap/location`, which md refuses while frozen (md-bitmap.c, location_store). The
         array is unfrozen meanwhile, but `sync_max` keeps md from copying."""
         self.roles.prevent_auto_recovery()
-        self.freezer.announce_sync()
+        self.freezer.suspend_refreeze()
         with self.reads.resync_start_cleared():
             try:
                 self.freezer.start_action("idle")

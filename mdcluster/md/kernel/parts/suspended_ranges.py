@@ -31,11 +31,11 @@ class SuspendedRanges:
     md: ArrayDevice
     table: MemberTable
     admission: WriteAdmission
-    blocked: BlockedWrites
+    blocked_writes: BlockedWrites
     requested_sectors: tuple[int, int] = (0, 0)  # the range that the writer wants suspended
-    all_requested: bool = False  # This node has no I/O lease, or is leaving the array.
+    suspend_all_requested: bool = False  # This node has no I/O lease, or is leaving the array.
     _suspend_all_count: int = 0  # the number of open `all_suspended` contexts
-    _suspending: threading.Lock = field(default_factory=threading.Lock)
+    _move_lock: threading.Lock = field(default_factory=threading.Lock)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def suspend(self, timeout_s: float = MD_TIMEOUT_S) -> None:
@@ -45,13 +45,19 @@ class SuspendedRanges:
         and raise DriverError if a member failure still blocks writes after `timeout_s`. Ranges that
         are requested meanwhile are applied too, because their callers may have timed out.
         """
-        with self._suspending:
+        with self._move_lock:
             self._wait_for_unblock(timeout_s)
             done: tuple[int, int] | None = None
             while (wanted := self._target_range()) != done:
-                for attribute, value in range_move_writes(self.md.dir.suspended_sectors, wanted):
+                for attribute, value in sysfs_writes_for_move(
+                    self.md.dir.suspended_sectors, wanted
+                ):
                     self._wait_for_unblock(timeout_s)  # A member may fail between sysfs writes.
-                    with self.blocked.md_waiting() if kernel_version() < (6, 7) else nullcontext():
+                    with (
+                        self.blocked_writes.md_waiting()
+                        if kernel_version() < (6, 7)
+                        else nullcontext()
+                    ):
                         self.md.dir.write(attribute, value)
                 done = wanted
 
@@ -64,11 +70,11 @@ class SuspendedRanges:
     @property
     def is_as_requested(self) -> bool:
         lo, hi = self._target_range()
-        held_lo, held_hi = self.md.dir.suspended_sectors
-        return (held_lo, held_hi) == (lo, hi) or (lo >= hi and held_lo >= held_hi)
+        current_lo, current_hi = self.md.dir.suspended_sectors
+        return (current_lo, current_hi) == (lo, hi) or (lo >= hi and current_lo >= current_hi)
 
     def _target_range(self) -> tuple[int, int]:
-        if self.all_requested or self._suspend_all_count:
+        if self.suspend_all_requested or self._suspend_all_count:
             return 0, self.md.geometry.array_sectors
         return self.requested_sectors
 
@@ -78,42 +84,42 @@ class SuspendedRanges:
         if self.md.read_only:
             yield
             return
-        self._count_suspend_all(1)
+        self._add_suspend_all_count(1)
         try:
             if not self.is_all_suspended():
-                self.suspend_unless_pending()
+                self.suspend_unless_blocked()
             yield
         finally:
-            self._count_suspend_all(-1)
+            self._add_suspend_all_count(-1)
             with suppress(WritesBlockedError):  # `activate` lifts the suspension later.
-                self.suspend_unless_pending()
+                self.suspend_unless_blocked()
 
     def is_all_suspended(self) -> bool:
         """Return whether md has finished suspending the requested range, and no member failure is
         pending. If that is the whole array, no write is inside md, even in write-pending."""
-        if self.table.pending_failure() or not self._suspending.acquire(blocking=False):
+        if self.table.pending_failure() or not self._move_lock.acquire(blocking=False):
             return False
         try:
             return self.is_as_requested
         finally:
-            self._suspending.release()
+            self._move_lock.release()
 
-    def drained(self) -> AbstractContextManager[None]:
+    def suspended_if_md_drains(self) -> AbstractContextManager[None]:
         """Return a context for an operation in which md waits for all I/O, as it does since Linux
         6.7 (md.c, mddev_suspend). The context suspends all writes, except on Linux 6.1."""
-        return nullcontext() if self.md.is_old_md else self.all_suspended()
+        return nullcontext() if self.md.is_linux_6_1 else self.all_suspended()
 
-    def _count_suspend_all(self, more: int) -> None:
+    def _add_suspend_all_count(self, more: int) -> None:
         with self._lock:
             self._suspend_all_count += more
 
-    def suspend_unless_pending(self) -> None:
+    def suspend_unless_blocked(self) -> None:
         """Run `suspend` in a thread. If a write fails meanwhile, raise and let the thread go on."""
         self.admission.raise_if_writes_blocked()
         run_in_thread(self.suspend, self.admission.raise_if_writes_blocked)
 
 
-def range_move_writes(old: tuple[int, int], new: tuple[int, int]) -> list[tuple[str, int]]:
+def sysfs_writes_for_move(old: tuple[int, int], new: tuple[int, int]) -> list[tuple[str, int]]:
     """Return the sysfs writes that move the suspended range, keeping the overlap suspended. Each
     drains the range and stalls all I/O for an RCU grace period, so a range is emptied with a single
     write, at the position where the next window begins."""

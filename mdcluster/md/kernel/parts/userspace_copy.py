@@ -41,7 +41,7 @@ class BadSectorError(MemberIoError):
 
 
 def copy_range(
-    array: MemberTable,
+    table: MemberTable,
     span: Range,
     check: Callable[[], None],
     kind: SyncKind,
@@ -56,21 +56,21 @@ def copy_range(
     Return the number of sectors processed, the number that REPAIR or CHECK found different, and the
     ranges that no member could supply. Raise MemberIoError if a member's I/O fails.
     """
-    written = array.with_role
-    targets = array.recovering if kind is SyncKind.RECOVER else written
+    written = table.with_role
+    targets = table.recovering if kind is SyncKind.RECOVER else written
     copied = different = 0
     unreadable: Ranges = ()
-    for piece in _in_steps(array.geometry.pieces(*span)):
-        places = [
+    for piece in _split_pieces(table.geometry.pieces(*span)):
+        locations = [
             (m, c.offset_sectors) for c in piece.copies for m in written if m.entry.role == c.role
         ]
-        source = next((place for place in places if place[0].committed_in_sync), None)
-        others = [place for place in places if place is not source and place[0] in targets]
+        source = next((place for place in locations if place[0].committed_in_sync), None)
+        others = [place for place in locations if place is not source and place[0] in targets]
         if not others and kind is not SyncKind.REPAIR:  # REPAIR also reads data with one copy.
             continue
         if source is None:
             raise DriverError(
-                f"array {array.name}: no member in sync has sector {piece.lo_sectors}"
+                f"array {table.name}: no member in sync has sector {piece.lo_sectors}"
             )
         check()
         found = None
@@ -78,7 +78,7 @@ def copy_range(
             with suppress(BadSectorError):
                 found = _copy_piece(piece, source, others, check, kind)
         if found is None:
-            result = _salvage_piece(piece, places, check, kind, known_unreadable)
+            result = _salvage_piece(piece, locations, check, kind, known_unreadable)
             found = result.mismatched_sectors
             unreadable = ranges.union(unreadable, result.unreadable)
         different += found
@@ -86,10 +86,10 @@ def copy_range(
     return copied, different, unreadable
 
 
-def is_readable(array: MemberTable, span: Range) -> bool:
+def is_readable(table: MemberTable, span: Range) -> bool:
     """Return whether the first in-sync copy of each of these array sectors can be read."""
-    good = {m.entry.role: m for m in array.in_sync}
-    for piece in _in_steps(array.geometry.pieces(*span)):
+    good = {m.entry.role: m for m in table.in_sync}
+    for piece in _split_pieces(table.geometry.pieces(*span)):
         source = next((copy for copy in piece.copies if copy.role in good), None)
         if source is None:
             return False
@@ -120,17 +120,21 @@ def _copy_piece(
 
 def _salvage_piece(
     piece: Piece,
-    places: list[_CopyLocation],
+    locations: list[_CopyLocation],
     check: Callable[[], None],
     kind: SyncKind,
-    listed: Ranges,
+    known_unreadable: Ranges,
 ) -> SalvageResult:
     """Copy a range that has bad sectors, taking each sector from a mirror that can read it."""
-    lo, sources = piece.lo_sectors, [place for place in places if place[0].committed_in_sync]
+    lo, sources = piece.lo_sectors, [place for place in locations if place[0].committed_in_sync]
     copies = [_read_pages(*place, piece, check) for place in sources]
-    found = salvage(lo, copies, kind, PAGE_SECTORS, listed)
-    recovering = [place for place in places if not place[0].committed_in_sync]
-    if recovering and kind not in SCRUB_KINDS and ranges.difference(found.unreadable, listed):
+    found = salvage(lo, copies, kind, PAGE_SECTORS, known_unreadable)
+    recovering = [place for place in locations if not place[0].committed_in_sync]
+    if (
+        recovering
+        and kind not in SCRUB_KINDS
+        and ranges.difference(found.unreadable, known_unreadable)
+    ):
         return found
     writes = list(zip(sources, found.writes, strict=True))
     writes += [
@@ -154,12 +158,12 @@ def _read_pages(member: AttachedMember, at: int, piece: Piece, check: Callable[[
         try:
             pages.append(_read(member, at + lo - piece.lo_sectors, hi - lo))
         except BadSectorError:
-            pages.append(PartialRead.of(lo, hi))
+            pages.append(PartialRead.all_poison(lo, hi))
     return PartialRead.joined(pages)
 
 
 def copy_missed_writes(
-    array: MemberTable, member: AttachedMember, refused: Iterable[tuple[int, int]]
+    table: MemberTable, member: AttachedMember, refused: Iterable[tuple[int, int]]
 ) -> None:
     """Copy the writes that failed on `member` from its mirrors, so that md may acknowledge them.
 
@@ -171,29 +175,29 @@ def copy_missed_writes(
     start = member.entry.data_offset_sectors
     for first, length in refused:
         lo, hi = first - start, first - start + length
-        for piece in _in_steps(array.geometry.pieces(*array.geometry.range_to_suspend(lo, hi))):
-            places = {copy.role: copy.offset_sectors for copy in piece.copies}
-            at = places.get(member.entry.role, hi)
+        for piece in _split_pieces(table.geometry.pieces(*table.geometry.range_to_suspend(lo, hi))):
+            offsets = {copy.role: copy.offset_sectors for copy in piece.copies}
+            at = offsets.get(member.entry.role, hi)
             begin, end = max(lo, at), min(hi, at + piece.length_sectors)
-            sources = [m for m in array.in_sync_besides(member) if m.entry.role in places]
+            sources = [m for m in table.in_sync_besides(member) if m.entry.role in offsets]
             if begin >= end:
                 continue
             if not sources:
-                for mirror in array.recently_failed:
-                    if mirror is not member and mirror.entry.role in places:
+                for mirror in table.failed_with_blocked_writes:
+                    if mirror is not member and mirror.entry.role in offsets:
                         _copy_from_failed_mirror(
-                            array, member, mirror, (begin, end), places[mirror.entry.role] - at
+                            table, member, mirror, (begin, end), offsets[mirror.entry.role] - at
                         )
                 continue
             source = next((m for m in sources if not m.dir.unacknowledged_bad_blocks), None)
             if source is None:
                 raise MemberIoError(f"writes to {sources[0].path} fail too", sources[0])
-            data = _read(source, places[source.entry.role] + begin - at, end - begin)
+            data = _read(source, offsets[source.entry.role] + begin - at, end - begin)
             _write(member, begin, data, lambda: None)
 
 
 def _copy_from_failed_mirror(
-    array: MemberTable,
+    table: MemberTable,
     member: AttachedMember,
     mirror: AttachedMember,
     span: tuple[int, int],
@@ -201,7 +205,7 @@ def _copy_from_failed_mirror(
 ) -> None:
     """Copy `span` from a failed mirror to `member`, except where the mirror's write failed too.
     `shift` is the offset of the mirror's copy relative to the member's, in sectors."""
-    if mirror not in array.members.values():
+    if mirror not in table.members.values():
         raise MemberIoError(f"{mirror.path} was removed, and may have a write that waits", member)
     refused = [(lo - shift, hi - shift) for lo, hi in failed_write_ranges(mirror)]
     for lo, hi in ranges.difference([span], refused + member.rescued_ranges):
@@ -211,7 +215,7 @@ def _copy_from_failed_mirror(
         except MemberIoError:
             # The original write may have failed on the mirror too, which newer kernels do not
             # record for a faulty member. This error is then harmless if both copies are equal.
-            if _read(member, lo, hi - lo) != data or flush_disk(member.path, member.number):
+            if _read(member, lo, hi - lo) != data or flush_disk(member.path, member.disk_number):
                 raise
         member.rescued_ranges.append((lo, hi))
 
@@ -225,7 +229,7 @@ def failed_write_ranges(member: AttachedMember) -> list[tuple[int, int]]:
     ]
 
 
-def _in_steps(pieces: Iterable[Piece]) -> Iterator[Piece]:
+def _split_pieces(pieces: Iterable[Piece]) -> Iterator[Piece]:
     for piece in pieces:
         for past in range(0, piece.length_sectors, STEP_SECTORS):
             lo = piece.lo_sectors + past
@@ -253,7 +257,7 @@ def _read(member: AttachedMember, offset_sectors: int, length_sectors: int) -> b
 def _write(
     member: AttachedMember, offset_sectors: int, data: bytes, check: Callable[[], None]
 ) -> None:
-    with _as_member_error(member), DeviceWriter(member.path, check, quiet=True) as writer:
+    with _as_member_error(member), DeviceWriter(member.path, check, bypass_udev=True) as writer:
         writer.write_sectors((member.entry.data_offset_sectors + offset_sectors) * SECTOR, data)
 
 

@@ -44,7 +44,7 @@ class HealthSampler:
         one = self._arrays[array] = self._arrays.get(array) or ArrayMeasurements()
         one.sample(state, probes, activity, boottime_ms())
         self._with_problems.pop(array, None)
-        if one.has_waits:
+        if one.has_problems:
             self._with_problems[array] = one
         if one.has_unreadable_members:
             self._member_missing.set()
@@ -60,7 +60,7 @@ class HealthSampler:
     def waiting(self, states: Iterable[ArrayState], node: str) -> Iterator[WaitInfo]:
         for state in states if self._with_problems else ():
             if one := self._with_problems.get(state.uuid):
-                yield from one.waits(state, node, self._registry.reappeared)
+                yield from one.waits(state, node, self._registry.reappeared_members)
 
     async def rescan(self) -> None:
         """Rescan devices while a member is unreadable, since its path may have changed."""
