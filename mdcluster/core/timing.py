@@ -191,8 +191,8 @@ def limits(field: str) -> tuple[int, int]:
 class TimingRule:
     """One inequality, `left_ms` <= `right_ms`, that safe timings must satisfy.
 
-    Raising a field in `fields_to_raise`, or lowering a field in `fields_to_lower`, fixes a violation. The inequality
-    is monotonic in each of these fields, so a binary search finds the nearest good value.
+    Raising one of `fields_to_raise`, or lowering one of `fields_to_lower`, fixes a violation. The
+    inequality is monotonic in each of them, so a binary search finds the nearest good value.
     """
 
     name: str
@@ -503,7 +503,7 @@ def suggest_fixes(rule: TimingRule, timing: Timing) -> list[tuple[str, int]]:
 
 
 def _nearest_valid_value(rule: TimingRule, timing: Timing, name: str, limit: int) -> int | None:
-    """Return the nearest value of field `name`, towards `limit`, that satisfies the rule, or None."""
+    """Return the nearest value of field `name`, towards `limit`, that meets the rule, or None."""
     bad, good = int(getattr(timing, name)), limit
     if rule.name == "watchdog in whole seconds":
         step_ms = bad // WATCHDOG_STEP_MS * WATCHDOG_STEP_MS

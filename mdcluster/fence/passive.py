@@ -56,8 +56,8 @@ def confirm_by_watchdog(timing: Timing, request: Fence, now_ms: int) -> Confirme
     if silent_ms < fence_ms:
         stopped = silent_ms >= reset_ms
         return NotConfirmed(
-            f"{fence_ms - silent_ms} ms more, until the watchdog of {request.name} has reset it and "
-            f"its last writes have landed ({fence_ms} ms without an I/O lease)",
+            f"{fence_ms - silent_ms} ms more, until the watchdog of {request.name} has reset it "
+            f"and its last writes have landed ({fence_ms} ms without an I/O lease)",
             (fence_ms if stopped else reset_ms) - silent_ms,
             stopped,
         )

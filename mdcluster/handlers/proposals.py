@@ -141,7 +141,7 @@ class Proposals:
         return has_size and is_everywhere
 
     async def _wait_for_state(self, array: ArrayId, reached: Callable[[ArrayState], bool]) -> bool:
-        """Return whether the locally applied state satisfies `reached` within `FOLLOW_UP_TIMEOUT_S`."""
+        """Return whether the local state satisfies `reached` within `FOLLOW_UP_TIMEOUT_S`."""
         view = self._node.brief_view
         with suppress(TimeoutError):
             async with asyncio.timeout(FOLLOW_UP_TIMEOUT_S):

@@ -180,8 +180,8 @@ def _member_problems(members: Sequence[PlainMember], newest: PlainMember) -> Ite
             )
         if sb.events + EVENT_MARGIN < newest_sb.events:
             yield (
-                f"{path} is out of date (events {sb.events}, {newest.path} has {newest_sb.events}): "
-                "leave it out, and --add it afterwards"
+                f"{path} is out of date (events {sb.events}, "
+                f"{newest.path} has {newest_sb.events}): leave it out, and --add it afterwards"
             )
         role = _role(sb, newest_sb)
         if role == ROLE_FAULTY or marks_as_failed(newest_sb, sb):

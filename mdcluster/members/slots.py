@@ -49,7 +49,7 @@ def slot_offset_sectors(state: ArrayState, index: int) -> int:
 def import_node_bits(
     path: str, state: ArrayState, member: Member, superblock: Superblock, gated: DeviceWriter
 ) -> None:
-    """When adopting an array of the kernel's md-cluster, copy its dirty bits to `MD_CLUSTER_BITS_SLOT`.
+    """Copy the dirty bits of an adopted kernel md-cluster array to `MD_CLUSTER_BITS_SLOT`.
 
     Call this before replacing the superblock, so that the next writer can repeat it after a crash.
     """

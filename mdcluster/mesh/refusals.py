@@ -86,7 +86,7 @@ class MeshRefusal:
 
 
 class RefusalLog:
-    """Counts refused connections, and logs each of the last `LOGGED_KEYS_MAX` distinct ones once."""
+    """Counts refusals, and logs each of the last `LOGGED_KEYS_MAX` distinct ones once."""
 
     def __init__(self, log: logging.Logger) -> None:
         self.counts: Counter[str] = Counter()

@@ -113,7 +113,7 @@ def bitmap_covered_sectors(superblock: Superblock) -> int:
 
 
 def area_for_slots(slot_count: int, slot_bytes: int) -> AreaLayout:
-    """Raise `UnsupportedError` unless `RING_AND_SLOT_COUNTS` has an entry with `slot_count` slots."""
+    """Raise `UnsupportedError` unless `RING_AND_SLOT_COUNTS` has an entry for `slot_count`."""
     for rings, slots in RING_AND_SLOT_COUNTS:
         if slots == slot_count:
             return AreaLayout(AREA_OFFSET_BYTES, rings, slots, slot_bytes)

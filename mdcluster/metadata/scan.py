@@ -110,7 +110,7 @@ class ArrayMembers:
 
 @dataclass(frozen=True, slots=True)
 class ScanResult:
-    """The arrays found, sorted by UUID. `ungrouped` are in no array that has a readable superblock."""
+    """The arrays found, sorted by UUID. `ungrouped` are in no array with a readable superblock."""
 
     arrays: tuple[ArrayMembers, ...]
     ungrouped: tuple[ScannedDevice, ...]

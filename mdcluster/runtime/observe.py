@@ -68,7 +68,7 @@ def notify(kind: str, facts: EventFields) -> None:
 class EventLogger:
     """Writes notifications to the log, with node names in place of UUIDs.
 
-    A repeated notification is logged once per `REPEAT_INTERVAL_S`, with the number of omitted repetitions.
+    A repeated notification is logged once per `REPEAT_INTERVAL_S`, with a count of those omitted.
     """
 
     def __init__(self) -> None:

@@ -434,8 +434,9 @@ def _parse_head(path: Path, data: bytes) -> tuple[int, int]:
     if not FIRST_LEVEL <= int(head[1]) <= FORMAT:
         written_by = head[2].decode() if head[2] else "0.1.0"
         raise StoreError(
-            f"{path} has format {int(head[1])} (mdcluster {written_by}); this is mdcluster {VERSION}, "
-            f"which reads formats {FIRST_LEVEL} to {FORMAT}. Nothing was changed: install the "
+            f"{path} has format {int(head[1])} (mdcluster {written_by}); "
+            f"this is mdcluster {VERSION}, which reads formats {FIRST_LEVEL} to {FORMAT}. "
+            "Nothing was changed: install the "
             "version that wrote it"
         )
     return int(head[1]), head.end()

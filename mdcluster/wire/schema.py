@@ -51,7 +51,7 @@ Convert = Callable[[Any], Any]
 
 
 class Mismatch(Exception):
-    """A value does not match its type. `reversed_path` gathers the field names and indexes above it."""
+    """A value does not match its type. `reversed_path` has the field names and indexes above it."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -301,7 +301,7 @@ def _compile_record(
 
 
 def _at_feature_level(record: CompiledRecord, base_fields: int, level: int) -> CompiledRecord:
-    """Restrict `record` to feature level `level`. The first `base_fields` fields exist at every level."""
+    """Restrict `record` to `level`. The first `base_fields` fields exist at every level."""
     fields = dataclasses.fields(record.cls)
     since = getattr(record.cls, "SINCE", 0)
     required = [f for f in fields[record.field_count :] if not f.metadata["optional"]]

@@ -164,7 +164,7 @@ def bitmap(text: str) -> str:
 
 NO_HOMEHOST_VALUES: Final = ("any", "<none>", "<ignore>", "")
 NODES_MAX: Final = 32
-"""The most bitmap slots that a member can have, one per node (`metadata.layout.RING_AND_SLOT_COUNTS`)."""
+"""The most bitmap slots on a member, one per node (`metadata.layout.RING_AND_SLOT_COUNTS`)."""
 
 
 def superblock_name(name: str, homehost: str | None, array: str) -> str:

@@ -21,7 +21,7 @@ class Section:
 
 @dataclass(slots=True)
 class Report:
-    """A subcommand's result: `sections` for text, `json_items` for JSON, `problems` for the exit code."""
+    """A result: `sections` for text, `json_items` for JSON, `problems` for the exit code."""
 
     sections: list[Section] = field(default_factory=list)
     json_items: list[dict[str, object]] = field(default_factory=list)

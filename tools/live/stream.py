@@ -69,7 +69,7 @@ class EventSubscription:
     ) -> tuple[list[EventLine], list[HasFileno]]:
         """Wait until events arrive, one of `others` is readable, or `timeout_s` has passed.
 
-        Return the events, including `STREAM_BEGUN`, `STREAM_LOST` and `STREAM_RESUMED`, and the readable `others`.
+        Return the events, including the `STREAM_*` markers, and the readable `others`.
         """
         if not self._connected and self._now_s() >= self._retry_at_s:
             self._reconnect()
@@ -111,7 +111,7 @@ class EventSubscription:
         return EventLine(STREAM_RESUMED, {"time": format_utc(time.time()), "gap_ms": gap_ms})
 
     def _on_lost(self, why: str) -> list[EventLine]:
-        """Close the connection and schedule a retry. Return a `STREAM_LOST` event once per outage."""
+        """Disconnect and schedule a retry. Return a `STREAM_LOST` event once per outage."""
         self._client.close()
         self._connected = self._subscribed = False
         self._lost_reason = why

@@ -111,11 +111,15 @@ def _size_problem(state: ArrayState, size: int) -> str:
     if not unit_sectors <= size <= SECTORS_MAX or size % unit_sectors:
         return Reason(
             Code.INVALID,
-            f"the size is out of range (minimum {unit_sectors // 2}K) or not a multiple of {unit_sectors // 2}K",
+            f"the size is out of range (minimum {unit_sectors // 2}K) "
+            f"or not a multiple of {unit_sectors // 2}K",
         )
     if small := [m for m in state.members if m.data_size_sectors < size]:
         least = min(small, key=lambda m: (m.role < 0, m.data_size_sectors))
-        cause = f"{least.device} has room for {least.data_size_sectors // unit_sectors * unit_sectors // 2}K"
+        cause = (
+            f"{least.device} has room for "
+            f"{least.data_size_sectors // unit_sectors * unit_sectors // 2}K"
+        )
         hint = "enlarge it and rescan it on every host, or replace it with a larger device"
         if least.role < 0:
             cure = mdcadm(state.name, "--remove", *(m.device for m in small))

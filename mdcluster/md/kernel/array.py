@@ -163,8 +163,9 @@ class KernelArray:
         for array_dir in taken:
             if not free or array_dir.read("metadata_version") == f"external:{METADATA_TYPE}":
                 raise DriverError(
-                    f"array {self.md.name}: the kernel already has an array {array_dir.name}, in state "
-                    f"{array_dir.state}; stop it (mdadm --stop {self.md.dev / array_dir.name})"
+                    f"array {self.md.name}: the kernel already has an array {array_dir.name}, "
+                    f"in state {array_dir.state}; "
+                    f"stop it (mdadm --stop {self.md.dev / array_dir.name})"
                 )
             log.warning(
                 "array %s: %s is a local array on this host; the cluster array is %s here",
@@ -448,8 +449,8 @@ class KernelArray:
                 if member_dir.slot < 0:
                     continue  # An interrupted `attach` or stock mdadm has left an unused spare.
                 raise DriverError(
-                    f"array {self.md.name}: {member_dir.name} is attached in the kernel, but the daemon "
-                    "has no record of it; stop the array by hand (mdadm --stop "
+                    f"array {self.md.name}: {member_dir.name} is attached in the kernel, but the "
+                    "daemon has no record of it; stop the array by hand (mdadm --stop "
                     f"{self.md.device_path})"
                 )
             number, device, path = notes.members[member_dir.name]

@@ -171,8 +171,8 @@ class KernelDriver:
             notes = read_takeover_file(self._takeover_dir / f"{array_dir.name}.json")
             if notes is None:
                 raise DriverError(
-                    f"the kernel runs cluster array {array_dir.name}, but {self._takeover_dir} has no "
-                    f"record of it; stop it (mdadm --stop /dev/{array_dir.name})"
+                    f"the kernel runs cluster array {array_dir.name}, but {self._takeover_dir} "
+                    f"has no record of it; stop it (mdadm --stop /dev/{array_dir.name})"
                 )
             state = known.get(notes.array)
             if state is None:

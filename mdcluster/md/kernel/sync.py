@@ -107,7 +107,7 @@ class KernelSync:
         self._set_recovery_start()
         if self.kind is SyncKind.RECOVER and array.bitmap.slot is not None and self.by_bitmap:
             with array.roles.setting_bits():
-                array.bitmap.slot.resync_own_bits()  # Make md copy the writes that the members missed.
+                array.bitmap.slot.resync_own_bits()  # Make md copy what the members missed.
         in_userspace = self._needs_userspace_copy()
         if self._would_copy_below_start(by_md=not in_userspace):
             raise DriverError(

@@ -35,7 +35,7 @@ _OPTIONS_MAX: Final = 256
 class BlockBackend(Protocol):
     """The block device that the server exports.
 
-    Calls may run concurrently. They raise OSError with an errno, which `nbd_error_of` maps to an NBD
+    Calls may run concurrently. They raise OSError, whose errno `nbd_error_of` maps to an NBD
     error. A call is cancelled only if it is still running when `NbdServer.stop` times out.
     """
 

@@ -89,7 +89,7 @@ class StreamSocket:
 
     async def _receive_some(self, free: memoryview, have: memoryview, wanted_bytes: int) -> int:
         while True:
-            # Yield every `_YIELD_AFTER_BYTES`, or a client that always has data would starve other tasks.
+            # Yield every `_YIELD_AFTER_BYTES`, or a busy client would starve other tasks.
             if self._drained or self._bytes_since_yield >= _YIELD_AFTER_BYTES:
                 self._bytes_since_yield = 0
                 await self._until_readable()

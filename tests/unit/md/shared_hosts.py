@@ -173,7 +173,7 @@ class Hosts:
         return True
 
     def _checkpoint(self, change: ArrayChange) -> list[Checkpoint]:
-        """Return the checkpoint that the writer's `Evaluation` would add to `change`."""
+        """Return the checkpoint that the writer's `ProposalEvaluator` would add to `change`."""
         sync, now = self.state.sync, self.writer.sync_job
         if sync is None or not isinstance(change, SetPaused | EndIncarnation):
             return []

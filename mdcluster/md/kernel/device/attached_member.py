@@ -24,7 +24,7 @@ class AttachedMember:
     transition_count: int = 0  # how often `in_transition` has been set
     # Sectors already copied to this member from a failed mirror, which must not be copied again.
     rescued_ranges: list[tuple[int, int]] = field(default_factory=list)
-    # With an error gate, `dir` describes the gate, while `path` and `disk_number` describe the disk.
+    # With an error gate, `dir` describes the gate; `path` and `disk_number` describe the disk.
     gate: ErrorGate | None = None
     unblock_count: int = 0  # This lets `ArrayWatcher` tell a repeated write error from the old one.
     # md's `blocked` flag is set here for another member, on which raid10 would ignore the flag.

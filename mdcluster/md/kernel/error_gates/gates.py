@@ -346,7 +346,7 @@ class ErrorGate:
                 log.info("%s: I/O works again", self.disk.path)
                 self.handle(GateEvent.RETRY_SUCCEEDED)
         else:
-            self.check_paths()  # A path error may have gone unnoticed while the dm table was replaced.
+            self.check_paths()  # A path error may have been missed during the dm table swap.
 
     def _report_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
         retry_ms = self.state.policy.retry_ms

@@ -123,7 +123,7 @@ class LocalBitmapSlot:
         erases those slots next, so wait until the bits are on disk. md itself does not wait for a
         bitmap page that is already being written (md-bitmap.c, __bitmap_unplug)."""
         bits = raw.union(self._read_union(offset) for offset in offsets_sectors)
-        # Set the bits in `_resync_bits` again, as md has cleared those of a window that later failed.
+        # Set `_resync_bits` again, as md has cleared those of a window that later failed.
         self._set_bits_in_md(raw.extents(raw.union((bits, self._resync_bits)), self._chunk_count))
         self._array.md.wait_until(
             lambda: self._is_on_disk(bits), "md did not write the requested bitmap bits"

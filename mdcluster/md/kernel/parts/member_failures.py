@@ -88,7 +88,7 @@ class MemberFailures:
         self.takeover.save()
         member.set_in_transition(False)
         # Stop the sync even if md has already failed the member. The sync thread may be waiting for
-        # a failed write, and `stop_waiting_for` can end that wait only while this method is running.
+        # a failed write, and `stop_waiting_for` can end that wait only while this method runs.
         if self.freezer.syncing:
             self.freezer.freeze()
         if "faulty" in member.dir.flags:
@@ -107,7 +107,7 @@ class MemberFailures:
         self.reads.set_read_error_policy()
 
     def _block_writes(self, member: AttachedMember) -> None:
-        """Set `blocked_writes` on the member. For any write, raid10 checks that flag only on its lowest
+        """Set `blocked` on the member. For any write, raid10 checks that flag only on its lowest
         roles (raid10.c, wait_blocked_dev), so a member in one of those roles is blocked too."""
         member.dir.write("state", "blocked")
         copies = self.md.geometry.copies
@@ -128,7 +128,7 @@ class MemberFailures:
 
     def report_io_error(self, member: AttachedMember) -> None:
         """Report that user-space I/O to a member has failed. md has not seen the error, so close
-        the error gate or set `blocked_writes`. `ArrayWatcher` then tells the cluster."""
+        the error gate or set `blocked`. `ArrayWatcher` then tells the cluster."""
         if member.gate and not is_reachable(member.disk):
             member.gate.begin_outage()
         elif not self.table.is_last_good(member):
@@ -209,7 +209,7 @@ class MemberFailures:
             member.gate.release()
 
     def unblock(self, device: DeviceId) -> None:
-        """Clear md's `blocked_writes` flag of a member. Writes that the only copy rejected now fail. md's
+        """Clear md's `blocked` flag of a member. Writes that the only copy rejected now fail. md's
         record of write errors is cleared first, even for a faulty member, or a raid10 would wait in
         each later write to those blocks (raid10.c, wait_blocked_dev)."""
         member = self.table.members.get(device)
