@@ -109,7 +109,7 @@ def _add_end_term(cls: Any, collections: str, **values: object) -> None:
 
 
 _add_end_term(ApplyProgress, "_restarted_ms")
-_add_end_term(DeferredFences, "_progress _confirmed _attempts")
+_add_end_term(DeferredFences, "_progress _confirmed_fenced _fence_attempts")
 _add_end_term(DryRunner, "_opening")
 _add_end_term(FailureDetector, "peers reports fencing fenced _marked_for_fencing _locked_out")
 _add_end_term(LeaveRecords, "_next_read_ms _departed")
@@ -118,7 +118,8 @@ _add_end_term(SiteReconciler, "", _transfer_candidate=(None, 0))
 _add_end_term(SuperblockOutages, "_since_ms")
 _add_end_term(
     Commits,
-    "pipelines _recommits _next_catch_up_ms _confirmed applied._restarted_ms outages._since_ms",
+    """pipelines _recommits _next_catch_up_ms _unblocked_by_node applied._restarted_ms
+    outages._since_ms""",
     _digest=None,
 )
 
@@ -235,7 +236,7 @@ class Keeper:
 
 
 add_settings(Keeper, degraded_wait_ms="degraded_wait_ms")
-_forward(Keeper, "_memory", WriterMemory, "re_adder repairs unowned")
+_forward(Keeper, "_memory", WriterMemory, "re_adder repairs unowned=unowned_syncs")
 _forward(Keeper, "_term.detector", FailureDetector, "successor")
 _forward(Keeper, "_term.reconciler", Reconciler, "unsettled_pipelines")
 _forward(
@@ -299,8 +300,8 @@ _forward(
     Membership,
     "_io_lease",
     IoLease,
-    """all_suspended storage_error reboot_reason new_writer on_preempted check_io_lease=check
-    io_lease_until_ms=until_ms""",
+    """all_suspended storage_error reboot_reason new_writer=on_new_writer on_preempted
+    check_io_lease=check io_lease_until_ms=until_ms""",
 )
 _forward(
     Membership,
@@ -427,7 +428,7 @@ def _upgrade(self: Any, node: Any, configured: Any, version: str, *, reset: bool
 # --- other constructors and methods ---------------------------------------------------------
 
 Upgrade._on_writer = property(lambda self: _term(self._env._node).upgrade)  # type: ignore[attr-defined]
-_forward(Upgrade, "_on_writer", UpgradeReconciler, "has_stored")
+_forward(Upgrade, "_on_writer", UpgradeReconciler, "has_stored=has_stored_timings")
 _forward(RoundPlanner, "_detector", FailureDetector, "candidates")
 
 

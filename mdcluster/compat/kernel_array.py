@@ -31,14 +31,14 @@ _FORWARDED_NAMES: Final = {
         attached counting_beside=in_sync_besides mark_failed outgoing is_last_good strangers
         retry members just_failed was_degraded members_changed
     """,
-    "record": """
+    "takeover": """
         note_members=save note_copies_all=set_copies_all note_resynced=resynced copies_all grown
     """,
     "admission": """
         unanswered=why_writes_wait activate answer=answer_write_pending
         answer_nobody=answer_while_suspended once_released=run_or_postpone activated answering
     """,
-    "blocked": """
+    "blocked_writes": """
         in_the_way=md_waits free=release also_free=add_failed free_last=release_last_copy
         complete
     """,

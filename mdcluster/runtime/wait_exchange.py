@@ -129,7 +129,7 @@ class WaitExchange:
             for key in replies:
                 self._pending.pop(key, None)
         return {
-            node: [wait.waiting() for wait in reply.result().waits]
+            node: [wait.to_wait_info() for wait in reply.result().waits]
             for (node, _), reply in replies.items()
             if reply.done()
         }

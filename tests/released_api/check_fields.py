@@ -9,6 +9,7 @@ from typing import get_args, get_type_hints
 
 import pytest
 
+from mdcluster.compat.json_keys import STATE_KEYS
 from mdcluster.metadata.errors import DeviceLocation
 from mdcluster.tools.inspection.payload import committed_state
 from mdcluster.wire.codec import Codec
@@ -80,7 +81,8 @@ def test_the_fixture_uses_every_field_of_its_level(name, level):
 
 def as_json(expected):
     if isinstance(expected, dict):
-        return {name: as_json(item) for name, item in expected["fields"].items()}
+        fields = expected["fields"].items()  # Level 6 has records with today's field names.
+        return {STATE_KEYS.get(name, name): as_json(item) for name, item in fields}
     return [*map(as_json, expected)] if isinstance(expected, list) else expected
 
 

@@ -40,7 +40,9 @@ async def test_the_handler_answers_queries_proposals_and_node_verbs():
 
     exchange = WaitExchange(lambda node, message: False)
     runtime = SimpleNamespace(me=view.me, submit=submit, persist_problem="", wait_exchange=exchange)
-    registry = SimpleNamespace(paths={}, former_paths={}, device_numbers={}, owned=(), absent=())
+    registry = SimpleNamespace(
+        paths={}, former_paths={}, device_numbers={}, cluster_members=(), absent=()
+    )
     driver = SimpleNamespace(arrays=tuple, strangers=())
     around = Surroundings(driver, registry, list, frozenset, lambda: "note", None, shown=show)
     handler = Handler(

@@ -13,6 +13,8 @@ from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.node import Node
 from mdcluster.core.timing import Timing
 from mdcluster.core.writer import Writer
+from tests.released_api.check_imports import interface
+from tests.support.writer_world import elected
 
 ME = Life("node a", "boot")
 
@@ -88,3 +90,14 @@ def test_released_constructors_build_working_parts():
         part.end_term()
     assert Tick in routes.event_handlers(node)
     assert "commit" in routes.timer_handlers(node)
+
+
+def test_every_released_attribute_of_a_nodes_parts_can_be_read():
+    node = elected(1).node
+    parts = "keeper membership writer upgrade commits preparing rounds foresight replica asks"
+    by_class = {"Node": node} | {part.title(): getattr(node, part) for part in parts.split()}
+    lines = [line.partition(":") for line in interface("fc30869")]
+    names = [name.partition("(")[0].split(".") for module, _, name in lines if ".core." in module]
+    wanted = [(name[0], name[1]) for name in names if name[1:] and name[0] in by_class]
+    assert len(wanted) > 150
+    assert [(cls, name) for cls, name in wanted if not hasattr(by_class[cls], name)] == []

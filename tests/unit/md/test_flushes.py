@@ -23,9 +23,9 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
         counters = SimpleNamespace(
             sectors_written=written, flags={"in_sync"}, unacknowledged_bad_blocks=()
         )
-        counters.has_iostats, counters.block = name != "uncounted", tmp_path / f"{name}.block"
-        counters.block.mkdir()
-        (counters.block / "stat").write_text(str(written))
+        counters.has_iostats, counters.block_dir = name != "uncounted", tmp_path / f"{name}.block"
+        counters.block_dir.mkdir()
+        (counters.block_dir / "stat").write_text(str(written))
         path = str(tmp_path / name)
         members[name] = AttachedMember(entry, path, (0, 0), counters, True, failed=name == "faulty")
     array = SimpleNamespace(
@@ -86,5 +86,5 @@ def test_no_flush_waits_at_an_error_gate(tmp_path, monkeypatch, number, counts):
         raise OSError(number, "failed")
 
     monkeypatch.setattr(os, "fsync", fsync)
-    member = SimpleNamespace(path=str(disk), number=(0, 0), gate=object())
+    member = SimpleNamespace(path=str(disk), disk_number=(0, 0), gate=object())
     assert bool(flush_monitor._flush(member)) == counts and flushed == [str(disk)]

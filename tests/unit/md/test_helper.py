@@ -59,7 +59,7 @@ def test_the_helper_dies_with_its_daemon():
     """The helper inherits the output pipes, so `subprocess.run` returns only once it has exited."""
     script = (
         "import os; from mdcluster.md.kernel import _helper\n"
-        "with _helper.running(): os.kill(os.getpid(), 9)"
+        "with _helper.helper_process(): os.kill(os.getpid(), 9)"
     )
     ran = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, timeout=60, check=False

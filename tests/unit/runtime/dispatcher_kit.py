@@ -18,7 +18,9 @@ from mdcluster.requests.requests import RequestBuilder
 
 def dispatcher_of(runtime: Any, view: Callable[[], NodeView], devices: Any = None) -> Dispatcher:
     paths = devices.paths if devices else {}
-    registry = SimpleNamespace(paths=paths, former_paths={}, device_numbers={}, owned=(), absent=())
+    registry = SimpleNamespace(
+        paths=paths, former_paths={}, device_numbers={}, cluster_members=(), absent=()
+    )
     driver = SimpleNamespace(arrays=tuple, strangers=())
     node = NodeAccess(runtime, view, view, driver, registry, Scope.CLUSTER)
     monitor = HealthMonitor(node, list, lambda _name: (), None, None)

@@ -19,7 +19,7 @@ class Report:
     def pytest_collection_finish(self, session):
         selected = [item for item in session.items if item.get_closest_marker("smoke")]
         several = [item for item in selected if not item.get_closest_marker("small")]
-        draws = [smoke.draw(session.items, str(seed)) for seed in range({SEEDS})]
+        draws = [smoke.sample_tests(session.items, str(seed)) for seed in range({SEEDS})]
         with open(sys.argv[1], "w") as out:
             json.dump([[item.nodeid for item in items] for items in (several, *draws)], out)
 

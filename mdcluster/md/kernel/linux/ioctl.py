@@ -62,7 +62,7 @@ class MdDevice:
         try:
             return _helper.call(_syscalls.ioctl, self._handle, request, argument)
         except OSError as error:
-            what = f"{self.path}: {_IOCTL_NAMES[request]}: {error.strerror}"
+            what = f"{self.path}: {_IOCTL_NAMES.get(request, hex(request))}: {error.strerror}"
             if error.errno == errno.EBUSY:
                 raise ArrayBusyError(f"{what}; it is in use") from None
             raise DriverError(what) from None
