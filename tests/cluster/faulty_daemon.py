@@ -235,7 +235,7 @@ def abandon_unless_missed(responder, sender, message):
 def run_or_die(context, transfers):
     trigger = RECORDER.directory / "die-in-batch"
     for results in _RUN(context, transfers):
-        if sum(transfer.writes for transfer in transfers) > 1 and trigger.exists():
+        if sum(transfer.is_write for transfer in transfers) > 1 and trigger.exists():
             trigger.unlink(missing_ok=True)
             os.kill(os.getpid(), signal.SIGKILL)
         yield results
