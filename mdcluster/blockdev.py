@@ -83,7 +83,7 @@ def command_timeout_ms(path: str) -> int:
 
 
 def _timeout_ms(disk: Path) -> int:
-    """Return a disk's timeout. Multipath NVMe has none of its own, so use the module's default."""
+    """Return a disk's timeout. For multipath NVMe, which has none, use the kernel's default."""
     own = attribute(disk, "queue/io_timeout")
     if own.isdecimal():
         return int(own)
@@ -92,7 +92,7 @@ def _timeout_ms(disk: Path) -> int:
 
 
 def duplicate_advice(one: str, other: str) -> str:
-    """Tell the user what to do about two devices with equal metadata: one disk, or a clone."""
+    """Return advice for two devices with equal metadata: paths to the same disk, or clones."""
     first, second = wwid(one), wwid(other)
     if first and first == second:
         return (

@@ -45,7 +45,7 @@ def _read(fd: int, bytes_max: int) -> bytes:
 
 
 def write_synced(target: Path | int, data: bytes) -> None:
-    """Write and fsync a file, given by path or descriptor, and close it."""
+    """Write `data` to a file, given by path or descriptor, then fsync and close the file."""
     with open(target, "wb") as file:
         file.write(data)
         file.flush()

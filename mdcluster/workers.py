@@ -27,9 +27,9 @@ THREADS_MAX = 128
 IDLE_THREADS_MAX = 8
 """The number of idle threads to keep. Starting a thread takes longer than a write of 4 KiB."""
 START_INTERVAL_S = 0.02
-"""At most `IDLE_THREADS_MAX` new calls start within this time, unless they return sooner."""
+"""To pace thread starts, a call blocks one of `IDLE_THREADS_MAX` start permits for this long."""
 BUSY_START_INTERVAL_S = 2.0
-"""Under CPU load, `START_INTERVAL_S` grows up to this, or threads would starve the event loop."""
+"""The longest pause between thread starts under CPU load, when they could starve the event loop."""
 T = TypeVar("T")
 _Jobs = queue.SimpleQueue[Callable[[], None] | None]
 
@@ -37,8 +37,8 @@ _Jobs = queue.SimpleQueue[Callable[[], None] | None]
 @dataclass(slots=True, eq=False)
 class _DeviceQueue:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    callers: int = 0
-    overdue: bool = False
+    callers: int = 0  # the calls that are running or waiting for the device
+    overdue: bool = False  # A call has passed its deadline and is still running.
 
 
 class Workers:
@@ -116,7 +116,7 @@ class Workers:
         return future.result()
 
     async def _wait_for_thread(self, key: str, deadline_ms: int) -> None:
-        """Wait for a free thread, since an immediate error could fail a healthy member."""
+        """Wait for a free thread. Raising at once could get a healthy member marked as faulty."""
         while self._busy_threads >= self._threads_max:
             if (time.monotonic() - self._last_start_s) * 1000 >= deadline_ms:
                 raise IoTimeoutError(f"{key}: {self._busy_threads} device I/O requests are hung")
@@ -212,8 +212,7 @@ def _timeout_error(key: str, deadline_ms: int) -> IoTimeoutError:
 
 @contextlib.contextmanager
 def reporting_thread_crashes(on_crash: Callable[[BaseException], None]) -> Iterator[None]:
-    """Call `on_crash` on the event loop when an uncaught exception ends a thread. Otherwise the
-    thread's work would stop unnoticed."""
+    """Call `on_crash` on the event loop when a thread dies of an exception, so it is noticed."""
     loop, before = asyncio.get_running_loop(), threading.excepthook
 
     def report(ended: threading.ExceptHookArgs) -> None:

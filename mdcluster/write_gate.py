@@ -48,7 +48,6 @@ class WriteGate:
         self._term_and_deadline = (self._term_and_deadline[0], 0)
 
     def check(self) -> None:
-        """Raise `WriteGateClosedError` unless the write gate is open now."""
         term, until_ms = self._term_and_deadline
         now_ms = self._clock_ms()
         if now_ms < until_ms:

@@ -44,11 +44,11 @@ BACKOFF_MIN_MS = 2_000
 BACKOFF_MAX_MS = 60_000
 INCARNATIONS_MAX = 256
 TIMEOUTS_PER_ATTEMPT = 3
-"""A fence attempt can last this many agent time limits: to power off, to poll, for a last poll."""
+"""A fence attempt gets three agent timeouts: for the power-off, status polling and a last poll."""
 KILL_TIMEOUT_S = 5.0
 """The extra time that a fence attempt gets for killing a hung agent and its child processes."""
 SETTLE_AFTER_ANSWER_MS = 2_000
-"""If a node answered while its fence agent ran, wait at least this long to see it go silent."""
+"""The least wait after a power-off during which the node still sent messages, to see them stop."""
 
 
 @dataclass(slots=True)
@@ -108,7 +108,7 @@ class AgentFence:
         return self._metadata
 
     def inherit(self, old: "AgentFence") -> None:
-        """After the settings were reloaded, copy the agent's answers that still hold from `old`."""
+        """After a settings reload, copy `old`'s agent metadata and still valid power statuses."""
         before, now = old._agent, self._agent
         same = {
             x for x in now.nodes.keys() & before.nodes if now.options_of(x) == before.options_of(x)
@@ -155,9 +155,7 @@ class AgentFence:
 
     def _heard_since_power_off(self, request: Fence) -> bool:
         """Return whether the fenced incarnation may have sent a message after its power-off.
-
-        After a restart or a daemon's exit, the sender may be the next incarnation, so return False.
-        """
+        Return False if its daemon exited or restarted, as a new incarnation may be the sender."""
         off = self._power_offs.get(request.incarnation)
         heard = off is not None and request.last_request_ms > off.at_ms
         return heard and request.successor_seen_ms == NEVER and not request.daemon_exited

@@ -18,14 +18,10 @@ _FALSE_WORDS = ("0", "no", "off", "false")
 
 @dataclass(frozen=True, slots=True)
 class AgentMetadata:
-    """A fence agent's answer to `action=metadata`.
+    """A fence agent's answer to `action=metadata`."""
 
-    A `fabric` agent cuts a host's path to the storage instead of its power. With a `self_unfencing`
-    agent, each node must enable its own access, and is reported as off until it does so.
-    """
-
-    fabric: bool = False
-    self_unfencing: bool = False
+    fabric: bool = False  # The agent cuts a host's storage path instead of its power.
+    self_unfencing: bool = False  # A node counts as off until it enables its own storage access.
     defaults: Mapping[str, str] = field(default_factory=dict)
     flags: frozenset[str] = frozenset()  # the names of the agent's boolean options
     has_status: bool = True
@@ -57,7 +53,7 @@ class AgentMetadata:
         return ""
 
     def deadline_ms(self, agent: AgentSettings, node: str) -> int:
-        """Return the time limit for one run of the agent, by default above its own timeouts."""
+        """Return the time limit for one agent run. The default exceeds the agent's own timeouts."""
         return agent.deadline_ms or self.total_timeout_ms(agent, node) + DEADLINE_MARGIN_MS
 
     def total_timeout_ms(self, agent: AgentSettings, node: str) -> int:

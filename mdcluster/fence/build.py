@@ -19,7 +19,7 @@ def build_providers(
     observer: FenceObserver | None = None,
     reservation: FenceProvider | None = None,
 ) -> list[FenceProvider]:
-    """Return the fencing methods in the order to try. Only a running daemon has a `reservation`."""
+    """Return the fencing methods in the order to try. `reservation` is None outside the daemon."""
     makers: dict[str, Callable[[], FenceProvider | None]] = {
         "reservation": lambda: reservation,
         "reboot": lambda: RebootFence(settings.timing),

@@ -15,8 +15,6 @@ POLL_S = 0.25
 
 
 class FenceChain:
-    """Tries each fencing method until one confirms the fence, or reports why none can yet."""
-
     def __init__(self, providers: Sequence[FenceProvider]) -> None:
         self.set_providers(providers)
 
@@ -26,7 +24,7 @@ class FenceChain:
         self._watchdogs = tuple(p for p in providers if isinstance(p, WatchdogFence))
 
     async def fence(self, request: Fence) -> Fenced | FencePending:
-        """Try each fencing method in order. Poll `WatchdogFence` meanwhile, as others can hang."""
+        """Try each fencing method in order. One may hang, so also poll `WatchdogFence`."""
         in_order = asyncio.create_task(_try_providers(self._providers, request))
         try:
             while not (await asyncio.wait([in_order], timeout=POLL_S))[0]:

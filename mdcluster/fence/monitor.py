@@ -18,16 +18,16 @@ STATUS_ON = 0
 STATUS_OFF = 2
 POLL_S = 1.0
 RECHECK_OFF_MS = 30_000
-"""The wait before rechecking an "off" status. By then, a host that is off has disconnected."""
+"""The wait before a host reported as off is queried again. If really off, it has disconnected."""
 RETRY_FAILED_MS = 600_000
 
 
 @dataclass(frozen=True, slots=True)
 class _StatusResult:
-    code: int | None
+    code: int | None  # the exit code of the fence agent's `status` action
     at_ms: int
     term: int
-    proven_wrong: bool = False
+    proven_wrong: bool = False  # The agent reported a connected node as off twice.
 
 
 class AgentMonitor:
@@ -52,7 +52,7 @@ class AgentMonitor:
             await self.check()
 
     async def check(self) -> None:
-        """Query each node whose check is due, in turn, since power switches allow few logins."""
+        """Query each due node's power state, one at a time, as power switches allow few logins."""
         for name in sorted(self._connected()):
             last = self._results.get(name)
             if name in self._connected() and (last is None or self._is_due(last)):
@@ -83,7 +83,7 @@ class AgentMonitor:
         last = self._results.get(request.name)
         if last is None:
             return False
-        # In a later term, `last_request_ms` may be the time of the election, not of a message.
+        # After an election, `last_request_ms` may be its time and so not prove the node alive.
         heard_since = last.term == self._term() and request.last_request_ms > last.at_ms
         return last.proven_wrong or (last.code == STATUS_OFF and heard_since)
 

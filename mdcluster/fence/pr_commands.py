@@ -105,7 +105,8 @@ class Lun:
         return [self] if disks == [device] else [Lun(f"/dev/{one.name}") for one in up or disks]
 
     def _is_whole_disk(self, device: Path, disks: list[Path]) -> bool:
-        """Rule out partitions and volumes. Multipath may have unequal paths after a bad rescan."""
+        """Return False for partitions and volumes. Skip the size test for multipath maps, whose
+        paths can differ in size after a failed rescan."""
         if disks == [device]:
             return True
         if _is_multipath(device):

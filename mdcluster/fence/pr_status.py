@@ -14,11 +14,8 @@ RESPONSE_BYTES = 32 * 1024
 SG_IO = 0x2285
 SG_HEADER = struct.Struct("@iiBBHIPPPIIiPBBBBHHiII0P")
 SG_FROM_DEVICE = -3
-SG_STATUS_INDEXES = (
-    13,
-    17,
-    18,
-)  # the positions in `SG_HEADER` of the target, host and driver statuses
+# The positions in `SG_HEADER` of the target, host and driver statuses.
+SG_STATUS_INDEXES = (13, 17, 18)
 READ_KEYS, READ_RESERVATION = 0, 1
 _REPORT_CAPABILITIES = 2
 SCSI_ALL_REGISTRANTS = 8  # the reservation type Exclusive Access, All Registrants

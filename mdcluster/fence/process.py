@@ -85,8 +85,6 @@ class ProcessLock:
 
 
 class ProcessFence:
-    """Confirms that an incarnation has ended by testing its `ProcessLock`. It kills nothing."""
-
     name = "process"
     deadline_s = DEADLINE_S
 
@@ -117,7 +115,7 @@ def confirm_by_lock(lock_dir: Path, incarnation: Incarnation) -> Confirmed | Not
 
 
 def is_only_daemon(lock_dir: Path, me: NodeId) -> bool:
-    """Return whether no other node's daemon runs on this machine. Test clusters share one."""
+    """Return whether this is the only daemon on this machine. Only test clusters run several."""
     for path in lock_dir.glob("*.lock"):
         if path.stem != me and _NODE_UUID.fullmatch(path.stem):
             try:
@@ -153,7 +151,7 @@ def _incarnations(fd: int) -> list[tuple[str, str]]:
 
 
 def _append_incarnation(fd: int, incarnation: Incarnation) -> None:
-    """Append to the lock file, and drop its oldest lines once per `INCARNATIONS_MAX` calls."""
+    """Add `incarnation` to the lock file, which is trimmed to `INCARNATIONS_MAX` now and then."""
     line = f"mdcluster-life 1 {incarnation.node} {incarnation.boot_id}\n".encode()
     incarnations = _incarnations(fd)
     if len(incarnations) < 2 * INCARNATIONS_MAX:

@@ -23,15 +23,12 @@ class Confirmed:
 
 @dataclass(frozen=True, slots=True)
 class NotConfirmed:
-    """The incarnation is not known to be fenced yet.
-
-    `retry_ms` is the time until the result may change, or 0 if unknown. The other fields report
-    partial progress, and have the same meaning as in `FencePending`.
-    """
+    """The incarnation is not known to be fenced yet. `retry_ms` is the time until that may change,
+    or 0 if unknown. The later fields are copied into `FencePending`."""
 
     why: str
     retry_ms: int = field(default=0, compare=False)
-    stopped: bool = field(default=False, compare=False)
+    stopped: bool = field(default=False, compare=False)  # The host is powered off.
     unreachable: tuple[DeviceId, ...] = field(default=(), compare=False)
     locked_out: tuple[DeviceId, ...] = field(default=(), compare=False)
     host_up: bool = field(default=False, compare=False)

@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 PREEMPT_CHECK_TIMEOUT_S = 1.0
-"""How long `preempted_member` waits. A member that takes longer has a different problem."""
+"""How long to wait for a member's reservation keys. A slower member counts as not preempted."""
 
 
 def listed_devices(patterns: Iterable[str]) -> dict[str, str]:
@@ -41,8 +41,8 @@ def listed_devices(patterns: Iterable[str]) -> dict[str, str]:
 class Registrations:
     """Registers this host's reservation key on devices, reserves them, and preempts other keys.
 
-    Files in `marker_dir` record this boot's registrations across daemon restarts. It is None for a
-    spectator, which is never fenced. `in_use` returns the paths of the members that md has open.
+    Files in `marker_dir` (None for a spectator, which is never fenced) record this boot's
+    registrations across daemon restarts. `members_in_use` returns the paths that md has open.
     """
 
     def __init__(
@@ -67,9 +67,8 @@ class Registrations:
         self._workers = Workers()
         self._listed_devices: dict[str, str] = {}
         self._listed_patterns: tuple[str, ...] = ()
-        self._registered_paths: dict[
-            str, set[str]
-        ] = {}  # device -> `instance_id` of registered paths
+        # For each device, the `Lun.instance_id` of each I/O path that has this host's key.
+        self._registered_paths: dict[str, set[str]] = {}
         self.reserved_since_ms: dict[str, int] = {}
         """For each device path, the time since which its reservation is known to exist."""
 
@@ -122,9 +121,7 @@ class Registrations:
 
     async def register(self, path: str, *, verify: bool = False) -> None:
         """Register this host's key on the device, or raise `MdclusterError`.
-
-        A device that was already registered during this boot is skipped, unless `verify` is set.
-        """
+        A device that was already registered during this boot is skipped, unless `verify` is set."""
         if not self.is_listed(path):
             raise ReservationError(f"{path} is not listed in [fence] reservations")
         marker = self._marker_path(path)
@@ -141,7 +138,7 @@ class Registrations:
         await self._run(path, partial(self._register, unlock=unlock, write_marker=final))
 
     async def refresh(self, path: str) -> None:
-        """Register the key on new I/O paths, and again if the storage has lost all its keys."""
+        """Register this host's key on new I/O paths, or on all if the storage has lost its keys."""
 
         def refresh(lun: Lun) -> None:
             paths = {one.instance_id for one in lun.paths()}
@@ -212,7 +209,7 @@ class Registrations:
         return status.all_registrants and self._key in status.keys
 
     async def keep_reserved(self, path: str, users: Collection[NodeId]) -> None:
-        """Keep the device reserved, but reserve it anew only once all `users` have registered."""
+        """Keep the device reserved. Create a missing reservation only if all `users` have keys."""
         await self.register(path)
         status = await self._run(path, _status)
         if status.reserved and path in self.reserved_since_ms:
@@ -233,7 +230,7 @@ class Registrations:
         abort: bool = True,
         rebooted: Callable[[Incarnation], bool] = lambda _: False,
     ) -> bool:
-        """Remove `victim`'s key. Return False if it had none, so no commands were aborted."""
+        """Remove `victim`'s reservation key. Return False if the key was already gone."""
         await self.reserve(path)
         # Check for a reboot as late as possible. The victim's next boot uses the same key, and
         # would not register again if that key were preempted.
@@ -242,7 +239,7 @@ class Registrations:
         keys = self._key, key_of(victim.node)
         preempt = partial(_on_any_path, call=lambda one: one.preempt(*keys, abort=abort))
         removed = await self._run(path, preempt)
-        await self.reserve(path)  # `removed` is also False if this host has lost its own key.
+        await self.reserve(path)  # Raise if the preemption failed because this host lost its key.
         if keys[1] in (await self._run(path, _status)).keys:
             raise ReservationError(f"{path}: the key of the node is still there")
         return removed

@@ -51,9 +51,8 @@ async def _assume_up(_name: str) -> bool:
 class ReservationFence:
     """Fences a node by preempting its reservation key on the members.
 
-    `host_up` returns whether a node's kernel answers on the network, and `rebooted` whether its
-    next boot has been seen. `abort` chooses between aborting the node's pending commands and
-    waiting for them. None decides by device.
+    `host_up` returns whether a node's kernel answers, and `rebooted` whether its next boot was
+    seen. `abort` selects PREEMPT AND ABORT. If None, it is used on the devices where it is safe.
     """
 
     name = "reservation"
@@ -103,7 +102,7 @@ class ReservationFence:
             self._observer.action_started(ask, "its reservation keys are being preempted")
         checked = await asyncio.gather(*map(self._ensure_reserved, targets.required))
         results = {d: one for d, one in zip(targets.required, checked, strict=True) if one.problem}
-        # During that await, the writer's lease may have expired or another node may have come up.
+        # Check again: meanwhile the writer's lease may have expired or another node have come up.
         if obstacle := self._targets(ask.incarnation).obstacle:
             return NotConfirmed(obstacle)
         for device in () if results else targets.optional:
@@ -127,7 +126,8 @@ class ReservationFence:
         return Confirmed(f"{ask.name} is locked out of {len(targets.required)} members")
 
     def _confirm_after_reboot(self, request: Fence) -> Confirmed | NotConfirmed | None:
-        """Judge a rebooted host by earlier preemptions only, as its new boot uses the same key."""
+        """Confirm a rebooted host's fence if its key was preempted before the reboot, or else
+        return None. Preempting now would lock out the new boot, which uses the same key."""
         targets = self._targets(request.incarnation)
         devices = targets.deferred if request.deferred else targets.required
         if not self._is_locked_out(request.incarnation, devices):
@@ -165,7 +165,7 @@ class ReservationFence:
     async def _lock_out(
         self, request: Fence, targets: PreemptionTargets
     ) -> dict[DeviceId, Preemption]:
-        """Preempt the node's key on each group in `targets.stages`, until a group has a failure."""
+        """Preempt the node's key on one group of members after another, until a member fails."""
         results: dict[DeviceId, Preemption] = {}
         for stage in targets.stages:
             if all(result.locked_out for result in results.values()):
@@ -194,7 +194,7 @@ class ReservationFence:
                 request.name, self.name, "preempt", f"removed its key from {path}"
             )
         if removed or not self._is_locked_out(request.incarnation, (device,)):
-            # If the key was already gone, its commands may not have been aborted, so wait for them.
+            # Unless this call aborted the node's pending writes, wait for them to land.
             wait_ms = 0 if removed and abort else self._timing.write_settle_ms
             reserved_ms = self._registrations.reserved_since_ms.get(path)
             self._lockouts[request.incarnation, device] = _Lockout(

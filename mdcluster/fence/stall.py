@@ -71,9 +71,7 @@ def _two_elections_ms(timing: Timing) -> int:
 
 def longest_stall_ms(settings: Settings, metadata: AgentMetadata) -> int | None:
     """Return the longest write stall after a host dies, or None if fencing is manual.
-
-    A watchdog cannot fail, so its time bounds the stall whatever the other fencing methods do.
-    """
+    A watchdog cannot fail, so its time bounds the stall whatever the other fencing methods do."""
     found = stall_ms_by_provider(settings, metadata)
     return found.get("watchdog", max(found.values(), default=None))
 
@@ -115,7 +113,7 @@ def stall_warnings(
             f"{(threshold - 2) * O2CB_HEARTBEAT_MS // 1000} s: "
             f"set O2CB_HEARTBEAT_THRESHOLD={needed} or more on all nodes{otherwise}"
         )
-    if limit_ms is not None:  # Prefer this to sanlock.conf, which each lockspace can override.
+    if limit_ms is not None:  # The setting wins over sanlock.conf, which lockspaces can override.
         if stall_ms > limit_ms:
             yield (
                 f"{stall}, longer than [fence] stall_limit_ms = {limit_ms}: lower "

@@ -131,9 +131,8 @@ class WatchdogDevice:
         if timeout_s <= self._timeout_s:
             return
         reply = self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT_ARGUMENT.pack(timeout_s))
-        if (
-            TIMEOUT_ARGUMENT.unpack(reply)[0] > timeout_s
-        ):  # The watchdog's driver has rounded it up.
+        # Undo the change if the watchdog's driver rounded the timeout up.
+        if TIMEOUT_ARGUMENT.unpack(reply)[0] > timeout_s:
             self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT_ARGUMENT.pack(self._timeout_s))
             raise OSError(errno.ERANGE, os.strerror(errno.ERANGE))
 
@@ -153,8 +152,6 @@ def _ipmi_options() -> int:
 
 
 class NoWatchdog:
-    """The stand-in for `Watchdog` when no watchdog is configured."""
-
     may_disarm = True
 
     def allow(self, until_ms: int) -> None:
@@ -191,9 +188,7 @@ class Watchdog:
 
     def allow(self, until_ms: int) -> None:
         """Allow feeding the watchdog until `until_ms` (CLOCK_BOOTTIME).
-
-        The first call with a future time opens the device, or raises `WatchdogError`.
-        """
+        The first call with a future time opens the device, or raises `WatchdogError`."""
         self._feed_until_ms = until_ms
         if self._device is None and self._clock_ms() < until_ms:
             self._start()
@@ -201,7 +196,7 @@ class Watchdog:
             self._feed()
 
     def extend(self, timeout_ms: int) -> None:
-        """Lengthen the watchdog's timeout. That also feeds it, so do nothing past the deadline."""
+        """Lengthen the watchdog's timeout, but only while feeding is allowed, as this feeds it."""
         if self._device is not None and self._clock_ms() < self._feed_until_ms:
             try:
                 self._device.extend(timeout_ms // 1000)
@@ -251,7 +246,7 @@ class Watchdog:
                 log.warning("the watchdog is fed again")
 
     def close(self, *, stop: bool) -> None:
-        """Stop feeding. Unless `stop` disarms the watchdog, a new daemon must feed it in time."""
+        """Stop feeding. Unless `stop` disarms the watchdog, the host is reset if none resumes."""
         if self._timer is not None:
             self._timer.cancel()
         if self._device is not None:

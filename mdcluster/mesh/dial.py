@@ -28,7 +28,7 @@ from mdcluster.mesh.tcp import NO_ENDPOINT, Endpoint, endpoints_of, format_endpo
 FAST_RECONNECT_S = 60.0
 """How long reconnects stay frequent after a connection is lost, as the peer may soon be fenced."""
 ABORTED_HANDSHAKES_MIN = 3
-"""This many aborted handshakes in a row suggest a key problem. A single abort may be a shutdown."""
+"""This many aborted handshakes in a row suggest a wrong CURVE key. Fewer may be a shutdown."""
 
 _EVENTS = (
     zmq.EVENT_HANDSHAKE_SUCCEEDED
@@ -150,7 +150,7 @@ class OutgoingConnection:
             self._disconnected = True
 
     def _handshake_refusal(self, event: int, value: int) -> MeshRefusal | None:
-        # A second connection serves a key change, and fails until the peer has loaded the new key.
+        # During a key change, a second connection fails until the peer loads the key. Ignore that.
         if self.link.session is not None:
             return None
         keyed = bool(self.keys.own)
@@ -193,7 +193,7 @@ class OutgoingConnection:
             return
         if not roster.record_uuid(self.link.peer, greeting.hello.node):
             self.link.clear_refused(forget=True)
-            self.close()  # Of two nodes, the node with the smaller UUID connects: here, the peer.
+            self.close()  # The node with the smaller UUID must connect, and that is the peer.
             return
         self._greeting = greeting
         self.ends = endpoints_of(int(part.get(zmq.SRCFD)))
@@ -240,7 +240,7 @@ async def keep_dialling(mesh: MeshCallbacks, link: Link, source: str) -> None:
 
 
 async def _dial_once(mesh: MeshCallbacks, link: Link, source: str, attempt: int) -> bool:
-    """Connect, and wait for the disconnect. Return False if it failed or ended almost at once."""
+    """Connect and wait for the disconnect. Return whether the connection lasted `redial_max_ms`."""
     connection = await _connect(mesh, link, source, attempt)
     if connection is None:
         return False

@@ -65,13 +65,10 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Greeting:
-    """A HELLO frame's payload: the sender's identity and settings, and a random process number.
-
-    `instance` distinguishes a reconnecting process from a second process with the same identity.
-    """
+    """A HELLO frame's payload: the sender's identity and settings, and a random process number."""
 
     hello: Hello
-    instance: int
+    instance: int  # This random number tells a reconnect from a second process of the same node.
 
 
 _CODEC = Codec([Greeting], size_max_bytes=4096)

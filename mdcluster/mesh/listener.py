@@ -83,10 +83,8 @@ class IncomingConnection:
 
 
 class Listener:
-    """The listening socket for one of this node's addresses, whose position in the list is `index`.
-
-    The address need not be configured yet. A failure to bind raises `zmq.ZMQError`.
-    """
+    """The listening socket for one of this node's addresses, which need not be configured yet.
+    A failure to bind raises `zmq.ZMQError`."""
 
     def __init__(
         self,
@@ -133,7 +131,6 @@ class Listener:
         return self._pump.closed()
 
     def close_when_idle(self) -> None:
-        """Close this listener as soon as its last established connection has ended."""
         self._closing_when_idle = True
         stages = {conn.stage for conn in (*self._by_fd.values(), *self._disconnected)}
         if not stages & {HandshakeStage.AWAITING_READY, HandshakeStage.UP}:
@@ -166,10 +163,8 @@ class Listener:
         elif event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
             self._pending_auth_failures += 1  # The peer disconnects later, when it reads the error.
         elif event & handshake.FAILURE_EVENTS:
-            self._handshake_failure = (
-                event,
-                value,
-            )  # ZeroMQ reports the failed connection's end next.
+            # Keep the failure for the disconnect event, which ZeroMQ reports next.
+            self._handshake_failure = (event, value)
 
     def _accept(self, fd: int) -> None:
         conn = IncomingConnection(self, fd)
@@ -239,7 +234,7 @@ class Listener:
         if conn is None or conn.stage is HandshakeStage.CLOSED:
             return
         if self._client_key(parts) != conn.keys.peer:
-            return  # A client picks its own routing ID, and could reuse a closed connection's ID.
+            return  # Another client has reused the routing ID of a closed connection.
         if len(parts) != 2:
             self._refuse(
                 conn, MeshRefusal(RefusalReason.GARBAGE, f"a message of {len(parts) - 1} parts")
@@ -273,7 +268,8 @@ class Listener:
         return conn
 
     def _client_key(self, parts: Sequence[zmq.Frame]) -> str:
-        """Return the client's verified public key, or "" in plain text, where it can be forged."""
+        """Return the client's verified public key, or "" on an unencrypted connection."""
+        # Without encryption, a client could forge its User-Id.
         return str(parts[-1].get("User-Id")) if self.key else ""
 
     def _handle_hello(self, conn: IncomingConnection, frame: bytes) -> None:

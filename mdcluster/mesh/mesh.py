@@ -215,7 +215,8 @@ class Mesh:
                 self._ping(session)
 
     async def _close_silent_links(self) -> None:
-        """Close connections that leave too many pings unanswered. A local stall does not count."""
+        """Close connections with too many unanswered pings. Counting pings instead of time keeps
+        a stall of this process from closing them."""
         while True:
             await asyncio.sleep(self.limits.link_timeout_ms / SILENT_PINGS_MAX / 1000)
             for session in list(self.roster.sessions()):
@@ -349,7 +350,7 @@ class Mesh:
             if old is None or old.keys == new.keys or (link is not new.link and old.keys.own):
                 continue
             link.session = None
-            # Delay the close until the peer has read READY on `new`, or it sees this node as down.
+            # Close `old` only after the peer has switched to `new`, or it would see this node down.
             if old.dialled:
                 asyncio.get_running_loop().call_later(self.limits.hello_ms / 1000, old.close)
             else:
@@ -369,7 +370,7 @@ class Mesh:
             and self._connected_peers.pop(node, None) is not None
             and not self._stopped
         ):
-            # A peer that has revoked this node's key never reconnects, so connect to find that out.
+            # Redial, since a peer that revoked this node's key never dials and so never says why.
             if session.keys.own:
                 peer.may_dial.set()
             self._on_down(node, reason)
@@ -407,7 +408,7 @@ class Mesh:
         if refusal.reason is RefusalReason.ADDRESS and link is not None:
             self._schedule_resolve(link.peer)
         if link is None and refusal.reason in _HANDSHAKE_REFUSALS:
-            # A failed handshake names no node, so connect to all absent peers to see which fails.
+            # A failed handshake does not identify the peer, so dial all unconnected peers to see.
             for peer in self.roster.peers.values():
                 if peer.first_session is None:
                     peer.may_dial.set()

@@ -14,28 +14,22 @@ SILENT_PINGS_MAX = 3  # A connection is closed after this many unanswered pings.
 
 @dataclass(frozen=True, slots=True)
 class MeshLimits:
-    """The size limits and timeouts of connections between nodes.
-
-    A connection is closed after `link_timeout_ms` of silence, which shows a cut cable rather than a
-    dead node. After `link_failover_ms` without a reply, a sender tries the peer's next address,
-    which must happen long before the peer is suspected dead. `queue_max` counts frames per
-    connection and direction. `rekey_ms` is the pause between attempts to reconnect with new keys,
-    and `ping_ms` is the interval between measurements of the round-trip time.
-    """
+    """The size limits and timeouts of connections between nodes. `link_timeout_ms` detects a cut
+    cable, not a dead node. `link_failover_ms` must pass long before a peer is suspected dead."""
 
     payload_max_bytes: int = 2 * 1024 * 1024
-    queue_max: int = 256
+    queue_max: int = 256  # queued frames per connection and direction
     connections_max: int = 256
     handshake_ms: int = 1500
     connect_ms: int = 1500
-    hello_ms: int = 2000
-    link_timeout_ms: int = 3000
-    link_failover_ms: int = 200
+    hello_ms: int = 2000  # the timeout for the peer's HELLO frame
+    link_timeout_ms: int = 3000  # A connection that is silent for this long is closed.
+    link_failover_ms: int = 200  # Without a reply in this time, a sender tries the next address.
     redial_min_ms: int = 50
     redial_max_ms: int = 2000
-    flush_ms: int = 200
-    rekey_ms: int = 250
-    ping_ms: int = 2000
+    flush_ms: int = 200  # how long queued frames may delay a close
+    rekey_ms: int = 250  # the pause between attempts to reconnect with new keys
+    ping_ms: int = 2000  # the interval between measurements of the round-trip time
 
 
 def is_ipv6(host: str) -> bool:

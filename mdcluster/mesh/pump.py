@@ -17,7 +17,7 @@ _POLLIN = int(zmq.POLLIN)  # A plain int is much faster than the enum member.
 
 
 class PumpHandler(Protocol):
-    """Receives the messages and events of a `SocketPump`, which any of these methods may close."""
+    """Receives the messages and events of a `SocketPump`. Each method may close the pump."""
 
     def on_event(self, event: int, value: int) -> None:
         """Handle a `zmq.Event`, such as a connect or a disconnect."""
@@ -26,7 +26,7 @@ class PumpHandler(Protocol):
         """Handle one multipart message."""
 
     def on_idle(self) -> None:
-        """React to an empty socket: every message older than the last event has been delivered."""
+        """Called when the socket is empty, so all messages before the last event were delivered."""
 
 
 class SocketPump:

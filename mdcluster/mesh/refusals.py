@@ -86,7 +86,7 @@ class MeshRefusal:
 
 
 class RefusalLog:
-    """Counts refusals, and logs each of the last `LOGGED_KEYS_MAX` distinct ones once."""
+    """Counts refused connections and payloads, and logs each source and reason only once."""
 
     def __init__(self, log: logging.Logger) -> None:
         self.counts: Counter[str] = Counter()

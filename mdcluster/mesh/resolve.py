@@ -60,7 +60,7 @@ async def listen_address(host: str, others: Iterable[str]) -> str:
 async def _is_remote(host: str) -> bool:
     try:
         return not any(ipaddress.ip_address(a).is_loopback for a in await resolve(host))
-    except OSError:  # A name for loopback would have resolved even without a name server.
+    except OSError:  # Assume a remote host, since loopback names resolve without a name server.
         return True
 
 

@@ -92,20 +92,18 @@ class LinkState(enum.StrEnum):
 class LinkStatus:
     """The status of one network path to a peer, as `mdcadm --cluster` shows it.
 
-    `node` is the peer's UUID, or "" until it is known. `local` and `remote` are `host:port`.
-    `since_s` is the time spent in `state`. `dialled` means that this node opened the current
-    connection. `refusal` says why an attempt since the last connection was refused, and expires
-    after `REFUSAL_SHOWN_S`. The counters cover all payloads since the path was configured.
+    `refusal` says why an attempt since the last connection was refused, and expires after
+    `REFUSAL_SHOWN_S`. The counters cover all payloads since the path was configured.
     """
 
     name: str
-    node: str
-    index: int
-    local: str
-    remote: str
+    node: str  # the peer's UUID, or "" until it is known
+    index: int  # the position of the path's address in the peer's list
+    local: str  # this node's `host:port`
+    remote: str  # the peer's `host:port`
     state: LinkState
-    since_s: float
-    dialled: bool
+    since_s: float  # the time spent in the current `state`
+    dialled: bool  # whether this node opened the current connection
     messages_in: int
     messages_out: int
     bytes_in: int
@@ -125,9 +123,7 @@ class Link:
         self.redial_now = asyncio.Event()
         self.changed = asyncio.Event()  # Wakes `keep_dialling` when a connection or key changes.
         self.rtt_us: int | None = None
-        self.unanswered_pings = (
-            0  # runs of `Mesh._close_silent_links` since the last received frame
-        )
+        self.unanswered_pings = 0  # ping intervals since the last received frame
         self.aborted_handshakes = 0  # consecutive handshakes that the peer aborted
         self.refusal: MeshRefusal | None = None
         self._refused = False
@@ -189,11 +185,9 @@ class Link:
 
 
 class Peer:
-    """Another node in clusterips. `node` is the UUID that it last announced."""
-
     def __init__(self, spec: PeerSpec, links: int) -> None:
         self.spec = spec
-        self.node: str | None = None
+        self.node: str | None = None  # the UUID that the peer last announced
         self.may_dial = asyncio.Event()
         self.may_dial.set()
         self.links = tuple(Link(self, index) for index in range(links))
@@ -268,7 +262,7 @@ class Roster:
             return MeshRefusal(
                 RefusalReason.PLAIN_TEXT, f"node {self.own_greeting.hello.name!r} requires keys"
             )
-        if keys.own not in self.own_keys:  # The key left clusterips during the handshake.
+        if keys.own not in self.own_keys:  # The key was removed from clusterips in mid-handshake.
             return unknown_key_refusal(keys.own)
         hello, owner = greeting.hello, self.key_owner(keys.peer)
         if owner is None:
@@ -388,7 +382,7 @@ class Roster:
         return self.check_duplicate(greeting, link.peer)
 
     def record_uuid(self, peer: Peer, node: str) -> bool:
-        """Record the peer's UUID. Return True if this node's is smaller, so it must connect."""
+        """Record the peer's UUID. Return whether this node must dial, having the smaller UUID."""
         peer.node = node
         if self.own_greeting.hello.node < node:
             peer.may_dial.set()

@@ -17,7 +17,7 @@ from mdcluster.metadata.plain_md import (
 from mdcluster.metadata.superblock import SECTOR
 
 HEADER_MARKER: Final = b"mdcluster's slot"
-"""Identifies mdcluster's bitmap headers. It fills the UUID field, which md ignores for them."""
+"""Marks a bitmap header as mdcluster's. It fills the header's UUID field, which md ignores here."""
 
 
 def encode_slot_header(
@@ -43,7 +43,6 @@ def encode_slot_header(
 
 
 def has_header(raw: bytes) -> bool:
-    """Return whether the bitmap slot `raw` begins with a header from `encode_slot_header`."""
     found = decode_bitmap_header(raw)
     return found.magic == BITMAP_MAGIC and found.uuid == HEADER_MARKER
 

@@ -29,7 +29,7 @@ class Region(NamedTuple):
 def regions(
     superblock: sb.Superblock, header: AreaHeader | None, bitmap_header: BitmapHeader | None
 ) -> tuple[Region, ...]:
-    """Return where each structure lies on a member, sorted. `bitmap_header` is md's own."""
+    """Return the sorted byte ranges of a member's superblock, data and other structures."""
     data_at = superblock.data_offset_sectors * sb.SECTOR
     found = [
         Region("the superblock", sb.SUPER_OFFSET_BYTES, sb.SUPER_OFFSET_BYTES + _BLOCK_BYTES),

@@ -55,18 +55,14 @@ _ZERO_WRITE_BYTES: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class NodeEntry:
-    """One node, as the cluster area's header lists it.
-
-    `voter_index` is None for a spectator, and `bitmap_slot` is None for a node without a slot.
-    `boot_id` identifies the incarnation that owns the slot. The writer leaves `boot_counter` at 0.
-    """
+    """One node, as the cluster area's header lists it."""
 
     node_uuid: UUID
     name: str
-    voter_index: int | None = None
-    bitmap_slot: int | None = None
-    boot_id: UUID = _NO_BOOT_ID
-    boot_counter: int = 0
+    voter_index: int | None = None  # None for a spectator
+    bitmap_slot: int | None = None  # None for a node without a bitmap slot
+    boot_id: UUID = _NO_BOOT_ID  # identifies the incarnation that owns the bitmap slot
+    boot_counter: int = 0  # The writer leaves this field at 0.
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,7 +232,7 @@ def _is_valid_layout(area: layout.AreaLayout) -> bool:
 
 
 def _verify_checksum(raw: bytes, location: DeviceLocation, what: str) -> None:
-    """Raise if the checksum is wrong: `TornError` if the start and end show different writes."""
+    """For a bad checksum, raise `TornError` if the write was partial, else `BadChecksumError`."""
     (head_generation,) = struct.unpack_from("<Q", raw, 16)
     tail_generation, stored = _HEADER_TAIL.unpack_from(raw, _HEADER_TAIL_AT)
     if stored == digest(raw[:-DIGEST_BYTES]):
@@ -269,7 +265,7 @@ def _decode_node(raw: bytes, number: int) -> NodeEntry:
 
 
 def may_have_header_of(copies: Sequence[bytes], array: UUID, device: UUID) -> bool:
-    """Return whether any cluster area header is unreadable (b"") or contains both UUIDs."""
+    """Return whether a cluster area header names `array` and `device`, or is unreadable (b"")."""
     ids = array.bytes, device.bytes
     own = (raw.startswith(HEADER_MAGIC) and all(one in raw[:512] for one in ids) for raw in copies)
     return any(own) or not all(copies)

@@ -34,7 +34,7 @@ BLKSSZGET: Final = 0x1268  # linux/fs.h, _IO(0x12, 104)
 READ_BYTES_MAX: Final = 16 * 1024 * 1024
 READ_ATTEMPTS: Final = 5
 READ_PAUSE_S: Final = 0.001
-"""The base pause between reads of changing metadata. It doubles, since a commit takes a few ms."""
+"""The first pause before rereading metadata that changed. It doubles, to outlast a commit."""
 
 REUSED_BUFFER_BYTES: Final = 64 * 1024
 
@@ -246,9 +246,9 @@ class DeviceReader(_Device):
 class DeviceWriter(_Device):
     """A member device, opened for metadata writes.
 
-    `check` is called immediately before each system call that writes. It prevents the write by
-    raising an exception, for example when the write gate is closed. `quiet` keeps udev from probing
-    the device after the close. Use it for writes that do not change how udev identifies the device.
+    `check_write_allowed` runs right before each system call that writes, and raises to prevent it,
+    for example when the write gate is closed. `bypass_udev` keeps udev from probing the device
+    after the close, and suits writes that do not change how udev identifies the device.
     """
 
     def __init__(
@@ -261,7 +261,7 @@ class DeviceWriter(_Device):
         """Durably write whole 4 KiB blocks at a multiple of 4 KiB, or raise `ValueError`.
 
         Raise `TooSmallError` beyond the end (an image file never grows), and `DeviceError` if the
-        write fails. The constructor's `check` may raise too. A write can need several system calls,
+        write fails. `check_write_allowed` may raise too. A write can need several system calls,
         so an exception can leave the data partly written.
         """
         self._write(offset_bytes, data, BLOCK)

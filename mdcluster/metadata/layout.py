@@ -113,7 +113,7 @@ def bitmap_covered_sectors(superblock: Superblock) -> int:
 
 
 def area_for_slots(slot_count: int, slot_bytes: int) -> AreaLayout:
-    """Raise `UnsupportedError` unless `RING_AND_SLOT_COUNTS` has an entry for `slot_count`."""
+    """Return the layout with `slot_count` bitmap slots. Raise `UnsupportedError` if none has."""
     for rings, slots in RING_AND_SLOT_COUNTS:
         if slots == slot_count:
             return AreaLayout(AREA_OFFSET_BYTES, rings, slots, slot_bytes)
@@ -162,7 +162,6 @@ def mdadm_data_offset_sectors(device_sectors: int, chunk_sectors: int) -> int:
 
 
 def _bitmap_space_sectors(device_sectors: int) -> int:
-    """Return the space that mdadm's `choose_bm_space` reserves for an internal bitmap."""
     if device_sectors < 128:
         return 0
     if device_sectors - 128 >= 200 * 1024 * 1024 * 2:

@@ -1,8 +1,7 @@
 """Readers for plain md's internal bitmap and bad block log, used to adopt or inspect an array.
 
-The references are Linux's drivers/md/md-bitmap.h (`bitmap_super_s`), md-bitmap.c
-(`md_bitmap_read_sb`, `md_bitmap_init_from_disk`) and md.c (`super_1_load`, for the bad block log),
-and mdadm's bitmap.h.
+The references are mdadm's bitmap.h and, in Linux's drivers/md, md-bitmap.h (`bitmap_super_s`),
+md-bitmap.c (`md_bitmap_read_sb`, `md_bitmap_init_from_disk`) and md.c (`super_1_load`).
 """
 
 import struct
@@ -112,7 +111,7 @@ def check_features(superblock: Superblock, path: str, *, allow_guard_bit: bool =
     known = FEATURE_BITMAP | FEATURE_BAD_BLOCKS
     if superblock.feature_map & FEATURE_BITMAP:
         known |= FEATURE_CLUSTERED
-    # Accept a recovery in progress if the guard bit keeps mdadm from finishing it.
+    # Accept an unfinished recovery if the guard bit is set, since mdadm can then never finish it.
     if allow_guard_bit and superblock.has_guard_bit:
         known |= GUARD_BIT | FEATURE_RECOVERY | FEATURE_REPLACEMENT
     rest = superblock.feature_map & ~known

@@ -34,17 +34,14 @@ _BAD_RECORD_ADVICE: Final = (
 
 @dataclass(frozen=True, slots=True)
 class RingRecord:
-    """One commit in a commit ring. `payload` is the whole new state of the array or the cluster.
-
-    `lane` says which of the two. `index` counts the voter's records with that `lane`, from 0.
-    """
+    """One commit in a commit ring. `payload` is the whole new state of the array or the cluster."""
 
     cluster_uuid: UUID
     array_uuid: UUID
     node_uuid: UUID
     voter_index: int
-    lane: Lane
-    index: int
+    lane: Lane  # whether this is a cluster commit or an array commit
+    index: int  # counts the voter's records of this kind, from 0
     term: int
     seq: int
     payload: bytes
@@ -74,7 +71,7 @@ class Ring:
         return max(self.records_of(lane), key=lambda record: record.index, default=None)
 
     def next_index(self, lane: Lane) -> int:
-        """Return the next record's index. It may reuse that of a torn, hence unfinished, write."""
+        """Return the index for the next record. A torn record's index may be used again."""
         last = self.newest(lane)
         return 0 if last is None else last.index + 1
 

@@ -81,23 +81,16 @@ class ScannedDevice:
 
 @dataclass(frozen=True, slots=True)
 class ArrayMembers:
-    """The scanned members of one array.
-
-    `members` have a valid superblock. `damaged` devices are truncated, or are known only by their
-    cluster area. `usable` lists the members that mdadm would accept, judging by events and roles
-    but not by commits, and `outdated_errors` has an error for each other member. `problems` reports
-    duplicate devices, and cluster areas of two different clusters. A member is out of date unless
-    it has reached the commit version `required_version`.
-    """
+    """The scanned members of one array. `usable` judges by events and roles, not by commits."""
 
     set_uuid: UUID
-    members: tuple[ScannedDevice, ...]
+    members: tuple[ScannedDevice, ...]  # the devices with a valid superblock
     freshest: ScannedDevice
-    usable: tuple[ScannedDevice, ...]
-    outdated_errors: tuple[errors.MetadataError, ...]
-    problems: tuple[errors.MetadataError, ...]
-    required_version: tuple[int, int]
-    damaged: tuple[ScannedDevice, ...] = ()
+    usable: tuple[ScannedDevice, ...]  # the members that mdadm would assemble
+    outdated_errors: tuple[errors.MetadataError, ...]  # why each unusable member is left out
+    problems: tuple[errors.MetadataError, ...]  # duplicate devices, or members of two clusters
+    required_version: tuple[int, int]  # A member below this commit version is out of date.
+    damaged: tuple[ScannedDevice, ...] = ()  # truncated members, or those with only a cluster area
 
     @property
     def all_members(self) -> tuple[ScannedDevice, ...]:
@@ -110,10 +103,8 @@ class ArrayMembers:
 
 @dataclass(frozen=True, slots=True)
 class ScanResult:
-    """The arrays found, sorted by UUID. `ungrouped` are in no array with a readable superblock."""
-
-    arrays: tuple[ArrayMembers, ...]
-    ungrouped: tuple[ScannedDevice, ...]
+    arrays: tuple[ArrayMembers, ...]  # sorted by array UUID
+    ungrouped: tuple[ScannedDevice, ...]  # devices in no array that has a readable superblock
 
     @property
     def problems(self) -> tuple[errors.MetadataError, ...]:
@@ -138,7 +129,7 @@ def scan(
     with_rings: bool = True,
     known_versions: Mapping[UUID, tuple[int, int]] = MappingProxyType({}),
 ) -> ScanResult:
-    """Read at most `MAX_DEVICES` devices and group them into arrays. `with_rings` reads 4 MiB more.
+    """Read up to `MAX_DEVICES` devices (commit rings too if `with_rings`) and group them by array.
 
     `known_versions` is `ScanResult.newest_versions` of an earlier scan. A commit can happen between
     the reads of two members, so only a commit known from that scan makes a member out of date.
@@ -184,7 +175,7 @@ def read_member(path: str, with_rings: bool = True) -> ScannedDevice:
 
 
 def _read_all(device: DeviceReader, with_rings: bool) -> ScannedDevice:
-    """Read the superblock before the commit rings, so that the rings already contain its commit."""
+    """Read a member's metadata. The superblock comes first, so the commit rings are no older."""
     problems: list[errors.MetadataError] = []
     found = _try_read_superblock(device, problems)
     short = _truncation_error(device, found) if found is not None else None
@@ -424,7 +415,7 @@ def _duplicate_device_errors(
 
 
 def _mixed_cluster_errors(members: Sequence[ScannedDevice]) -> list[errors.MetadataError]:
-    """Report members of a different cluster, which an adoption leaves if members are absent."""
+    """Report members of another cluster, such as those that were absent during an adoption."""
     headers = [(device, device.header) for device in members if device.header is not None]
     return [
         errors.ForeignError(

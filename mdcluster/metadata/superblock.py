@@ -161,9 +161,7 @@ class Superblock:
     @property
     def unclean(self) -> bool:
         """Whether a plain md array is being written to, or was when its host crashed.
-
-        md records the resync position only while no writes are active (md.c, `super_1_sync`).
-        """
+        md stores a resync offset of 0 while writes are active (md.c, `super_1_sync`)."""
         return not self.has_guard_bit and self.resync_offset_sectors == 0
 
     @property
@@ -178,7 +176,6 @@ class Superblock:
 
     @property
     def seq(self) -> int:
-        """The sequence number of the commit version in `events`."""
         return self.events & 0xFFFFFFFF
 
     @property
@@ -256,7 +253,6 @@ def decode(raw: bytes, location: DeviceLocation, *, verify_checksum: bool = True
 
 
 def _unpack(raw: bytes, max_dev: int) -> Superblock:
-    """Unpack a superblock whose magic number and `max_dev` the caller has validated."""
     fields = dict(zip(_FIELD_NAMES, _FIXED_FIELDS.unpack_from(raw), strict=True))
     for name in ("magic", "major_version", "sb_csum", "max_dev"):
         del fields[name]

@@ -252,8 +252,6 @@ def _tuple_converter(
 
 
 class CompiledRecord(NamedTuple):
-    """The functions that convert one dataclass to and from a list of encoded fields."""
-
     cls: type
     name: str
     field_count: int
@@ -301,7 +299,7 @@ def _compile_record(
 
 
 def _at_feature_level(record: CompiledRecord, base_fields: int, level: int) -> CompiledRecord:
-    """Restrict `record` to `level`. The first `base_fields` fields exist at every level."""
+    """Limit `record` to the fields of feature level `level`. Every level has `base_fields`."""
     fields = dataclasses.fields(record.cls)
     since = getattr(record.cls, "SINCE", 0)
     required = [f for f in fields[record.field_count :] if not f.metadata["optional"]]
@@ -373,8 +371,6 @@ def union_codec(records: Sequence[CompiledRecord]) -> TypeCodec:
 
 
 class Compiler:
-    """Builds a `TypeCodec` from a type hint, and caches the result for each dataclass."""
-
     def __init__(self, level: int = INT_MAX) -> None:
         self._level = level
         self._records: dict[type, CompiledRecord] = {}

@@ -25,16 +25,13 @@ class WitnessError(MdclusterError):
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """The record that one node keeps on the witness. `serial` counts the node's writes.
-
-    The `snapshot_` fields describe the copy of all entries that the node last stored there as the
-    writer. `snapshot_count` counts such copies, and `snapshot_term` is 0 if there is none.
-    """
+    """The record that one node keeps on the witness. The `snapshot_` fields describe the copy of
+    all entries that the node last stored there as the writer."""
 
     cluster: str
-    serial: int
+    serial: int  # counts the node's writes to the witness
     record: WitnessRecord
-    snapshot_term: U32 = 0
+    snapshot_term: U32 = 0  # 0 if the node has stored no snapshot
     snapshot_count: int = 0
     snapshot_bytes: int = 0
     snapshot_digest: bytes = b""
@@ -62,7 +59,7 @@ class Backend(Protocol):
         """Durably store `register`, and `snapshot` (all entries) if given. Call `read` first."""
 
     def read_snapshot(self, register: Register) -> bytes:
-        """Return, unverified, the `snapshot` stored with a `register` from the last `read`."""
+        """Return the snapshot of a `register` from the last `read`, without checking its digest."""
 
     def renew(self) -> None:
         """Give the witness a new ID, under which it has no vote yet."""
@@ -109,7 +106,7 @@ class WitnessClient:
                 "hosts have a quorum without it"
             )
         for node, serial in serials.items():
-            # A node's newest write may be unfinished and vanish, so require only its previous one.
+            # A node's newest write may be unfinished and vanish, so only older writes must persist.
             self._min_serials[node] = max(serial - 1, self._min_serials.get(node, 0))
         return contents
 

@@ -27,15 +27,11 @@ SLOTS_OFFSET_BYTES: Final = 2 * BLOCK  # This skips the block where an md superb
 SNAPSHOT_BYTES: Final = 2 * MIB
 SIZE_BYTES: Final = MIB + SLOTS * 2 * SNAPSHOT_BYTES
 
-_CLAIM_ID_AT, _TAKEN_FLAG_AT, _REGISTER_COPIES_AT = (
-    0,
-    BLOCK,
-    (2 * BLOCK, 3 * BLOCK),
-)  # byte offsets within one node's slot
+# Byte offsets within one node's slot on the quorum disk.
+_CLAIM_ID_AT, _TAKEN_FLAG_AT, _REGISTER_COPIES_AT = (0, BLOCK, (2 * BLOCK, 3 * BLOCK))
 _SLOTS_PER_READ: Final = 4
-_BLOCK_HEADER: Final = struct.Struct(
-    "<8sII32s"
-)  # magic, version, payload length, payload's SHA-256
+# The fields are the magic number, format version, payload length and payload's SHA-256.
+_BLOCK_HEADER: Final = struct.Struct("<8sII32s")
 _BLANK: Final = bytes(BLOCK)
 
 
@@ -119,7 +115,7 @@ class QuorumDisk:
 
     @staticmethod
     def _taken_slots(device: DeviceReader) -> Iterator[bytes]:
-        """Yield the bytes of each slot that a node has claimed. Claims leave no gaps."""
+        """Yield the bytes of each claimed slot of the quorum disk, up to the first free slot."""
         for first in range(0, SLOTS, _SLOTS_PER_READ):
             raw = device.read(_slot_offset(first), _SLOTS_PER_READ * SLOT_BYTES)
             for at in range(0, len(raw), SLOT_BYTES):

@@ -74,7 +74,7 @@ class EtcdWitness:
         return self._range(name)[1].get(name, b"")
 
     def renew(self) -> None:
-        # This fails only if another node has just given the witness a new ID, which is as good.
+        # Ignore a failure, which only means that another node has just set a new witness ID.
         self._put({_ID_KEY: str(uuid4()).encode()}, unchanged=(_ID_KEY,))
 
     def _key(self, name: str) -> str:

@@ -36,7 +36,6 @@ def check_device(path: str, *, force: bool) -> None:
 
 
 def initialize(path: str, *, force: bool = False) -> NodeId:
-    """Format `path` as a quorum disk, and return the new witness's ID."""
     check_device(path, force=force)
     lock = lock_exclusive(path)
     try:

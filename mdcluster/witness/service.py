@@ -25,7 +25,7 @@ log = logging.getLogger("mdcluster.witness")
 
 
 class WitnessService:
-    """Runs witness I/O. A witness removed from the settings serves until a commit drops it."""
+    """Runs witness I/O. A witness removed from the settings is used until that is committed."""
 
     def __init__(
         self,
