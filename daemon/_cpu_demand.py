@@ -6,17 +6,17 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 SMALL_HOST_CPUS: Final = 3
-"""The daemon and md's sync use about one CPU together, so a host with more CPUs is not watched."""
+"""CPU demand is watched only up to this many CPUs. The daemon and md's sync need about one."""
 SAMPLE_S: Final = 1.0
 NEGLIGIBLE_CPU_SHARE: Final = 0.1
 
 
 class CpuTicks(NamedTuple):
-    """Ticks of all CPUs since boot. `other_programs` is all user time except this daemon's."""
+    """CPU time since boot, in clock ticks summed over all CPUs."""
 
     total: float
     idle: float
-    other_programs: float
+    other_programs: float  # all user time except this daemon's
 
     def was_scarce_since(self, before: "CpuTicks") -> bool:
         least = NEGLIGIBLE_CPU_SHARE * (self.total - before.total)

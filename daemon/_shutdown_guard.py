@@ -72,8 +72,8 @@ def _system_state() -> str:
 
 
 def _is_stuck(sigterm: threading.Event) -> bool:
-    """Wait, and return whether blocked array I/O stalls the shutdown. Blocked I/O counts only while
-    some task is in uninterruptible sleep, or after SIGTERM, when the kernel would wait next."""
+    """Watch the arrays, and return whether their blocked I/O stalls the shutdown. It does if a task
+    stays in uninterruptible sleep, or if I/O is still blocked when the guard gets SIGTERM."""
     blocked, sleeping = PresenceTimer(), PresenceTimer()
     while arrays := [array for array in external_arrays(METADATA_TYPE) if _is_running(array)]:
         is_last = sigterm.wait(POLL_S)
@@ -146,11 +146,11 @@ def _kill_programs() -> None:
 
 
 def _fail_all_io(watchdog: Path | None, sigterm: threading.Event) -> None:
-    """Fail all array I/O repeatedly, since later writes (an unmount's) can block md again."""
+    """Fail all array I/O repeatedly, since a later write, as by an unmount, can block md again."""
     failure, rounds_left = ForcedIoFailure(external_arrays(METADATA_TYPE)), 3
     while rounds_left:
         if failure.advance() and watchdog is not None:
-            # No write can reach a member now. A watchdog reset would turn power-off into reboot.
+            # No write can land now, so disarm the watchdog: it could turn power-off into reboot.
             with suppress(MdclusterError, OSError):  # The daemon may still have the watchdog open.
                 WatchdogDevice(watchdog, 0).close(stop=True)
                 watchdog = None

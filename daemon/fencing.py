@@ -100,7 +100,7 @@ async def start_fencing(
     feed: Callable[[Event], None],
     addresses: Callable[[str], Iterable[Address]] = lambda _: (),
 ) -> tuple[ReloadableChain, MemberReservations | None]:
-    """Call this before connecting to other nodes. Closing `owned` cancels the fencing tasks."""
+    """Start the fencing tasks, which end with `owned`. Call this before connecting to peers."""
     observer = _FenceObserver(feed)
     reservations = reservation = None
     registrations: Registrations | None = None
@@ -129,7 +129,7 @@ async def start_fencing(
             abort=settings.fence.preempt_abort,
             rebooted=lambda incarnation: node.liveness.has_successor(incarnation),  # noqa: PLW0108
         )
-        # Reservation keys are registered when an array starts, but these arrays already run.
+        # Register reservation keys for inherited arrays. Other arrays register when they start.
         if driver.in_use:
             await registry.scan(in_use())
         claims = [DeviceClaim(device, "", b"") for device in driver.in_use]

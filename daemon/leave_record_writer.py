@@ -15,7 +15,7 @@ log = logging.getLogger("mdcluster.daemon")
 async def write_leave_records(
     new_records: Sequence[LeaveRecord], store: Store, disks: MemberDisks
 ) -> None:
-    """Store the records in the journal, then on the members, so a restarted daemon knows them."""
+    """Store the records on the members, after journaling them for this node's next daemon."""
     start = store.contents.start
     records = (*start.leave_records, *new_records)
     kept = {one.array: one for one in records if one.incarnation == new_records[0].incarnation}

@@ -39,7 +39,7 @@ class LiveConfig:
     def read_files(self) -> tuple[Settings, ClusterFile, NodeLine]:
         """Read the files without applying them. Raise ConfigError if a reload cannot apply them."""
         settings, new = self.config.read_settings(), load_cluster_file(self.config.clusterips)
-        check_names(settings, (node.name for node in new.nodes))  # The next start checks this too.
+        check_names(settings, (node.name for node in new.nodes))  # Start-up has the same check.
         file, before = self.config.clusterips, self.config.own_node
         line = find_self(new, before.name, ())
         if (line.name, line.addresses) != (before.name, before.addresses):
@@ -47,7 +47,7 @@ class LiveConfig:
                 f"{file}: the name or addresses of this node ({line.name}) have changed; restart "
                 "its daemon to apply that"
             )
-        if line.spectator != before.spectator:  # The local arrays were started for the old role.
+        if line.spectator != before.spectator:  # Running arrays cannot switch between these roles.
             now = "a spectator" if line.spectator else "a voter"
             raise ConfigError(
                 f"{file}: this node ({line.name}) is now {now}; restart its daemon to apply that"

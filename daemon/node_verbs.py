@@ -39,7 +39,7 @@ def member_counters(driver: MdDriver) -> tuple[MemberCounters, ...]:
 
 
 class NodeVerbs:
-    """`set_speed` overrides this node's `[resync] speed_max_kib`. None ends the override."""
+    """Handlers of requests to individual daemons. `set_speed` overrides the sync speed limit."""
 
     def __init__(
         self,

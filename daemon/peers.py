@@ -84,7 +84,7 @@ class Peers:
         return [name for name in renamed_or_moved(self._listed, peer_specs(file, me)) if name in up]
 
     def set_key(self, file: ClusterFile, me: NodeLine, path: Path, key: KeyPair | None) -> None:
-        """Install this node's key: the last step of a reload that can fail. Call `reload` next."""
+        """Install this node's key, or raise ConfigError. Call `reload` next, which cannot fail."""
         keys.check_reload(self.mesh.roster, file, me, path)
         if key is not None:
             try:
@@ -93,7 +93,7 @@ class Peers:
                 raise ConfigError(str(error)) from None
 
     def add_mesh_status(self, status: ClusterStatus) -> ClusterStatus:
-        """Return `status` with counts of refused connections and warnings about keys added."""
+        """Add the counts of refused connections, and warnings about keys, to `status`."""
         counts, latest = sorted(self.mesh.refusal_counts.items()), self.mesh.latest_refusals
         return status._replace(
             keys=self.mesh.roster.key is not None,

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 DESCRIPTOR_LIMIT: Final = 65_536
-"""32 nodes with 8 links each exceed the usual limit of 1024, and ZeroMQ aborts if it runs out."""
+"""32 nodes with 8 links each exceed the usual 1024 open files, and ZeroMQ would then abort."""
 MCL_ALL: Final = 1 | 2 | 4  # MCL_CURRENT, MCL_FUTURE, MCL_ONFAULT: asm-generic/mman.h
 M_ARENA_MAX: Final = -8  # mallopt(3)
 _PR_SET_IO_FLUSHER: Final = 57
@@ -20,7 +20,7 @@ REALTIME_PRIORITY: Final = 2
 
 
 def tune_process() -> None:
-    """Set up the process. Call this before any thread starts, so all threads inherit the setup."""
+    """Set limits, memory locking and priority. Call this before any thread starts."""
     _raise_descriptor_limit()
     _limit_arenas()
     _lock_memory()
@@ -30,8 +30,8 @@ def tune_process() -> None:
 
 @contextmanager
 def lower_priority() -> Iterator[None]:
-    """Lower this thread's priority, so that its computing does not delay each system call of the
-    other threads by a time slice. The thread stays real-time because it holds the GIL."""
+    """Lower this thread's priority for background work, so that other threads need not wait for
+    its time slices. It stays real-time, since it could otherwise be starved holding the GIL."""
     before = os.sched_getparam(0)
     if before.sched_priority > 1:
         os.sched_setparam(0, os.sched_param(before.sched_priority - 1))

@@ -34,7 +34,7 @@ TRANSFER_TIMEOUT_S = 10.0
 VOTE_REMOVAL_TIMEOUT_S = 5.0
 POLL_S = 0.1
 NAMES_FILE = "revoked.json"
-"""Stores revoked nodes' names for the fence agent, since the journal only has voters' names."""
+"""The file of revoked nodes' names, which the fence agent needs after the journal drops them."""
 NAMES_MAX_BYTES = 1 << 16
 
 
@@ -70,7 +70,7 @@ class Revocations:
     def warnings(self) -> list[str]:
         view = self._view()
         if view.role == "writer":
-            return []  # As the writer, this node is already removing the revoked node's vote.
+            return []  # No warning is needed: the writer itself removes revoked nodes' votes.
         return [
             f"the key of {voter.name} is revoked, but it still has a vote: with the witness it can "
             f"be the writer and fence this node; power {voter.name} off, or withdraw its access to "
@@ -101,8 +101,8 @@ class Revocations:
             await asyncio.sleep(POLL_S)
 
     async def before_stop(self, clusterips: Path, peers: Peers, driver: MdDriver) -> None:
-        """Revoke the peers that the next daemon will reject, while the writer role can still move.
-        The next daemon will have no link over which to ask a revoked writer for the role."""
+        """Revoke now the peers whose keys this node will reject after a restart. If one is the
+        writer, the role must move first, since the restarted daemon could not reach that peer."""
         names = await _rejected_by_next_daemon(clusterips, peers, driver)
         if self._could_be_elected(names):
             log.warning("revoking the key of %s before the stop", ", ".join(sorted(names)))
@@ -123,7 +123,7 @@ class Revocations:
             witness = view.cluster.witness
             if view.role != "writer" or witness is None or not self._revoked:
                 return
-            # The witness's vote count is adjusted only after the witness stores a voter's removal.
+            # A voter's removal also changes the witness's vote count, in a later step. Await both.
             adjusted = next_step(view.cluster, witness) == witness
             if adjusted and not revoked_with_quorum(view.cluster, self._revoked):
                 return
@@ -141,9 +141,9 @@ def rekeyed(old: ClusterFile, new: ClusterFile) -> set[str]:
 
 
 async def _rejected_by_next_daemon(clusterips: Path, peers: Peers, driver: MdDriver) -> set[str]:
-    """Return the peers to revoke before this daemon stops. A changed key or deleted clusterips line
-    counts only if arrays stay running, so that this node could be fenced while it is down.
-    Otherwise all daemons may be stopping for a planned change."""
+    """Return the peers to revoke before this daemon stops: those marked `key=revoked`. If arrays
+    stay running, this node could be fenced while down, so add peers with a changed key or deleted
+    line. Without running arrays, such edits may be part of a planned restart of all daemons."""
     try:
         file = load_cluster_file(clusterips)
     except ConfigError:

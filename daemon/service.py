@@ -51,7 +51,7 @@ class Service:
         self._stop = asyncio.Event()
         self._restart_requested = False
         self._can_reload = False
-        self._reload_deferred = False  # True if a SIGHUP arrived before `_can_reload`
+        self._reload_deferred = False  # True if a SIGHUP arrived too early in start-up
         self._reloads: set[asyncio.Task[None]] = set()
 
     async def run(self) -> BaseException | None:
@@ -78,7 +78,7 @@ class Service:
         self._network, self._can_reload = network, True
         self._frontend = Frontend(live, core, effects, network)
         effects.executor.on_applied = (await self._frontend.start(owned, self)).on_applied
-        # This event comes late, or a daemon that keeps failing to start would flood the event log.
+        # Record the start only now, so that repeated failed starts cannot flood the event log.
         start, me = core.store.contents.start.start_count, core.runtime.me
         observe.notify("daemon_started", {"start": start, "version": VERSION})
         core.runtime.start()
@@ -94,7 +94,7 @@ class Service:
         log.info("node %s is %s in cluster %s, start %d, incarnation %s", *facts)
 
     def _forget_old_lease_later(self) -> None:
-        """If `lease_ms` was lowered, store it once the previous run's leases have expired."""
+        """If `lease_ms` was lowered, journal the new value once the older, longer leases expire."""
         core, timing = self._core, self._live.settings.timing
         if core.previous_lease_ms > timing.lease_ms:
             record = dataclasses.replace(core.store.contents.start, lease_ms=timing.lease_ms)
@@ -147,7 +147,8 @@ class Service:
     def _read_files(self) -> tuple[Settings, ClusterFile, NodeLine, KeyPair | None]:
         settings, new, line = self._live.read_files()
         clusterips = self._live.config.clusterips
-        for name in self._network.peers.cut_off_by(new, line):  # The node would need fencing.
+        # Refuse to cut off a running node, because that node would then have to be fenced.
+        for name in self._network.peers.cut_off_by(new, line):
             raise ConfigError(
                 f"{clusterips}: running node {name} would be cut off by its new name or address; "
                 "stop its daemon first and start it after the reload"
@@ -186,7 +187,6 @@ class Service:
         return "; ".join(notes)
 
     def set_speed(self, speed_kib: int | None) -> None:
-        """Override `[resync] speed_max_kib`, or end the override if given None."""
         self._live.override_speed(speed_kib)
         self._core.runtime.feed(events.LimitsChanged(self._live.sync_limits()))
 

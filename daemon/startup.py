@@ -1,4 +1,4 @@
-"""The stages of a daemon's start-up. Each returns what it built, and registers its release.
+"""The stages of a daemon's start-up. Each returns the parts it built and registers their clean-up.
 
 Start-up acquires the state directory, journal, watchdog, md driver, process lock, core, members,
 mesh, control socket and mdstat copy. Shutdown releases them in reverse order. A free process lock
@@ -271,8 +271,8 @@ def _refuse_cloned_state(config: DaemonConfig, me: NodeId, entries: Iterable[Ent
 
 
 def _refuse_unknown_arrays(settings: Settings, driver: MdDriver) -> None:
-    """Refuse to start beside unknown cluster arrays. Other nodes rely on the watchdog to stop
-    those arrays, but this daemon does not know them and would keep feeding the watchdog."""
+    """Refuse to start if the kernel runs cluster arrays that are not in the journal. Other nodes
+    rely on the watchdog to stop such arrays, but this daemon would keep feeding it."""
     if driver.strangers and settings.fence.watchdog is not None:
         found = ", ".join(driver.strangers)
         raise DriverError(

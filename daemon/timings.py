@@ -18,7 +18,8 @@ READ_AT_START = ("watchdog_ms", "write_deadline_ms", "hold_deadline_ms")
 
 
 def starting_timing(settings: Settings, store: Store) -> Timing:
-    """Use the defaults of feature level 2 if the cluster exists but has committed no timings."""
+    """Return the configured timings. If the cluster exists but has committed no timings, omitted
+    keys get the defaults of feature level 2."""
     record = store.contents.entries.get(CLUSTER_KEY)
     if record and isinstance(record.entry.state, ClusterState) and not record.entry.state.timing:
         return settings.level_2_timing
@@ -48,5 +49,5 @@ class _LiveTiming:
 
 
 def with_live_timing(settings: Settings, node: Node) -> Settings:
-    """Return settings whose `timing` tracks the values in force, which watchdog fencing needs."""
+    """Return settings whose `timing` follows later commits, as watchdog fencing requires."""
     return replace(settings, timing=cast(Timing, _LiveTiming(node.env)))

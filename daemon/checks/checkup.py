@@ -38,10 +38,8 @@ DEADLINE_MS = 45_000
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """`running` has the settings in force, and `loaded` those last read from the settings file."""
-
-    running: Settings
-    loaded: Settings
+    running: Settings  # the settings in force
+    loaded: Settings  # the settings last read from the file
     cluster_file: ClusterFile
     settings_file: Path | None
     clusterips: Path
@@ -120,7 +118,7 @@ class NodeChecker:
         fence, names = AgentFence(agent, 0, read_agent_metadata=True), names_of(view)
         alive = {names.get(node) for node in view.up - view.suspects}
         peers = sorted(agent.nodes.keys() - {view.name}, key=lambda name: (name < view.name, name))
-        if not agent.verify:  # The agent may have no status action.
+        if not agent.verify:  # With `verify` off, the agent may be unable to report power states.
             return tuple(PowerStatus(name, "unknown") for name in peers)
         late = "no answer in time; check its device"
         found = {name: PowerStatus(name, "unknown", late) for name in peers}

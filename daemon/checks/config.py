@@ -25,7 +25,7 @@ def configuration_findings(
     *,
     assume_stacks: bool = True,
 ) -> Iterator[Finding]:
-    """`assume_stacks` also checks the default timeouts of cluster software not yet configured."""
+    """Yield all findings. `assume_stacks` checks OCFS2's and sanlock's timeouts even if unused."""
     yield from cluster_findings(settings, file.nodes)
     yield from _fencing_gaps(settings, file)
     yield from host.findings(settings, settings_file, assume_stacks=assume_stacks)

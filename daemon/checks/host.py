@@ -94,9 +94,8 @@ def _likely_members(settings: Settings) -> list[str]:
 def _volatile_caches(settings: Settings) -> Iterator[str]:
     """Warn about write-back caches. The kernel's `md_flush_request` can issue a write without
     waiting for the flush that must precede the write."""
-    if (
-        kernel_version() == OLD_MD_SERIES
-    ):  # Other old kernels may have a vendor's backport of the flaw.
+    # Only this kernel series is known to be safe. Vendors may have backported the flaw to others.
+    if kernel_version() == OLD_MD_SERIES:
         return
     since = ".".join(map(str, UNORDERED_FLUSH_SINCE))
     if paths := [path for path in _likely_members(settings) if _has_volatile_cache(path)]:

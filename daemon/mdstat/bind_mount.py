@@ -4,7 +4,8 @@ A child process makes the mount in the mount namespace of process 1, since a ser
 private namespace. The child unmounts when the pipe from its parent closes or has been silent for
 `KEEPALIVE_TIMEOUT_S`. It first removes any stale mount that a killed child left behind.
 
-The child runs as `python3 bind_mount.py FILE TARGET`. It prints "clear", and mounts on any input.
+The child runs as `python3 bind_mount.py FILE TARGET`. It prints "clear" once stale mounts are gone,
+and mounts when it first receives input.
 """
 
 import ctypes
@@ -45,7 +46,7 @@ class BindMount:
         self._began_s = 0.0
 
     def start_child(self) -> None:
-        """Start the helper process, which removes stale mounts. Call before opening `target`."""
+        """Start the child, which removes stale mounts. Call this before opening `target`."""
         command = [sys.executable, "-I", __file__, str(self.file), str(self._target)]
         pipe = subprocess.PIPE
         self._began_s = time.monotonic()
@@ -73,7 +74,8 @@ class BindMount:
 
     def _on_child_exit(self, child: "subprocess.Popen[bytes]") -> None:
         assert child.stderr is not None
-        if time.monotonic() - self._began_s > KEEPALIVE_TIMEOUT_S:  # The mount had worked.
+        # The child ran long enough for its mount to have worked, so reset the backoff.
+        if time.monotonic() - self._began_s > KEEPALIVE_TIMEOUT_S:
             self._backoff_s = RETRY_MIN_S
         why = child.stderr.read(4096).decode(errors="replace").strip() or "it was killed"
         log.error(
@@ -86,7 +88,7 @@ class BindMount:
         self._backoff_s = min(2 * self._backoff_s, RETRY_MAX_S)
 
     def close(self) -> None:
-        """Have the helper process unmount the file, and wait up to `CHILD_TIMEOUT_S` for that."""
+        """Have the child unmount the file, and wait up to `CHILD_TIMEOUT_S` for it to exit."""
         child, self._child = self._child, None
         if child is None:
             return

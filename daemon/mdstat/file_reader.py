@@ -21,7 +21,7 @@ def read_all(fd: int) -> bytes:
 
 
 class ChildReader:
-    """Reads a file through a child process, which exits when its input closes. Calls block."""
+    """A blocking file reader that uses a child process. The child exits when its input closes."""
 
     def __init__(self, fd: int) -> None:
         import subprocess  # noqa: PLC0415 - the child stays small without it
@@ -33,7 +33,6 @@ class ChildReader:
         )
 
     def read(self) -> bytes:
-        """Return the file's content. Raise OSError if the child has exited."""
         assert self._child.stdin is not None and self._child.stdout is not None
         os.write(self._child.stdin.fileno(), b"\n")
         header = self._child.stdout.read(HEADER_BYTES)

@@ -64,9 +64,9 @@ class MdstatCopy:
         self._changed = asyncio.Event()
         self._lock = asyncio.Lock()
         self._closed = False
-        self._applied_count = self._published_count = 0  # numbers of commits
+        self._applied_count = self._published_count = 0  # Both count commits.
         self._stalled = False
-        self.unreported_states: list[ArrayState] = []  # applied by md; the core does not know yet
+        self.unreported_states: list[ArrayState] = []  # applied to md, not yet reported to the core
         observe.notifications.connect(self._observe, sender="changed")
 
     def _observe(self, kind: str, facts: observe.EventFields) -> None:
@@ -133,7 +133,7 @@ class MdstatCopy:
     async def close(self) -> None:
         """Unmount and delete the daemon's mdstat files, so that nobody reads stale status."""
         self._closed = True
-        with contextlib.suppress(TimeoutError):  # A write in progress would recreate the files.
+        with contextlib.suppress(TimeoutError):  # A running refresh would recreate the files.
             await asyncio.wait_for(self._workers.wait_idle(), REFRESH_S)
         await asyncio.to_thread(self._remove_files)
 
@@ -161,7 +161,7 @@ class _KernelFile:
         return self._fd >= 0
 
     def read(self) -> str:
-        """Return the text, or '' if md is not loaded. Raise OSError if `bound_copy` hides it."""
+        """Return the text, or '' without md. Raise OSError if a stale bind mount hides the file."""
         if self._fd < 0:
             try:
                 self._fd = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
@@ -209,7 +209,7 @@ def _replace(path: Path, content: bytes) -> None:
 
 
 def rewrite_in_place(path: Path, content: bytes) -> None:
-    """Overwrite a file in place. Newlines blank out any longer old text until the truncation."""
+    """Overwrite a file in place, padded with newlines so that no reader sees the old tail."""
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
         os.pwrite(fd, content.ljust(os.fstat(fd).st_size, b"\n"), 0)

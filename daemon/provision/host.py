@@ -93,7 +93,7 @@ class LocalHost:
             ) from None
 
     def _daemon_may_own_port(self) -> bool:
-        """Check the lock file, because a daemon that is starting has no control socket yet."""
+        """Return whether a daemon's lock file exists. A starting daemon has no socket to ask."""
         return (self.settings.paths.state_dir / "lock").exists()
 
     def connect(self, host: str, port: int) -> None:

@@ -19,7 +19,7 @@ from mdcluster.files import sync_dir
 COMMAND_TIMEOUT_S: Final = 600
 UNITS: Final = ("mdclusterd.service", "mdcluster-monitor.service", "mdcluster-check.timer")
 SYSTEMD: Final = Path("/etc/systemd")
-# mdclusterd.service loads softdog, since modules-load.d obeys some distributions' blacklist of it.
+# The service loads softdog itself, because modules-load.d skips it where it is blacklisted.
 _SOFTDOG: Final = "[Service]\nExecStartPre=+modprobe softdog\n"
 _NO_REBOOT_WATCHDOG: Final = "[Manager]\nRebootWatchdogSec=off\n"
 
@@ -96,7 +96,7 @@ def start_units() -> None:
     except SetupError as error:
         log = run(["journalctl", "--unit", UNITS[0], "--lines=5", "--output=cat"]).out
         raise SetupError(f"{error}\n{log}") from None
-    run_checked("sync", "--file-system", "/etc")  # A power cut could undo `systemctl enable`.
+    run_checked("sync", "--file-system", "/etc")  # Make `systemctl enable` survive a power cut.
 
 
 def stop_units() -> None:

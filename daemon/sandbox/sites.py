@@ -29,7 +29,7 @@ class SiteStorage:
 
 
 def _unplug_disk(disk: Path, kept: Path) -> None:
-    """Copy the disk aside and delete it. After a mere rename, the daemons' I/O would still work."""
+    """Back up the disk image and delete it. A rename would not make the daemons' I/O fail."""
     with disk.open("rb") as source:
         disk.unlink()
         command = ["cp", "--sparse=always", "/dev/stdin", str(kept)]

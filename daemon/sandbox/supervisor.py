@@ -89,7 +89,7 @@ class _SandboxNode:
         return bool(status.uuid and status.writer)
 
     def supervise(self) -> None:
-        """Restart a daemon that was killed or stopped. Raise ConfigError if it failed by itself."""
+        """Restart the daemon if it has ended, but raise ConfigError if it exited with an error."""
         code = self._process.poll()
         if code is None:
             return

@@ -37,7 +37,7 @@ REVOKED = "revoked"
 
 _OPTIONS = ("spectator", "priority")
 _SITE_OPTIONS = ("site", "preferred")
-"""Option words that are also valid node names, so that files of earlier releases stay valid."""
+"""Options that are not reserved words, since files of earlier releases may use them as names."""
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_CHARS_MAX - 1}}}")
 _TOKEN = re.compile(r"[^ \t]+")
 _WELL_KNOWN_HOSTS = {"localhost": ("127.0.0.1", "::1")}
@@ -47,17 +47,14 @@ _ADDRESS_LIKE = re.compile(r"[0-9.]*\.[0-9.]*|.*[:,\[\]].*")
 
 @dataclass(frozen=True, slots=True)
 class NodeLine:
-    """One line of clusterips. Each address belongs to a separate network link.
-
-    Elections prefer the voter with the higher `priority` (0 to 1000). `keys` are the node's public
-    keys. During a key rotation there are two: both are valid, and the node uses the last.
-    """
+    """One line of clusterips. Each address belongs to a separate network link. `keys` has the
+    node's public key, or two valid keys during a rotation, of which the node uses the last."""
 
     name: str
     addresses: tuple[Address, ...]
     spectator: bool = False
-    priority: int = PRIORITY_DEFAULT
-    line: int = field(default=0, compare=False)
+    priority: int = PRIORITY_DEFAULT  # Elections prefer the voter with the higher value.
+    line: int = field(default=0, compare=False)  # the line number in the file
     keys: tuple[str, ...] = ()
     revoked: bool = False
     site: str = ""
@@ -116,11 +113,8 @@ def render_line(node: NodeLine) -> str:
 def find_self(
     cluster_file: ClusterFile, name: str | None, local_addresses: Iterable[str]
 ) -> NodeLine:
-    """Return this node's line, selected by `name` if given and otherwise by `local_addresses`.
-
-    `local_addresses` are this machine's host names and canonical IP addresses, without zones. Raise
-    `SelfNotFoundError` unless exactly one line matches.
-    """
+    """Return this node's line, selected by `name` or else by this machine's host names and
+    canonical IP addresses (without zones). Raise `SelfNotFoundError` unless exactly one matches."""
     if name is not None:
         return _find_name(cluster_file, name)
     local = frozenset(local_addresses)
@@ -321,7 +315,7 @@ class _Parser:
 
     def _check_name(self, number: int, column: int, name: str) -> None:
         option = difflib.get_close_matches(name.lower(), _OPTIONS, n=1, cutoff=0.8)
-        if option:  # Otherwise a mistyped 'spectator' would become the name of a voter.
+        if option:  # Reject the name, or a mistyped 'spectator' would silently make a voter.
             self._add_error(
                 number,
                 column,

@@ -27,27 +27,23 @@ class AgentSettings:
     """The `[fence.agent]` section: a program that powers hosts off, and the options for all hosts.
 
     `nodes` has each host's own options by node name, and only these hosts are ever powered off.
-    `deadline_ms` limits each run. With `verify`, the agent's status must report the host as off.
-    `settle_ms` (default: `timing.device_timeout_ms`) is the wait for writes in flight after the
-    power-off. An `action` of "reboot" powers the host on again afterwards.
+    `deadline_ms` limits each run of the program. `settle_ms` defaults to `device_timeout_ms`.
     """
 
     command: Path
     options: Options = field(default_factory=dict)
     nodes: Mapping[str, Options] = field(default_factory=dict)
     deadline_ms: int = 0  # 0 derives the deadline from the fence agent's timeout options.
-    settle_ms: int | None = None
-    verify: bool = True
-    action: str = "off"
+    settle_ms: int | None = None  # the wait after a power-off for writes in flight
+    verify: bool = True  # True requires the agent to report the host as off.
+    action: str = "off"  # "reboot" powers the host on again afterwards.
 
     def options_of(self, node: str) -> Options:
         return {**self.options, **self.nodes.get(node, {})}
 
     def nodes_with_same_options(self, node: str) -> list[str]:
         """Return the other nodes whose fence agent options select the same machine as `node`'s.
-
-        The list is empty if `node` has no options of its own: the agent then selects it by name.
-        """
+        A node without options of its own is selected by name, so it matches no other node."""
 
         def selection(name: str) -> Options:
             return {key: value for key, value in self.options_of(name).items() if key != "delay"}
@@ -57,7 +53,7 @@ class AgentSettings:
         return [name for name in others if selection(name) == selection(node)]
 
     def has_plug_option(self, node: str) -> bool:
-        """Return whether an option selects a power outlet. If not, some agents use `node`."""
+        """Return whether an option names `node`'s outlet. Some agents default to the node name."""
         return not self.options_of(node).keys().isdisjoint({"plug", "port"})
 
 
@@ -70,7 +66,7 @@ class FenceSettings:
     agent: AgentSettings | None = None
     reservations: tuple[str, ...] = ()  # globs of the disks to fence by persistent reservation
     stall_limit_ms: int | None = None  # the longest pause of writes that applications tolerate
-    preempt_abort: bool | None = None  # None uses PREEMPT AND ABORT unless the target hangs on it.
+    preempt_abort: bool | None = None  # whether to use SCSI PREEMPT AND ABORT; None: where it works
 
     def providers(self, driver_kind: str) -> tuple[str, ...]:
         """Return the names of the fencing methods in the order in which they are tried.
@@ -113,9 +109,7 @@ def parse_devices(value: object) -> tuple[str, ...]:
 
 def parse_options(value: object) -> Options:
     """Validate fence agent options: each must fit on one line and not override the action.
-
-    Errors never quote a value, which may be a password.
-    """
+    Errors never quote a value, which may be a password."""
     if not isinstance(value, dict) or len(value) > OPTIONS_MAX:
         raise InvalidValueError(f"a table of up to {OPTIONS_MAX} options")
     found = {}

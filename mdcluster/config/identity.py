@@ -38,10 +38,8 @@ _NON_STATE_FILES = frozenset({LOCK_FILE, NODE_FILE, KEYS_DIR, "lost+found"})
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A node's UUID. `new` is true until `finalize_identity` has made the UUID permanent."""
-
     node: uuid.UUID
-    new: bool
+    new: bool  # True until `finalize_identity` has made the UUID permanent
 
 
 class StateLock:
@@ -53,11 +51,8 @@ class StateLock:
 
     @classmethod
     def acquire(cls, state_dir: Path) -> Self:
-        """Create the directory (mode 0700) if necessary, and lock it without blocking.
-
-        Raise `StateInUseError` if another process holds the lock, and `IdentityError` if the
-        directory or the lock file is unusable.
-        """
+        """Create the directory (mode 0700) if necessary, and lock it without blocking. Raise
+        `StateInUseError` if another process holds the lock, and `IdentityError` on other errors."""
         try:
             state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
             flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -77,7 +72,7 @@ class StateLock:
         return cls(state_dir, fd)
 
     def release(self) -> None:
-        """Release the lock. Removing its file would race with a daemon that is starting."""
+        """Release the lock, but keep its file: deleting it would race with a starting daemon."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
@@ -90,11 +85,8 @@ class StateLock:
 
 
 def load_or_create(lock: StateLock) -> Identity:
-    """Load the node's identity, or create one if the state directory holds no state at all.
-
-    Raise `IdentityError`, and change nothing, if the identity file is damaged, inaccessible, or
-    missing while other state exists.
-    """
+    """Load the node's identity, or create one if the state directory holds no state. Raise
+    `IdentityError` and change nothing if the file is unusable, or missing beside other state."""
     if (node := _read(lock.state_dir / NODE_FILE)) is not None:
         return Identity(node, new=False)
     path = lock.state_dir / PROVISIONAL_NODE_FILE
@@ -109,11 +101,8 @@ def load_or_create(lock: StateLock) -> Identity:
 
 
 def finalize_identity(lock: StateLock) -> None:
-    """Make a new node's identity permanent, or raise `IdentityError`.
-
-    Call this after creating the journal and before sending any message. From then on, a missing
-    identity or journal is an error.
-    """
+    """Make a new node's identity permanent, or raise `IdentityError`. Call this after creating the
+    journal and before sending any message. Afterwards a missing identity or journal is an error."""
     path = lock.state_dir / NODE_FILE
     try:
         os.rename(lock.state_dir / PROVISIONAL_NODE_FILE, path)

@@ -38,18 +38,13 @@ SPEED_KIB_MAX = 1 << 30
 
 @dataclass(frozen=True, slots=True)
 class Paths:
-    """The `[paths]` section, whose directories are all absolute.
-
-    `state_dir` holds the node's identity, term, vote and commits, and must survive a reboot.
-    `run_dir` holds the control socket and the PID file.
-    `lock_dir` holds the embedded driver's process locks, and is shared by a machine's daemons.
-    `nbd_dir` holds one Unix socket for each running embedded array.
-    """
+    """The `[paths]` section. All paths are absolute. `state_dir` must survive a reboot, and all
+    daemons on a machine must share `lock_dir`."""
 
     state_dir: Path = Path("/var/lib/mdcluster")
-    run_dir: Path = Path("/run/mdcluster")
-    lock_dir: Path = Path("/run/mdcluster")
-    nbd_dir: Path = Path("/run/mdcluster/nbd")
+    run_dir: Path = Path("/run/mdcluster")  # holds the control socket and the PID file
+    lock_dir: Path = Path("/run/mdcluster")  # holds the embedded driver's process locks
+    nbd_dir: Path = Path("/run/mdcluster/nbd")  # holds the embedded arrays' NBD sockets
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,10 +58,11 @@ class DriverSettings:
 
 @dataclass(frozen=True, slots=True)
 class PolicySettings:
-    # If only one node cannot write to a member: "fail" the member, or "leave" the array there.
-    local_fault: str = "fail"
+    # If only one node cannot write to a member, "fail" fails the member and "leave" stops the array
+    # on that node.
+    local_fault: str = "fail"  # the response to a disk error that only one node sees
     stop: str = "cluster"  # the default scope of --stop and --assemble: "cluster" or "node"
-    degraded_wait_ms: int = 3000
+    degraded_wait_ms: int = 3000  # the wait for missing members before a degraded start
     auto_re_add: bool = False
     re_add_delay_ms: int = 5000
     path_retry_ms: int = 5000
@@ -76,9 +72,7 @@ class PolicySettings:
 
 @dataclass(frozen=True, slots=True)
 class ResyncSettings:
-    """The `[resync]` section. `speed_max_kib` is in KiB/s, and 0 means no limit."""
-
-    speed_max_kib: int = 0
+    speed_max_kib: int = 0  # in KiB/s; 0 means no limit
     window_min_kib: int = 1024
     window_max_kib: int = 256 * 1024
     repair_after_crash: bool = True
@@ -86,16 +80,12 @@ class ResyncSettings:
 
 @dataclass(frozen=True, slots=True)
 class MdstatSettings:
-    """The `[mdstat]` section. The daemon bind-mounts its own mdstat text over the file `bind`."""
-
-    bind: Path | None = None
+    bind: Path | None = None  # the file over which the daemon bind-mounts its mdstat
 
 
 @dataclass(frozen=True, slots=True)
 class ControlSettings:
-    """The `[control]` section. Users in `read_group` may send read-only control requests."""
-
-    read_group: str = ""
+    read_group: str = ""  # the Unix group that may send read-only requests
 
 
 @dataclass(frozen=True, slots=True)
@@ -453,10 +443,8 @@ class _SettingsReader:
 
 
 def _timings_with_defaults(values: dict[str, int]) -> tuple[Timing, Timing]:
-    """Fill in omitted timings twice: with the current defaults, and with feature level 2's.
-
-    If only one result is safe, return it twice, so that a file of an earlier release stays valid.
-    """
+    """Return the timings with omitted keys at the current defaults, and at feature level 2's. If
+    only one set is safe, return that set twice, so that an earlier release's file stays valid."""
     current, older = Timing(**values), Timing(**(LEVEL_2_DEFAULTS | values))
     if violations(older):
         return current, current
@@ -472,10 +460,8 @@ def _table_of(document: dict[str, Any], section: str) -> object:
 
 
 def _paths(values: dict[str, Path]) -> Paths:
-    """Put `lock_dir` and `nbd_dir` under `run_dir` by default.
-
-    A test daemon with its own `run_dir` then needs no root, and cannot disturb a production daemon.
-    """
+    """Put `lock_dir` and `nbd_dir` under `run_dir` by default. A test daemon with its own
+    `run_dir` then needs no root, and cannot disturb a production daemon."""
     run_dir = values.get("run_dir", Paths().run_dir)
     derived = {"lock_dir": run_dir, "nbd_dir": run_dir / "nbd"}
     return Paths(**(derived | values))

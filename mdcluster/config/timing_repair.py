@@ -7,18 +7,15 @@ from mdcluster.core.timing import RULES, Timing, suggest_fixes, violations
 
 _STEPS_MAX = 100
 _HARDWARE_SETTINGS = ("device_timeout_ms", "drift_ppm", "watchdog_ms")
-"""Timings that describe the hardware. Changing one would not make the cluster any safer."""
+"""Timings that state facts about the hardware, so the search must not change them."""
 
 
 def find_safe_timings(timing: Timing, user_set: Collection[str]) -> dict[str, int]:
     """Return new values that together satisfy every timing rule, or {} if none are found.
-
-    The settings named in `user_set` are changed only if no other setting helps.
-    """
+    The settings named in `user_set` are changed only if no other setting helps."""
     changes: dict[str, int] = {}
-    is_rising: dict[
-        str, bool
-    ] = {}  # A setting only rises or only falls, so the search cannot cycle.
+    # Each setting may move in only one direction, so the search cannot cycle.
+    is_rising: dict[str, bool] = {}
     for _ in range(_STEPS_MAX):
         trial = replace(timing, **changes)
         broken = next((rule for rule in RULES if not rule.is_satisfied(trial)), None)
@@ -38,7 +35,7 @@ def find_safe_timings(timing: Timing, user_set: Collection[str]) -> dict[str, in
 
 
 def timing_errors(timing: Timing) -> list[str]:
-    """Return a message per violated timing rule. The last may add values that satisfy all rules."""
+    """Return a message per violated timing rule. The last message may also suggest safe values."""
     errors, defaults = sorted(violations(timing)), Timing()
     if errors:
         chosen = [name for name, ms in asdict(timing).items() if ms != getattr(defaults, name)]

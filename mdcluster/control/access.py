@@ -30,10 +30,8 @@ LOOKUP_TIMEOUT_S: Final = 1.0
 
 
 class Caller(NamedTuple):
-    """The name of the user that a client runs as, and of the user who logged in (before sudo)."""
-
-    user: str
-    login: str
+    user: str  # the user that the client runs as
+    login: str  # the user who logged in, before any sudo
 
 
 class UserNames:
@@ -57,7 +55,7 @@ class UserNames:
 
 
 def is_read_only(request: Request) -> bool:
-    """Return whether a read-only client may send `request`. A dry run could open any device."""
+    """Return whether a read-only client may send `request`. Dry runs can open any device."""
     return request.verb in READ_ONLY_VERBS and not request.dry_run
 
 
@@ -69,6 +67,6 @@ def group_id(name: str) -> int | None:
 
 
 def group_warnings(name: str) -> Iterator[str]:
-    """Warn if the group does not exist. That is no error, since arrays must start regardless."""
+    """Warn if the group does not exist. This is not an error, since arrays must still start."""
     if name and group_id(name) is None:
         yield f"control.read_group: there is no group {name!r}; create it and restart mdclusterd"

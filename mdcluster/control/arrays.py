@@ -11,19 +11,15 @@ from mdcluster.core.model.cures import Cure
 
 
 class WaitInfo(NamedTuple):
-    """One reason why something is stuck. Its `subject` is an array, a node or the cluster.
+    """One reason why an array, a node or the cluster is stuck."""
 
-    `cause` is a `WaitCause` value. `by` lists the node names and device UUIDs being waited for.
-    `ends` completes the sentence "this ends when ...", and `cures` lists the commands in `ends`.
-    """
-
-    subject: str
+    subject: str  # the name of the stuck array, node or cluster
     reason: str
-    since_ms: int = 0
-    cause: str = ""
-    by: tuple[str, ...] = ()
-    ends: str = ""
-    cures: tuple[Cure, ...] = ()
+    since_ms: int = 0  # how long the wait has lasted
+    cause: str = ""  # a `WaitCause` value
+    by: tuple[str, ...] = ()  # the node names and device UUIDs being waited for
+    ends: str = ""  # text that completes "this wait ends when ..."
+    cures: tuple[Cure, ...] = ()  # the commands that `ends` recommends
 
     @property
     def key(self) -> tuple[str, str, tuple[str, ...]]:
@@ -38,19 +34,17 @@ class Health(StrEnum):
 
 
 class ArraySummary(NamedTuple):
-    """`active` means that the array should run, and `running` counts the nodes that run it."""
-
     name: str
     uuid: str
     level: int
     raid_disks: int
-    active: bool
-    running: int = 0
+    active: bool  # True if the array should be running
+    running: int = 0  # the number of nodes that run the array
     degraded: int = 0
-    set_name: str = ""
+    set_name: str = ""  # the name in the superblocks, if not `name`
     stopped_here: bool = False  # True if the array is stopped on this node but may run on others
-    exclusive: bool = False
-    unowned: bool = False  # True if no node has activated this exclusive array: only syncs run
+    exclusive: bool = False  # True if the array runs on one node at a time
+    unowned: bool = False  # True if the array is exclusive and no node has activated it
 
 
 class ArrayList(NamedTuple):
@@ -66,11 +60,7 @@ class MemberStateName(StrEnum):
 
 
 class MemberInfo(NamedTuple):
-    """One member. `path`, `major` and `minor` are this node's, or '' and 0 if it lacks the device.
-
-    `replacement` is True while the member recovers to take over the role of an active member.
-    `former_path` is the last known path of a device that this node can no longer find.
-    """
+    """One member. `path`, `major` and `minor` are '' and 0 if this node cannot find the device."""
 
     number: int
     role: int
@@ -79,11 +69,11 @@ class MemberInfo(NamedTuple):
     path: str = ""
     major: int = 0
     minor: int = 0
-    replacement: bool = False
-    former_path: str = ""
+    replacement: bool = False  # True while recovering to replace an active member
+    former_path: str = ""  # the last known path of a device that has vanished
     write_cache: str = ""  # sysfs queue/write_cache, or '' if unknown; set only for --detail
     fua: bool = False
-    ordering: str = ""
+    ordering: str = ""  # how writes are ordered: flush+fua, flush, drain or fsync
     snapshot: str = ""  # the snapshot's name if this member was split off; it then shows as faulty
 
 
@@ -101,24 +91,19 @@ class SyncState(StrEnum):
 
 
 class SyncInfo(NamedTuple):
-    """The progress of a sync operation. `eta_s` is None while there is no estimate."""
-
     kind: SyncKindName
     state: SyncState
     position_sectors: int
     end_sectors: int
     speed_kib: int = 0
-    eta_s: int | None = None
+    eta_s: int | None = None  # None while there is no estimate
 
 
 class BitmapInfo(NamedTuple):
-    """An array's write-intent bitmaps. `chunks` is the number of bits in each bitmap slot.
-    `slots_dirty` counts the slots whose incarnation has ended and that still need a resync."""
-
     chunk_sectors: int
-    chunks: int
+    chunks: int  # the number of bits in each bitmap slot
     slots: int = 0
-    slots_dirty: int = 0
+    slots_dirty: int = 0  # the slots of ended incarnations that still need a resync
 
 
 class ArrayStateName(StrEnum):
@@ -136,25 +121,23 @@ class CheckInfo(NamedTuple):
 
 
 class SnapshotInfo(NamedTuple):
-    """A member that was split off as a snapshot. `docs/json/detail.json` describes the fields."""
+    """A member that was split off its array as a snapshot."""
 
     name: str
     uuid: str
     array: str
     member: str
     created_s: int
-    ready: bool
-    pause_ms: int
-    by_bitmap: bool
+    ready: bool  # True once every node has confirmed the split
+    pause_ms: int  # the longest that any node suspended writes for the split
+    by_bitmap: bool  # True if rejoining the array would copy only changed chunks
     readers: tuple[str, ...]
 
 
 class SiteInfo(NamedTuple):
-    """The members at one site, by UUID. `complete` means that they hold a full in-sync copy."""
-
     name: str
-    members: tuple[str, ...]
-    complete: bool
+    members: tuple[str, ...]  # the UUIDs of the site's members
+    complete: bool  # True if the site holds a full in-sync copy of the array
 
 
 class SectorRange(NamedTuple):
@@ -165,14 +148,7 @@ class SectorRange(NamedTuple):
 
 
 class ArrayDetail(NamedTuple):
-    """The data that `mdcadm --detail` prints.
-
-    `size_sectors` is the space used on each member, and `array_sectors` is the array's capacity.
-    `set_name` is the name in the superblocks (such as HOST:NAME), or '' if it equals `name`.
-    `running` names the nodes that may write to the array. `mismatched_sectors` is md's mismatch_cnt
-    for the latest check or repair. Times are in seconds since the epoch, and `paused_s` is 0 unless
-    syncs are paused.
-    """
+    """The data that `mdcadm --detail` prints. Times are in seconds since the epoch."""
 
     name: str
     uuid: str
@@ -180,22 +156,22 @@ class ArrayDetail(NamedTuple):
     layout: int
     chunk_sectors: int
     raid_disks: int
-    size_sectors: int
-    array_sectors: int
+    size_sectors: int  # the space used on each member
+    array_sectors: int  # the array's capacity
     state: ArrayStateName
     members: tuple[MemberInfo, ...]
     events: int
     created_s: int
     updated_s: int
     cluster: str = ""
-    set_name: str = ""
+    set_name: str = ""  # the name in the superblocks (HOST:NAME), if not `name`
     sync: SyncInfo | None = None
     bitmap: BitmapInfo | None = None
-    running: tuple[str, ...] = ()
+    running: tuple[str, ...] = ()  # the nodes that may write to the array
     waiting: tuple[WaitInfo, ...] = ()
-    mismatched_sectors: int = 0
+    mismatched_sectors: int = 0  # md's mismatch_cnt for the latest check or repair
     readonly: bool = False
-    paused_s: int = 0
+    paused_s: int = 0  # when sync operations were paused, or 0 if they are not
     nbd_uri: str = ""  # set only for an embedded array that runs on this node
     stopped_here: bool = False  # True if the array is stopped on this node but may run on others
     last_check: CheckInfo | None = None
@@ -239,16 +215,14 @@ class MdstatData(NamedTuple):
 
 
 class WaitResult(NamedTuple):
-    """The reply to `mdcadm --wait`. `waited` is False if there was nothing to wait for."""
-
-    waited: bool
+    waited: bool  # False if `mdcadm --wait` had nothing to wait for
 
 
 class StartResult(NamedTuple):
-    """The reply to `create` and `assemble`: the nodes that run the array, and its member counts."""
+    """The reply to `create` and `assemble`."""
 
     name: str
-    running: tuple[str, ...] = ()
+    running: tuple[str, ...] = ()  # the nodes that run the array
     active_disks: int = 0
     raid_disks: int = 0
     spare_disks: int = 0

@@ -39,18 +39,14 @@ class Setting(NamedTuple):
 
 
 class MemberPaths(NamedTuple):
-    """The number of working paths from a node to a member."""
-
     array: str
     uuid: str
-    paths: int
+    paths: int  # the number of working paths from the node to the member
 
 
 class PowerStatus(NamedTuple):
-    """A node's power state according to the fence agent: "on", "off" or "unknown"."""
-
     node: str
-    power: str
+    power: str  # "on", "off" or "unknown", according to the fence agent
     problem: str = ""
 
 

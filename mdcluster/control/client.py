@@ -33,7 +33,7 @@ def socket_path(option: str | None = None) -> str:
 
 
 _LOCAL_REFUSAL_CODES: Final = (Code.NO_WRITER, Code.UNAVAILABLE)
-"""Refusals that the local daemon gives on its own. An earlier try may still have succeeded."""
+"""Refusals made without asking the writer, which may have accepted an earlier attempt."""
 OUTCOME_UNKNOWN_ADVICE: Final = (
     "the request was sent before the connection was lost, so the change may have been made; "
     "check mdcadm --history before you retry"

@@ -9,30 +9,20 @@ class NodePlan(NamedTuple):
 
 
 class ChangePlan(NamedTuple):
-    """The plan for one change of a dry run. `first` lists the preparations, which may still fail.
-
-    `entry` lists the state differences, and is empty if nothing would change. `commit` names the
-    quorum that stores the change. `nodes` lists each node's steps after the commit. `release` says
-    when blocked writes resume. `afterwards` lists automatic consequences, such as a recovery.
-    """
+    """The plan for one change of a dry run."""
 
     change: str
-    first: tuple[NodePlan, ...] = ()
-    entry: tuple[str, ...] = ()
-    commit: str = ""
-    nodes: tuple[NodePlan, ...] = ()
-    release: str = ""
-    afterwards: tuple[str, ...] = ()
+    first: tuple[NodePlan, ...] = ()  # preparations before the commit, which may fail
+    entry: tuple[str, ...] = ()  # the changes to the replicated state, if any
+    commit: str = ""  # describes the quorum that would store the change
+    nodes: tuple[NodePlan, ...] = ()  # each node's steps after the commit
+    release: str = ""  # says when blocked writes would resume
+    afterwards: tuple[str, ...] = ()  # automatic consequences, such as a recovery
 
 
 class DryRunData(NamedTuple):
-    """The result of a dry run. `waits` lists operations that must end before the first change.
-
-    `sync` describes the copying that follows ("recover 251 MiB"). `risks` lists possible losses.
-    """
-
     writer: str
     changes: tuple[ChangePlan, ...]
-    waits: tuple[str, ...] = ()
-    sync: str = ""
-    risks: tuple[str, ...] = ()
+    waits: tuple[str, ...] = ()  # operations that must end before the first change
+    sync: str = ""  # the copying that would follow, such as "recover 251 MiB"
+    risks: tuple[str, ...] = ()  # the losses that the changes could cause

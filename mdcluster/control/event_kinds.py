@@ -4,7 +4,8 @@ from collections.abc import Mapping
 from typing import Final
 
 FREQUENT_KINDS: Final = frozenset({"sync_moved", "committed", "health_changed"})
-"""These events are logged only at debug level, and not recorded. `changed` stands for commits."""
+"""Events that are logged only at debug level. The history omits them, and has `changed` instead
+of `committed`."""
 KINDS: Final[dict[str, str]] = {
     "apply_failed": "this node could not apply a commit",
     "array_kept": "an array in use was left running when the daemon stopped",

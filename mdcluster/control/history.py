@@ -11,28 +11,21 @@ NAME_MAX = 64
 
 
 class HistoryEntry(NamedTuple):
-    """One recorded event. `number` counts from 1, with gaps only where events could not be saved.
+    """One recorded event. `array` and `node` name its subject, and are empty if it has none."""
 
-    `event` is a key of `KINDS`, and `time` is in UTC. `on` is the node that saw the event. `array`
-    and `node` name its subject. `by` is the requester: USER@HOST, or a node's name if a daemon made
-    the request. A string is empty if it is unknown or does not apply.
-    """
-
-    number: int
-    time: str
-    on: str
-    event: str
+    number: int  # counts from 1, with gaps only where events could not be saved
+    time: str  # in UTC
+    on: str  # the node that saw the event
+    event: str  # a key of `event_kinds.KINDS`
     term: int
     array: str = ""
     array_uuid: str = ""
     node: str = ""
-    by: str = ""
+    by: str = ""  # the requester, if known: USER@HOST, or a node's name for a daemon
     text: str = ""
 
 
 class HistoryData(NamedTuple):
-    """A page of events. `first` and `last` number the oldest and newest event kept, or are 0."""
-
     entries: tuple[HistoryEntry, ...]
-    first: int
-    last: int
+    first: int  # the number of the oldest event that the node keeps, or 0
+    last: int  # the number of the newest event, or 0

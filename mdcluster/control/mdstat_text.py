@@ -39,10 +39,8 @@ _CLUSTER_MARKER: Final = "super external:mdcluster "
 
 
 def mdstat(arrays: Sequence[MdstatArray], kernel: str = "") -> str:
-    """Return the whole mdstat text. `kernel` is the text of this host's /proc/mdstat.
-
-    The non-cluster arrays in `kernel` come first, unchanged. `arrays` replaces the others.
-    """
+    """Return the whole mdstat text: first the non-cluster arrays from `kernel` (the text of this
+    host's /proc/mdstat) unchanged, then `arrays`."""
     return MdstatRenderer().render(arrays, kernel)
 
 
@@ -52,9 +50,8 @@ class MdstatRenderer:
     def __init__(self) -> None:
         self._kernel_text = self._text = ""
         self._arrays: tuple[MdstatArray, ...] | None = None
-        self._array_texts: dict[
-            int, tuple[MdstatArray, str, str]
-        ] = {}  # id() -> (array, device, text)
+        # Maps id(array) to the array, its device name and its rendered text.
+        self._array_texts: dict[int, tuple[MdstatArray, str, str]] = {}
 
     def render(self, arrays: Sequence[MdstatArray], kernel: str) -> str:
         if (tuple(arrays), kernel) != (self._arrays, self._kernel_text):
@@ -80,9 +77,7 @@ def _render_array(array: MdstatArray, second_lines: dict[str, str]) -> tuple[Mds
 
 def _device_name(array: MdstatArray, second_lines: dict[str, str]) -> str:
     """Return the array's kernel name, which is `md_N` if a non-cluster array has or had `mdN`.
-
-    `second_lines` maps each device in /proc/mdstat to the second line of its description.
-    """
+    `second_lines` maps each device in /proc/mdstat to the second line of its description."""
     fallback = kernel_names(array.name)[-1]
     if not array.name or array.device == fallback:
         return array.device
@@ -122,7 +117,7 @@ def _array_lines(array: MdstatArray) -> Iterator[str]:
     members = "".join(f" {_member(member)}" for member in array.members)
     yield f"{array.device} : {'' if running else 'in'}active{level}{members}"
     blocks = f"      {array.array_sectors // 2} blocks super 1.2"
-    # Free text is unsafe here: monitoring tools search mdstat for "resync", "recovery" and "check".
+    # Print only cause codes: monitoring tools would match "resync" or "check" in free text.
     causes = ", ".join(cause for cause in array.causes if cause != "degraded" or not running)
     health = [f"      {array.health}: {causes} (see mdcadm --why)"] if causes else []
     if not running:

@@ -4,12 +4,12 @@ from typing import NamedTuple
 
 
 class MemberCounters(NamedTuple):
-    """One member's I/O counters. `array` and `member` are UUIDs. `time_ms` sums all requests."""
+    """One member's I/O counters. `array` and `member` are UUIDs."""
 
     array: str
     member: str
     requests: int
-    time_ms: float
+    time_ms: float  # the total duration of all requests
     errors: int
 
 

@@ -41,15 +41,12 @@ class ReplyState(StrEnum):
 
 
 class Request(NamedTuple):
-    """A request. The client chooses an `id` from 1 to `ID_MAX`, unique among its open requests.
-
-    With `dry_run`, the daemon describes the change instead of making it.
-    """
+    """A request. The client chooses an `id` from 1 to `ID_MAX`, unique among its open requests."""
 
     id: int
     verb: str
     args: dict[str, Any]
-    dry_run: bool = False
+    dry_run: bool = False  # True describes the change instead of making it.
 
 
 class Reply(NamedTuple):

@@ -46,10 +46,10 @@ class HostSurvey(NamedTuple):
     hostname: str
     addresses: tuple[str, ...] = ()  # excludes loopback and link-local addresses
     node: str = ""  # the host's name in its own /etc/clusterips, or '' if it is not listed
-    key: str = ""
+    key: str = ""  # the host's newest public key, if any
     has_state: bool = False  # True if a daemon has ever run on the host
-    running: bool = False
-    virtual: bool = False
+    running: bool = False  # True if the host's daemon answers
+    virtual: bool = False  # True if the host is a virtual machine
     watchdog_users: tuple[tuple[str, str], ...] = ()  # (device, program that has it open) pairs
 
 
@@ -58,9 +58,9 @@ class DiskInfo(NamedTuple):
     serial: str  # the WWID or serial number; empty for a partition or logical volume
     size_bytes: int
     contents: str = ""  # a description of the data found; empty for a blank disk
-    reservable: bool = False
+    reservable: bool = False  # True if usable for persistent reservations
     witness: str = ""  # the witness's ID if this disk is a witness, otherwise empty
-    witness_used: bool = False
+    witness_used: bool = False  # True if a cluster has already used this witness
 
 
 class CommandResult(NamedTuple):

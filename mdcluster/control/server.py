@@ -201,7 +201,7 @@ class _Client:
         keepalive_s: float,
         read_only_throttle: asyncio.Lock | None,
     ) -> None:
-        """`read_only_throttle` is the lock that all read-only clients share; None for others."""
+        """Read-only clients share the lock `read_only_throttle`. Other clients get None."""
         self.read_only = read_only_throttle is not None
         self.caller: access.Caller | None = None
         self._read_only_throttle = read_only_throttle
@@ -356,7 +356,7 @@ class _Client:
 
 
 def _lock(path: Path) -> int:
-    """Return the descriptor of a lock on `path`. Any socket already there is a dead daemon's."""
+    """Lock the socket path and return the lock's descriptor. A socket found there is then stale."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
         handle = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

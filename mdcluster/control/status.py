@@ -7,17 +7,14 @@ from mdcluster.control.arrays import Health, WaitInfo
 
 
 class LinkInfo(NamedTuple):
-    """One network connection to a node. `rtt_us` is the round-trip time of the last ping, if any.
-
-    `refusal` says why one end rejects the other. `key` is the node's public key, if encrypted.
-    """
+    """One network connection to a node."""
 
     local: str
     remote: str
     up: bool
-    rtt_us: int | None = None
-    refusal: str = ""
-    key: str = ""
+    rtt_us: int | None = None  # the round-trip time of the last ping
+    refusal: str = ""  # why one end rejects the connection
+    key: str = ""  # the node's public key, if the connection is encrypted
 
 
 class RefusalCount(NamedTuple):
@@ -25,7 +22,7 @@ class RefusalCount(NamedTuple):
 
     reason: str
     total: int
-    latest: str
+    latest: str  # a description of the most recent refusal
 
 
 class NodeRole(StrEnum):
@@ -36,43 +33,33 @@ class NodeRole(StrEnum):
 
 
 class NodeInfo(NamedTuple):
-    """One node. `since_s` is when it connected, in seconds since the epoch, or 0 if disconnected.
-
-    `fenced` is True if the node is absent and cannot write to any array.
-    """
-
     name: str
     uuid: str
     role: NodeRole
     alive: bool
     suspect: bool = False
     boot_id: str = ""
-    since_s: int = 0
+    since_s: int = 0  # when the node connected, in seconds since the epoch, or 0
     links: tuple[LinkInfo, ...] = ()
     version: str = ""  # the version of the node's daemon; '' if unknown
     feature_level: int = 0  # the highest level that the node supports; 0 if unknown
     site: str = ""
-    fenced: bool = False
+    fenced: bool = False  # True if the node is absent and cannot write to any array
 
 
 class QuorumInfo(NamedTuple):
-    """The total, required and available number of votes, including the witness's votes."""
-
-    voters: int
-    needed: int
-    alive: int
+    voters: int  # the total number of votes, including the witness's
+    needed: int  # the number of votes that form a quorum
+    alive: int  # the number of votes that are available now
 
 
 class WitnessInfo(NamedTuple):
-    """The witness's status. `uuid` and `kind` are '' until a commit has added the witness.
-
-    `usable` is True if this node can read the heartbeats that the writer stores on the witness.
-    """
+    """The witness's status. `uuid` and `kind` are '' until a commit has added the witness."""
 
     uuid: str
     kind: str
     votes: int
-    usable: bool
+    usable: bool  # True if this node can read the writer's heartbeats on the witness
     warning: str
 
 
@@ -109,5 +96,5 @@ class WhyData(NamedTuple):
     waiting: tuple[WaitInfo, ...]
     node: str = ""
     writer: str = ""
-    answered: tuple[str, ...] = ()  # the other nodes that have sent their waits for this reply
+    answered: tuple[str, ...] = ()  # the other nodes whose waits this reply includes
     problems: tuple[WaitInfo, ...] = ()  # health problems of arrays that `waiting` does not list

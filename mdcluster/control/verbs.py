@@ -24,7 +24,7 @@ class Verb(StrEnum):
     ARRAYS = "arrays"
     DETAIL = "detail"
     MDSTAT = "mdstat"
-    WHY = "why"
+    WHY = "why"  # lists the reasons why something is stuck
     WAIT = "wait"
     EVENTS = "events"
     HISTORY = "history"
@@ -42,20 +42,20 @@ class Verb(StrEnum):
     READWRITE = "readwrite"
     PAUSE = "pause"
     RESUME = "resume"
-    ACTION = "action"
+    ACTION = "action"  # mdadm's --action: start or cancel a check or repair
     GROW = "grow"
     MANAGE = "manage"
     FAIL = "fail"
     REMOVE = "remove"
     ADD = "add"
     READD = "readd"
-    ATTACH = "attach"
+    ATTACH = "attach"  # re-adds a device if possible, and otherwise adds it
     REPLACE = "replace"
     SPLIT = "split"
     REJOIN = "rejoin"
     RESOLVE_FORK = "resolve_fork"
     ERASE = "erase"
-    TRANSFER = "transfer"
+    TRANSFER = "transfer"  # moves the writer role to another node
     FENCE_ACK = "fence_ack"
     ADMIT = "admit"
     CONTINUE_WITHOUT = "continue_without"
@@ -73,11 +73,10 @@ class NoArgs(NamedTuple):
 
 
 class ArrayArgs(NamedTuple):
-    """Arguments of `detail` and `wait`. With `newest`, `detail` returns the writer's current state
-    instead of this node's copy, and is refused if there is no writer."""
+    """Arguments of `detail` and `wait`."""
 
     array: str
-    newest: bool = False
+    newest: bool = False  # True gets `detail` from the writer, and fails if there is none.
 
 
 class EventsArgs(NamedTuple):
@@ -104,14 +103,10 @@ class DiagnosticsArgs(NamedTuple):
 
 
 class CreateArgs(NamedTuple):
-    """Creates an array. The daemon chooses a value for each field that is None.
+    """Creates an array. The first `raid_disks` of `devices` take the roles 0, 1, ... and the rest
+    become spares. The daemon chooses a value for each field that is None."""
 
-    The first `raid_disks` of `devices` take the roles 0, 1, ... and the rest become spares. `run`
-    accepts devices that appear to hold other data. `set_name` is the name for the superblocks, if
-    it differs from `name`.
-    """
-
-    proposal: str
+    proposal: str  # a unique ID for this request
     name: str
     level: int
     raid_disks: int
@@ -125,29 +120,26 @@ class CreateArgs(NamedTuple):
     uuid: str | None = None
     assume_clean: bool = False
     force: bool = False
-    run: bool = False
+    run: bool = False  # mdadm's --run: accept devices that hold other data
     data_offset_sectors: int | None = None
-    set_name: str = ""
+    set_name: str = ""  # the name for the superblocks, if not `name`
     exclusive: bool = False  # True runs the array on one node at a time, at first on this node.
     write_mostly: tuple[str, ...] = ()  # the subset of `devices` to mark write-mostly
 
 
 class AdoptArgs(NamedTuple):
-    """Converts a plain md array to a cluster array. `devices` must list all its active members.
+    """Converts a plain md array to a cluster array. `devices` must list all its active members."""
 
-    `name` overrides the name in the superblocks. `force` accepts members of a defunct cluster.
-    """
-
-    proposal: str
+    proposal: str  # a unique ID for this request
     devices: tuple[str, ...]
-    name: str | None = None
-    force: bool = False
+    name: str | None = None  # overrides the name in the superblocks
+    force: bool = False  # True accepts members of a defunct cluster.
 
 
 class ReleaseArgs(NamedTuple):
     """Converts a cluster array back to a plain md array. `force` accepts a degraded array."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
     force: bool = False
 
@@ -160,19 +152,15 @@ class Scope(StrEnum):
 
 
 class AssembleArgs(NamedTuple):
-    """Starts an array from the listed `devices`, or from all members found if the list is empty.
+    """Starts an array from the listed `devices`, or from all members found if the list is empty."""
 
-    If `uuid` is given, it must match the array's. `run` starts a degraded array, and `force`
-    accepts out-of-date members. `readonly` makes the array read-only on all nodes.
-    """
-
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
     devices: tuple[str, ...] = ()
-    uuid: str | None = None
-    force: bool = False
-    run: bool = False
-    readonly: bool = False
+    uuid: str | None = None  # the UUID that the array must have
+    force: bool = False  # True accepts out-of-date members.
+    run: bool = False  # mdadm's --run: start the array even if it is degraded
+    readonly: bool = False  # True makes the array read-only on all nodes.
     scope: Scope | None = None
     run_after_wait: bool = False  # Start degraded after waiting `degraded_wait_ms` for members.
 
@@ -180,30 +168,29 @@ class AssembleArgs(NamedTuple):
 class StopArgs(NamedTuple):
     """Arguments of `stop`, and of `forget`, which drops an array whose members are all lost."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
     scope: Scope | None = None
     force: bool = False  # True drops a snapshot even if a disconnected node has it assembled.
 
 
 class ActivateArgs(NamedTuple):
-    """Starts an array that runs on one node at a time. With `migrate`, the node that now runs the
-    array may keep running it too. `run` accepts a degraded array."""
+    """Starts an exclusive array, which runs on one node at a time."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
-    migrate: bool = False
-    run: bool = False
+    migrate: bool = False  # True lets the array also keep running on its present node.
+    run: bool = False  # mdadm's --run: start the array even if it is degraded
     run_after_wait: bool = False  # Start degraded after waiting `degraded_wait_ms` for members.
 
 
 class ExclusiveArgs(NamedTuple):
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
 
 
 class ArrayModeArgs(NamedTuple):
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
 
 
@@ -216,42 +203,37 @@ class SyncActionName(StrEnum):
 class ActionArgs(NamedTuple):
     """Starts a check or repair of an array, or cancels one if `action` is `idle`."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
     action: SyncActionName
 
 
 class GrowArgs(NamedTuple):
-    """Changes one of `raid_disks`, the size used on each member, or the bitmap.
+    """Changes one of `raid_disks`, the size used on each member, or the bitmap."""
 
-    `devices` are added before `raid_disks` changes. `size_max` uses the smallest member's size.
-    """
-
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
     raid_disks: int | None = None
     size_sectors: int | None = None
-    size_max: bool = False
-    devices: tuple[str, ...] = ()
+    size_max: bool = False  # mdadm's --size=max: use the smallest member's size
+    devices: tuple[str, ...] = ()  # the devices to add before `raid_disks` changes
     force: bool = False
     bitmap: str | None = None  # "internal" or "none"; cannot be combined with another change
-    bitmap_chunk_sectors: int | None = None  # If `bitmap` is None, this recreates the bitmap.
+    bitmap_chunk_sectors: int | None = None  # Given alone, it recreates the existing bitmap.
 
 
 class MemberArgs(NamedTuple):
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
     device: str
     force: bool = False
 
 
 class ReplaceArgs(NamedTuple):
-    """Replaces the member `device` with the spare `by`, or with any spare if `by` is None."""
-
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
     device: str
-    by: str | None = None
+    by: str | None = None  # the spare that replaces `device`; None means any spare
     force: bool = False
 
 
@@ -260,13 +242,13 @@ class MemberStep(NamedTuple):
 
     verb: Verb
     device: str
-    by: str | None = None
+    by: str | None = None  # the spare to use if `verb` is replace
 
 
 class ManageArgs(NamedTuple):
     """Changes several members of one array, in order. No step starts unless all are valid."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
     steps: tuple[MemberStep, ...]
     force: bool = False
@@ -275,7 +257,7 @@ class ManageArgs(NamedTuple):
 
 
 class ManageResult(NamedTuple):
-    """The completed steps of a `ManageArgs` request, with keywords expanded to single devices."""
+    """The completed steps of a `ManageArgs` request. Keywords such as `failed` are expanded."""
 
     done: tuple[MemberStep, ...] = ()
 
@@ -284,7 +266,7 @@ class SplitArgs(NamedTuple):
     """Splits the member `device` (default: the one with the highest role) off as a snapshot.
     `force` allows the split even if it leaves no redundancy."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
     name: str
     device: str = ""
@@ -292,64 +274,60 @@ class SplitArgs(NamedTuple):
 
 
 class RejoinArgs(NamedTuple):
-    """Returns a snapshot's disk to its array, with `force` even if a disconnected node reads it."""
+    """Returns a snapshot's disk to its array."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
-    force: bool = False
+    force: bool = False  # True proceeds even if a disconnected node reads the snapshot.
 
 
 class ResolveForkArgs(NamedTuple):
-    """Ends a split brain by keeping the copy of the array that includes the disk at path `keep`.
-    Without `force`, the request is refused with a description of the data that would be lost."""
+    """Ends a split brain. Without `force`, it only describes the data that would be lost."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
     array: str
-    keep: str
+    keep: str  # the path of a disk in the copy of the array that survives
     force: bool = False
 
 
 class EraseArgs(NamedTuple):
-    """Erases the superblocks and cluster metadata of a device that no running array uses.
+    """Erases the superblocks and cluster metadata of a device that no running array uses."""
 
-    `force` also accepts a member of another cluster.
-    """
-
-    proposal: str
+    proposal: str  # a unique ID for this request
     device: str
-    force: bool = False
+    force: bool = False  # True also accepts a member of another cluster.
 
 
 class NodeArgs(NamedTuple):
-    proposal: str
+    proposal: str  # a unique ID for this request
     node: str
 
 
 class ContinueWithoutArgs(NamedTuple):
-    """Lets this node go on without its only peer; with `force`, even if it may be out of date."""
+    """Lets this node run without its only peer."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
     node: str
-    force: bool = False
+    force: bool = False  # True proceeds even if this node's state may be out of date.
 
 
 class ReloadArgs(NamedTuple):
     """Reloads the configuration. `force` revokes node keys even if this node may then be fenced."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
     force: bool = False
 
 
 class ShutdownArgs(NamedTuple):
     """Stops every connected daemon. The arrays start again when the daemons do."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
 
 
 class SyncSpeedArgs(NamedTuple):
     """Overrides `[resync] speed_max_kib` on all voters. 0 is unlimited; None ends the override."""
 
-    proposal: str
+    proposal: str  # a unique ID for this request
     speed_max_kib: int | None = None
 
 
@@ -431,7 +409,7 @@ ARGS: dict[Verb, type[Args]] = {
 
 
 PROPOSAL_MAX_BYTES: Final = 128
-"""IDs must be short: each array stores its last 64, and a vote message carries every array."""
+"""Proposal IDs must be short: each array stores its last 64, and a vote carries every array."""
 
 
 def parse_args(request: Request) -> Args:
