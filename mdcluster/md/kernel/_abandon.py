@@ -45,7 +45,7 @@ def blocks_io(array: ArrayDir) -> bool:
 
 
 class ForcedIoFailure:
-    """Makes all I/O of `arrays` fail. Each sysfs write has a thread, as one may await another."""
+    """Makes all I/O of `arrays` fail. Sysfs writes can block each other, so each has a thread."""
 
     def __init__(self, arrays: tuple[ArrayDir, ...]) -> None:
         self._arrays = arrays

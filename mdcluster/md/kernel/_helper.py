@@ -113,7 +113,7 @@ def helper_process() -> Iterator[None]:
 
 
 def call(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
-    """Run a function of `_syscalls.py`, in the helper process if one runs. It may raise OSError."""
+    """Run a function of `_syscalls.py` in the helper process, if any. It may raise OSError."""
     if not _helpers:
         return function(*arguments)
     return cast("T", _helpers[0].call(function.__name__, *arguments))

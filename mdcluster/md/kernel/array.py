@@ -66,15 +66,13 @@ CLOSE_WAIT_S: Final = 3.0
 CLOSE_RETRY_S: Final = 0.2
 """The pause between attempts to stop an open array. The kernel logs each attempt."""
 STOP_STALL_S: Final = 1.0
-"""If stopping an array takes this long, md has found it unused and is waiting for a disk."""
+"""A stop that takes this long has passed md's check for openers, and is waiting for a disk."""
 
 
 class KernelArray:
-    """One kernel array, composed of the objects in `parts/`. Each uses only those created earlier.
-
+    """One kernel array, composed of the objects in `parts/`. A part uses only parts made before it.
     `kernel_name` names an array that is already running. `notes_dir` is the directory of the
-    takeover files, `root` is /sys and `dev` is /dev. `gates=None` disables error gates.
-    """
+    takeover files, `root` is /sys and `dev` is /dev. `gates=None` disables error gates."""
 
     _adds_bitmap_after_start = False  # Linux 6.18 and newer accept a bitmap only after the start.
     # Members that are not in sync, with their paths. They are attached after the bitmap is added.
@@ -117,8 +115,6 @@ class KernelArray:
         self.link = NameLink(md)
         # After `inherit`, this is False until `quiesce` has suspended writes and stopped the sync.
         self.quiesced = True
-
-    # --- start and stop ------------------------------------------------------------------------
 
     def assemble(self, paths: Mapping[DeviceId, str], slot_offset_sectors: int) -> None:
         """Create and configure the array without starting it. Remove it again on DriverError."""
@@ -255,7 +251,6 @@ class KernelArray:
             )
 
     def _finish_start(self) -> None:
-        """Freeze the started array, attach the remaining members, and set size and read policy."""
         self.freezer.freeze()
         for entry, path in self._deferred_members:
             self.roles.attach(entry, path)
@@ -283,11 +278,9 @@ class KernelArray:
         self.md.dir.write("sync_force_parallel", 1)
 
     def set_read_only(self, on: bool, timeout_s: float = CLOSE_WAIT_S) -> None:
-        """Make the array read-only for applications, or writable again.
-
-        md refuses while the array is open, and unfreezes it on success (md.c, md_set_readonly).
-        Writes resume at once if `activate` has allowed them and no member failure is pending.
-        """
+        """Make the array read-only for applications, or writable again. md refuses read-only while
+        the array is open, and unfreezes it on success (md.c, md_set_readonly). Once it is writable,
+        writes resume at once if `activate` has allowed them and no member failure is pending."""
         if not on:
             with self.admission.activation_lock:
                 self.md.rejects_writes = False
@@ -368,8 +361,8 @@ class KernelArray:
         return True
 
     def _stop_device(self) -> bool:
-        """Stop the array, and return whether no member failure was pending. The members are marked
-        first, so that `ArrayWatcher` does not report their disappearance as a failure."""
+        """Stop the array, and return whether no member failure was pending. `in_transition` is set
+        first, so that `ArrayWatcher` does not report the members' disappearance as a failure."""
         clean = not self.table.pending_failure()
         members = self.table.members.values()
         for member in members:
@@ -406,9 +399,9 @@ class KernelArray:
             ended.set()
 
     def _retry_while_open(self, step: Callable[[], T], timeout_s: float) -> T:
-        """Retry `step` while the array is open, as udev opens it briefly after each write-close.
-        Programs can still write between attempts. Like mdadm's Manage_stop, give up at once if the
-        array is mounted or otherwise open exclusively."""
+        """Retry `step` while the array is open, as udev probes it whenever a program that wrote
+        closes it. Programs can still write between attempts. Like mdadm's Manage_stop, give up at
+        once if the array is mounted or otherwise open exclusively."""
         end_s = time.monotonic() + timeout_s
         while True:
             try:
@@ -438,8 +431,6 @@ class KernelArray:
         if (self._module_parameters / "legacy_async_del_gendisk").exists():
             self.md.dir.write("array_state", "inactive")
         self.md.dir.write("array_state", "clear")
-
-    # --- takeover from an earlier daemon -------------------------------------------------------
 
     def inherit(self, notes: TakeoverFile) -> None:
         """Rebuild the driver's state of an array that is already running. Call `quiesce` next."""
@@ -482,7 +473,7 @@ class KernelArray:
     def quiesce(self) -> None:
         """Suspend an inherited array's writes and stop its sync. Failed writes stay blocked."""
         if not self.md.read_only and self.md.dir.state not in WRITE_BLOCKING_STATES:
-            # If md is blocking writes, they stay blocked until `activate`, which suspends first.
+            # Skip this if md is blocking writes: `activate` suspends them before it unblocks them.
             with suppress(WritesBlockedError):
                 # Suspend before freezing, because md can enter write-pending when its sync ends.
                 self.ranges.suspend_unless_blocked()

@@ -3,13 +3,13 @@
 `PollThread` reads the array's sysfs files when they may have changed. Reacting can block for a long
 time, so each of these jobs has its own thread while it has work:
 
-* The watcher reads each member's `state`, `unacknowledged_bad_blocks` and `errors`, checks that the
-  device exists, and reports each failure once.
-* The responder ends a write-pending state that md entered by itself, at the first write or after a
+* `_failure_job` reads each member's `state`, `unacknowledged_bad_blocks` and `errors`, checks that
+  the device exists, and reports each failure once.
+* `_write_pending_job` ends a write-pending state that md entered at the first write or after a
   sync. The array must be activated, and two samples `SAMPLE_GAP_S` apart must show no failure,
   retry or write in flight. Another thread may be waiting for this while it holds md's lock.
-* The refreezer freezes an array that another program has unfrozen. It may wait for a failed write,
-  which only the watcher can report.
+* `_refreeze_job` freezes an array that another program has unfrozen. It may wait for a failed
+  write, which only `_failure_job` can report.
 """
 
 import contextlib
@@ -32,7 +32,7 @@ from mdcluster.md.kernel.parts.read_errors import failed_reads, kernel_log
 from mdcluster.md.kernel.poll_thread import POLL_MS, PollThread, Subscribe
 
 RETRY_MS: Final = 1
-"""The first delay between attempts to end write-pending, which md signals only once. It doubles."""
+"""The first delay between attempts to end md's write-pending state. It doubles at each attempt."""
 _HEALTHY_PATTERNS: Final = {
     "state": re.compile(rb"(?!.*(faulty|blocked|write_error))"),
     "unacknowledged_bad_blocks": re.compile(rb"\s*$"),
@@ -105,8 +105,6 @@ class ArrayWatcher:
     def close(self) -> None:
         self._health_files.close()
 
-    # --- failures ------------------------------------------------------------------------------
-
     def _check_members(self) -> None:
         if not self._closing.is_set():
             self.report_failures()
@@ -147,7 +145,7 @@ class ArrayWatcher:
                 self._report(member.device, why, kind)
 
     def _report_failed_reads(self, member: AttachedMember) -> None:
-        """Report the sectors of failed reads. `failfast` logs none, so use the sync window then."""
+        """Report the sectors of failed reads, or the sync window if `failfast` left no log."""
         window = self._array.bad_blocks.sync_window
         found = failed_reads(kernel_log(), self._array.md.dir.name, member.dir.name)
         if not found and window and self._array.reads.uses_failfast:
@@ -191,8 +189,6 @@ class ArrayWatcher:
             return "the device is gone", FailureKind.NONE
         return "", FailureKind.NONE
 
-    # --- write-pending -------------------------------------------------------------------------
-
     def _handle_write_pending(self) -> None:
         retry_ms = RETRY_MS
         with contextlib.suppress(OSError, DriverError):  # The next `check` restarts this job.
@@ -205,14 +201,13 @@ class ArrayWatcher:
                 retry_ms = min(2 * retry_ms, POLL_MS)
 
     def _end_write_pending(self) -> None:
-        """End write-pending unless a write may be failing. The array's first write needs no gap."""
+        """End write-pending if no write is failing. After the first write, check that twice."""
         if not self._is_quiet_for(SAMPLE_GAP_S if self._had_first_write else 0.0):
             return
         self._array.admission.end_write_pending()
         self._had_first_write = True
 
     def _is_quiet_for(self, gap_s: float) -> bool:
-        """Return whether two samples, `gap_s` apart, show no failure, retry or write in flight."""
         for wait_s in (gap_s, 0.0):
             if not self._array.table.is_quiet:
                 self._closing.wait(0.005)

@@ -60,10 +60,10 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 SYNC_STEP_DEADLINE_MS: Final = 24 * 3_600_000
-"""The deadline of one `limit_sync` call. It is practically unlimited, as `stop_sync` can end it."""
+"""The deadline for copying one sync window. It is practically unlimited: `stop_sync` can abort."""
 THREADS_PER_ARRAY: Final = 8
 """The worker threads allowed per array. Sync steps, suspended ranges, error gates and member checks
-each have their own. One hanging disk can block them all, and no call may be refused."""
+each need a thread. A hanging disk can block them all, and a further call must still find one."""
 POLL_S: Final = 0.02
 DRAIN_S: Final = 1.0
 """How long a node that has lost its I/O lease lets writes finish before it closes error gates."""
@@ -93,11 +93,9 @@ class _RunningArray:
 
 class KernelDriver:
     """The `MdDriver` for the kernel's md. It needs root, and belongs to one event loop.
-
     `gate_check` checks the write gate before md may copy. `suspend_deadline_ms` limits the time to
     change a suspended range, and `write_deadline_ms` any other call. Both are extended, up to
-    `DISK_TIMEOUT_S`, while md waits for a disk. `gates=None` disables error gates.
-    """
+    `DISK_TIMEOUT_S`, while md waits for a disk. `gates=None` disables error gates."""
 
     def __init__(
         self,
@@ -132,8 +130,8 @@ class KernelDriver:
 
     @property
     def serial_holds(self) -> bool:
-        """Before Linux 6.7, md drains I/O under its lock when a suspended range moves. A write
-        error at that moment hangs md (md.c, suspend_lo_store)."""
+        """Whether nodes must move their suspended ranges one at a time. Before Linux 6.7, a move
+        drains I/O under md's lock, and a write error meanwhile hangs md (suspend_lo_store)."""
         return kernel_version() < (6, 7)
 
     @property
@@ -205,7 +203,7 @@ class KernelDriver:
 
     async def _try_quiesce(self, target: KernelArray) -> None:
         """Suspend an inherited array's writes and stop its sync. If a slow disk causes a timeout,
-        let `stop_sync` finish the job later, since waiting here could get this node fenced."""
+        leave the rest to `stop_sync`: a long wait at startup could get this node fenced."""
         try:
             await self._workers.run(_quiesce_key(target), self._suspend_deadline_ms, target.quiesce)
         except IoTimeoutError:
@@ -246,7 +244,7 @@ class KernelDriver:
         )
         running = _RunningArray(array, self._new_watcher(array))
         self._arrays[state.uuid] = running
-        # A failure must start the watcher early, since `run` blocks if an error gate closes.
+        # `run` starts the watcher, but blocks if an error gate closes. So a failure starts it too.
         array.table.on_member_failing = running.watcher.start
 
     def _new_array(self, state: ArrayState, read_only: bool, kernel_name: str = "") -> KernelArray:
@@ -362,7 +360,7 @@ class KernelDriver:
         return clean
 
     def _stop(self, running: _RunningArray, timeout_s: float) -> bool:
-        """Stop the array. If it is unused, first resume its error gates for md's bitmap writes."""
+        """Stop the array. If unused, first unpause its error gates so md can write the bitmap."""
         target = running.array
         if running.paused and find_opener(target.md.device_path, self._root) is None:
             target.pause_gates(False)
@@ -387,7 +385,7 @@ class KernelDriver:
         for member in target.table.members.values():
             if member.gate:
                 member.gate.stop_reporting_failure()
-        # I/O at a closed error gate may never drain, and an unused array can stop without that.
+        # Do not wait for I/O at a closed error gate: it may never drain, and a stop can do without.
         if target.table.io_waits_at_gate:
             target.ranges.suspend_all_requested = True
             self._suspend_in_background(target)
@@ -427,7 +425,7 @@ class KernelDriver:
         target = self._running_array(array).array
         members = (target.table.members.get(device) for device in devices)
         if waiting := [m.device for m in members if m and m.failed and m.held_at_gate]:
-            key = f"release of {target.md.dir.name}"  # `hasten` may still block its own thread.
+            key = f"release of {target.md.dir.name}"  # a new thread, as `hasten` may be blocked
             release = partial(
                 target.failures.stop_waiting_for, frozenset(waiting), applied_everywhere=True
             )
@@ -457,7 +455,7 @@ class KernelDriver:
         hasten = partial(target.failures.stop_waiting_for, failed, applied_everywhere=free)
         key = f"hasten {target.md.dir.name}"
         if self._workers.is_overdue(key):
-            # The previous call is still blocked, and does not know of members that failed since.
+            # The previous `hasten` is still blocked, and does not know of members failed since.
             target.failures.release_awaited_gates(failed, applied_everywhere=free)
         else:
             await self._workers.run(key, self._suspend_deadline_ms, hasten)
@@ -467,7 +465,7 @@ class KernelDriver:
         await self._in_worker(target, lambda: target.failures.unblock(device))
 
     async def activate(self, array: ArrayId) -> None:
-        """Let writes proceed, after starting to suspend any range that a member failure delayed."""
+        """Unblock writes. First start any suspension that a member failure has delayed."""
         target = self._running_array(array).array
         self._suspend_in_background(target)
         await self._in_worker(target, target.admission.activate)
@@ -517,7 +515,7 @@ class KernelDriver:
                 return LAST_COPY_GONE_MESSAGE.format(member.path)
         if target.md.is_linux_6_1 and not reshape:
             return ""
-        key = f"members of {target.md.dir.name}"  # Its own thread keeps other calls from waiting.
+        key = f"members of {target.md.dir.name}"  # A separate thread, so other calls need not wait.
         return await self._workers.run(
             key, self._deadline_ms, target.table.why_members_cannot_change
         )
@@ -544,7 +542,7 @@ class KernelDriver:
         target = self._running_array(array).array
         empty = lo_sectors >= hi_sectors
         target.ranges.requested_sectors = (0, 0) if empty else (lo_sectors, hi_sectors)
-        # Changing the suspended range would wait for blocked writes, before 6.7 under md's lock.
+        # A range change would wait for blocked writes, and before Linux 6.7 hold md's lock too.
         why = target.admission.why_writes_wait
         if why and not empty:
             raise DriverError(f"array {target.md.name}: {why}")
@@ -611,7 +609,7 @@ class KernelDriver:
         return True
 
     def _suspend_in_background(self, target: KernelArray) -> None:
-        """Update md's suspended range in a task, as on Linux 6.12 that blocks until `activate`."""
+        """Update md's suspended range in a task: on Linux 6.12 it can block until `activate`."""
         if target.md.read_only or target.ranges.is_as_requested:
             return
         self._in_background(target, self._suspend(target))
@@ -671,7 +669,7 @@ class KernelDriver:
         await self._in_worker(target, mark)
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
-        """Set the bits of these bitmap slots in ours, and those of any other chunk md will copy."""
+        """Copy these slots' bits into our slot. Also mark any other chunk that md will copy."""
         target = self._writable_array(array)
         slot = target.bitmap.slot
         assert slot is not None
@@ -804,8 +802,6 @@ class KernelDriver:
     def device_path(self, array: ArrayId) -> str:
         return self._running_array(array).array.md.device_path
 
-    # --- helpers ---------------------------------------------------------------------------------
-
     def _running_array(self, array: ArrayId) -> _RunningArray:
         running = self._arrays.get(array)
         if running is None:
@@ -840,8 +836,8 @@ def _extend_for_slow_disks(target: KernelArray) -> Callable[[], bool]:
 
 
 def _extend_for_range_move(target: KernelArray) -> Callable[[], bool]:
-    """Like `_extend_for_slow_disks`, but also while a failed write keeps a suspended range from
-    moving. Any reply would let the next node move its range, and two blocked nodes deadlock."""
+    """Like `_extend_for_slow_disks`, but also extend while a failed write blocks a range move. On a
+    timeout the writer would have the next node move its range, and two blocked nodes deadlock."""
     end_s = time.monotonic() + DISK_TIMEOUT_S
     return lambda: (
         target.table.io_waits_at_gate
@@ -864,8 +860,8 @@ def _assemble(
 
 
 def _md_is_loaded(module: Path) -> bool:
-    """Return whether md has finished initializing. `new_array` appears earlier, and writing it then
-    crashes the kernel. A module gets `holders` before its parameters, and a built-in md never."""
+    """Return whether md has finished initializing. Writing `new_array` before that crashes the
+    kernel. Only a loadable module has `holders`, which appears before its parameters do."""
     if not (module / "parameters/new_array").exists():
         return False
     return not (module / "holders").exists() or attribute(module, "initstate") == "live"

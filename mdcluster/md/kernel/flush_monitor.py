@@ -24,7 +24,7 @@ from mdcluster.workers import IoTimeoutError, Workers
 log = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 2.0
-"""The time between flushes. md must keep the bitmap bit of a completed write longer than this."""
+"""The time between flushes. md's delay before it clears a bitmap bit must be longer than this."""
 
 
 class FlushMonitor:
@@ -77,7 +77,7 @@ class FlushMonitor:
             if not why:
                 await self._reload_gate_if_stale(array, member)
         except IoTimeoutError:
-            return  # A timeout is no proof of failure. A hanging disk is handled elsewhere.
+            return  # A timeout does not prove that the member has failed.
         finally:
             del self._flushing[member]
         self._flushed_sectors[member] = sectors
@@ -143,8 +143,8 @@ class _WriteCounters:
 
 
 def _flush(member: AttachedMember) -> str:
-    """Flush the disk directly, since a daemon that blocked in the error gate could not exit. With
-    an error gate, ignore path errors: the gate already delays md's own flushes during those."""
+    """Flush the disk directly, since a daemon that blocked in the error gate could not exit. Ignore
+    path errors if the member has an error gate, which delays md's own flushes during an outage."""
     return flush_disk(
         member.path, member.disk_number, only_errnos=WRITE_REJECTED_ERRNOS if member.gate else None
     )

@@ -94,10 +94,10 @@ class PollThread:
                 until_ms = min(poll_at_ms, round_ms) if polled or sweeps else round_ms
                 notified, had_event = poller.wait(until_ms - monotonic_ms())
                 if had_event:
-                    sweeps = 2  # Check all twice: raid10 logs a rewrite before counting it.
+                    sweeps = 2  # Check all arrays twice: raid10 logs a rewrite before counting it.
 
     def _collect_woken(self, due: set[Watched]) -> set[Watched] | None:
-        """Add the arrays passed to `wake` to `due`. Return all watched arrays, or None if none."""
+        """Add the woken arrays to `due`. Return all watched arrays, or None if there are none."""
         with self._lock:
             while self._removed:
                 self._removed.pop().close()
@@ -119,7 +119,7 @@ class _Poller:
         self._wake_fd = wake_fd
         self._epoll.register(wake_fd, select.EPOLLIN)
         self._arrays_by_fd: dict[int, Watched] = {}
-        self._event_streams: dict[int, bytes] = {}  # the text to match, by kmsg or uevent fd
+        self._event_streams: dict[int, bytes] = {}  # kmsg or uevent fd -> the text to look for
         self.has_kernel_events = False
         with suppress(OSError):
             log_fd = os.open(KMSG, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)

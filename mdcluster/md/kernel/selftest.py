@@ -134,13 +134,8 @@ def _run_with_timeout(name: str, check: Check, *, breakable: bool) -> Outcome:
     return found[0]
 
 
-# --- the test array ----------------------------------------------------------------------------
-
-
 @dataclass(frozen=True, slots=True)
 class TrialArray:
-    """A running raid1 that has completed its first write, and its disks."""
-
     disks: TrialDisks
     array: KernelArray
 
@@ -149,7 +144,6 @@ class TrialArray:
         return list(self.array.table.members.values())[1]
 
     def read_data(self, number: int, offset_bytes: int, length_bytes: int) -> bytes:
-        """Read from the data area of disk `number`, bypassing md."""
         at = DATA_OFFSET_SECTORS + offset_bytes // SECTOR
         return self.disks.read_image(number, at, length_bytes)
 
@@ -196,7 +190,6 @@ def start(
     bitmap: BitmapMode = BitmapMode.INTERNAL,
     gates: ErrorGates | None = None,
 ) -> KernelArray:
-    """Start and activate an array on `disks`, and complete its first write."""
     state = trial_state(size, level=level, disks=disks.count, name=f"trial{os.getpid()}")
     state = replace(state, bitmap=bitmap)
     array = KernelArray(state, read_only=False, notes_dir=folder / "notes", gates=gates)
@@ -247,11 +240,7 @@ def resolve_failures(array: KernelArray) -> None:
     array.admission.activate()
 
 
-# --- the checks --------------------------------------------------------------------------------
-
-
 def writes_no_superblock(array: TrialArray) -> str:
-    """Check that md writes no superblock for an array with external metadata."""
     area = array.disks.read_image(0, 0, SLOT_OFFSET_SECTORS * SECTOR)
     if area != bytes(len(area)):
         raise UnexpectedBehaviourError("md has written into the area of the superblock")
@@ -269,7 +258,6 @@ def frozen_stays_frozen(array: TrialArray) -> str:
 
 
 def suspended_range_blocks_writes(trial_array: TrialArray) -> str:
-    """Check that writes to a suspended range wait, and that reads and other writes do not."""
     array, inside, outside = trial_array.array, 32 * BLOCK, 64 * BLOCK
     began_s = time.monotonic()
     trial_array.suspend(inside // SECTOR, (inside + BLOCK) // SECTOR)
@@ -320,13 +308,12 @@ def marked_chunks_are_copied(trial_array: TrialArray) -> str:
 
 
 def failed_writes_wait(array: TrialArray) -> str:
-    """Check that all writes that fail on a member wait until the member is unblocked."""
     array.set_all_bits()  # Avoid bitmap writes, whose failure would let the data writes complete.
     disks, until = array.disks, array.array.md.wait_until
     second_chunk = DATA_OFFSET_SECTORS + BITMAP_CHUNK_SECTORS
     dead = Fault(DATA_OFFSET_SECTORS, second_chunk, dead=True)
     disks.set_faults(1, dead, Fault(second_chunk, disks.sectors, writes_fail=True))
-    # Keep writes in flight until after the first error, since only those could complete too early.
+    # Delay these writes until after the first error: md could acknowledge only such writes early.
     with disks.errors_postponed():
         late = array.start_writes(FAILING_OFFSETS[1:], b"f")
         until(

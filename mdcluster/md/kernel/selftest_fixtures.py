@@ -130,7 +130,7 @@ class TrialDisks:
         run_tool("dmsetup", "resume", name)
 
     def _table(self, number: int, faults: Iterable[Fault]) -> str:
-        """Build a table in which dm-delay routes and delays reads and writes separately."""
+        """Build the disk's dm table. dm-delay can fail or delay reads and writes separately."""
         loop, bad = self._loops[number], f"/dev/mapper/{self._prefix}-bad"
         lines, at = [], 0
         for fault in faults:
@@ -175,7 +175,6 @@ class TrialDisks:
 def trial_state(
     size_sectors: int, *, level: int = 1, disks: int = 2, name: str = "selftest"
 ) -> ArrayState:
-    """Return the state of an array whose members are in sync and have `size_sectors` of data."""
     members = (
         Member(
             DeviceId(f"00000000-0000-0000-0000-{number:012d}"),
@@ -210,7 +209,6 @@ def trial_state(
 
 
 def write(path: str, offset_bytes: int, data: bytes) -> None:
-    """Write `data` in one request, bypassing the page cache."""
     with mmap.mmap(-1, len(data)) as buffer:
         buffer[:] = data
         with open_fd(path, os.O_WRONLY | os.O_DIRECT) as fd:
@@ -218,7 +216,6 @@ def write(path: str, offset_bytes: int, data: bytes) -> None:
 
 
 def read(path: str, offset_bytes: int, length_bytes: int) -> bytes:
-    """Read in one request, bypassing the page cache."""
     with mmap.mmap(-1, length_bytes) as buffer:
         with open_fd(path, os.O_RDONLY | os.O_DIRECT) as fd:
             done = os.preadv(fd, [buffer], offset_bytes)

@@ -81,7 +81,7 @@ class KernelSync:
         # The source of a recovery has been checked for unreadable sectors up to here.
         self._readable_up_to_sectors = self._position_array_sectors
         self._mismatched_sectors = 0
-        # The members' I/O count from which the next window is measured, if md may be copying ahead.
+        # The members' I/O counter at the start of the next window, if md may be copying ahead.
         self._io_baseline_sectors: int | None = None
         self._stopping = False
         self._finished = False
@@ -239,7 +239,7 @@ class KernelSync:
             uncounted = self._finish_replacement(lo)
         else:
             self._run_to_end()
-        # Subtract what md has copied ahead, or it could hide sectors skipped in this window.
+        # Leave out I/O for the next window, or it could hide sectors that md skipped in this one.
         in_lead = self._sectors_copied_ahead(hi, allowed) if slides else 0
         after, copies = self._io_sectors(), self._copies()
         self._flush()
@@ -303,7 +303,7 @@ class KernelSync:
             extents = list(slot.ranges_to_copy(*extents[0]))
         known_unreadable = (
             self._array.bad_blocks.unreadable
-        )  # A commit may add ranges during the copy.
+        )  # A commit may add unreadable ranges meanwhile.
         copied, found, unreadable = self._copy_in_userspace(extents)
         self._raise_if_stopped()
         self._raise_if_failure_pending()
@@ -358,7 +358,7 @@ class KernelSync:
 
     def _finish_replacement(self, lo: int) -> int:
         """Let md copy most of the last window of a `--replace`, and copy the rest in user space.
-        Return the sectors that bypassed the error gates and so are missing from the I/O counts."""
+        Return the sectors copied in user space that the error gates' I/O counters have missed."""
         array = self._array
         last = self._end_sectors - max(REPLACE_TAIL_SECTORS, array.md.geometry.chunk_sectors)
         if last > lo:
@@ -479,7 +479,7 @@ class KernelSync:
     # --- measuring progress -------------------------------------------------------------------
 
     def _copies(self) -> int:
-        """Return how many members at least must read or write each sector that is synced."""
+        """Return the minimum number of members that read or write each synced sector."""
         if self.kind is SyncKind.RECOVER:
             return max(1, len(self._array.table.recovering))
         geometry = self._array.md.geometry
@@ -500,7 +500,7 @@ class KernelSync:
         return table.recovering if self.kind is SyncKind.RECOVER else table.with_role
 
     def _planned_sectors(self, lo: int, hi: int, end_sectors: int) -> int:
-        """Return the sectors to copy, counted per member in a full recovery, else in the array."""
+        """Return the amount to copy: member sectors in a full recovery, else array sectors."""
         slot = self._array.bitmap.slot
         if slot is not None and self.by_bitmap:
             return slot.sectors_to_copy(self._position_array_sectors, end_sectors)

@@ -50,7 +50,7 @@ so any other kernel before 6.9 gets the work-arounds for both the old and the ne
 
 
 class ArrayDevice:
-    """An array's md device. `kernel_name` is '' unless it already runs, and `root` is /sys."""
+    """An array's md device. `kernel_name` is set only for a running array, and `root` is /sys."""
 
     def __init__(
         self, state: ArrayState, *, read_only: bool, kernel_name: str, root: Path, dev: Path
@@ -114,7 +114,7 @@ class ArrayDevice:
         return state is not None and state[1] in "SI"
 
     def find_thread(self) -> Path | None:
-        """Return the /proc directory of md's raid thread, whose name is uncut since Linux 5.17."""
+        """Return the /proc directory of md's raid thread. /proc has its full name since 5.17."""
         return _THREADS.find(f"{self.dir.name}_raid{self.state.level}")
 
     @property

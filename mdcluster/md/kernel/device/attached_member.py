@@ -14,7 +14,7 @@ from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
 
 @dataclass(eq=False, slots=True)
 class AttachedMember:
-    entry: Member
+    entry: Member  # the member's record in the array state
     path: str
     disk_number: tuple[int, int]
     dir: MemberDir
@@ -27,7 +27,7 @@ class AttachedMember:
     # With an error gate, `dir` describes the gate; `path` and `disk_number` describe the disk.
     gate: ErrorGate | None = None
     unblock_count: int = 0  # This lets `ArrayWatcher` tell a repeated write error from the old one.
-    # md's `blocked` flag is set here for another member, on which raid10 would ignore the flag.
+    # True if md's `blocked` flag is set here only because raid10 ignores it on the failing member.
     blocked_for_other: bool = False
 
     @property

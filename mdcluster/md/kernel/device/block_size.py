@@ -77,10 +77,8 @@ def _try_set_block_size(array: ArrayDir, block_bytes: int) -> bool:
 
 def _set_limits_by_failed_start(array: ArrayDir, block_bytes: int, taken_role: int) -> None:
     """Set the block size of a raid10 before Linux 6.9, which ignores the queue limits of spares.
-
     raid10_run takes the limits of the device attached last, and keeps them if the start fails. A
-    temporary loop device is given an occupied role, so the start fails and md never uses it.
-    """
+    temporary loop device is given an occupied role, so the start fails and md never uses it."""
     with _temporary_spare(array, block_bytes) as placeholder:
         placeholder.write("slot", taken_role)
         with suppress(SysfsError):

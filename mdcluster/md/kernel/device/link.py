@@ -13,7 +13,7 @@ log = logging.getLogger(__name__)
 
 
 class NameLink:
-    """The link /dev/md/NAME. A plain md array with that name keeps the link, for fstab's sake."""
+    """The link /dev/md/NAME. If a plain md array has it, it is left alone, as fstab may use it."""
 
     def __init__(self, md: ArrayDevice) -> None:
         self._md = md
@@ -36,8 +36,8 @@ class NameLink:
         return self._has_conflict
 
     def claim_if_free(self) -> None:
-        """Create the link once the plain md array that had it has stopped. Call this periodically,
-        as udev removes that array's link a little later, even if it points to this one by then."""
+        """Create the link if the plain md array that owned the name has stopped. Call this
+        periodically: udev deletes the link a little after that stop, even if it is ours by then."""
         with self._lock, suppress(OSError, SysfsError):
             if self._has_conflict and self._make():
                 self._md.dir.write("../uevent", "change")  # systemd learns the name from udev.

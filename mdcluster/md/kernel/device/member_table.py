@@ -32,7 +32,7 @@ class MemberTable:
     members: Mapping[DeviceId, AttachedMember] = field(default_factory=dict)
     # The in-sync members that have failed since writes were last unblocked.
     failed_since_unblock: tuple[AttachedMember, ...] = ()
-    was_degraded: bool = False  # md has run degraded, so its next sync also copies those writes.
+    was_degraded: bool = False  # If True, md's next sync also copies chunks written while degraded.
     on_members_changed: Callable[[], None] = lambda: None
     on_member_failing: Callable[[], None] = lambda: None
 
@@ -106,7 +106,7 @@ class MemberTable:
 
     @property
     def waits_for_disk_or_failure(self) -> bool:
-        """Whether a pending failure or a slow disk explains a delay, so that md is not hung."""
+        """Whether a pending member failure or a slow disk explains why md is not responding."""
         return bool(self.pending_failure()) or self.waits_for_devices
 
     @property
@@ -178,8 +178,8 @@ class MemberTable:
 
     @property
     def failed_with_blocked_writes(self) -> list[AttachedMember]:
-        """Failed members that may have completed a write that is still blocked. md will report that
-        write as successful (raid1.c, raid1_end_write_request: R1BIO_Uptodate stays set)."""
+        """Failed members that may hold the only copy of a write that is still blocked. md will
+        acknowledge that write (raid1.c, raid1_end_write_request: R1BIO_Uptodate stays set)."""
         return [*self.failed_since_unblock, *(m for m in self.in_sync if "faulty" in m.dir.flags)]
 
     def is_last_good(self, member: AttachedMember) -> bool:
@@ -201,7 +201,6 @@ class MemberTable:
 
     @property
     def ungated(self) -> list[AttachedMember]:
-        """The working members that should have an error gate, but were attached without one."""
         members = self.members.values()
         return [m for m in members if self.wants_gates and not m.gate and not m.failed]
 

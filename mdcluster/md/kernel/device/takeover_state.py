@@ -26,7 +26,7 @@ class TakeoverState:
         return self.folder / f"{self.md.dir.name}.json"
 
     def save(self) -> None:
-        """Write the takeover file and wake `ArrayWatcher`. Call this whenever its fields change."""
+        """Write the takeover file and wake `ArrayWatcher`. Call this when saved state changes."""
         with self._write_lock:  # The lock keeps older contents from overwriting newer ones.
             write_takeover_file(self.path, self._snapshot())
         self.table.on_members_changed()

@@ -29,7 +29,7 @@ from mdcluster.md.kernel.linux.sysfs import SYS
 REMOVE_WAIT_S: Final = 3.0
 """How long to wait for programs to close an error gate's device before it is removed."""
 SUSPEND_SETTLE_S: Final = 0.01
-"""How long a device-mapper suspend gets to block new I/O after turning `queue_if_no_path` off."""
+"""The time that a starting dm suspend needs to block new I/O after it clears `queue_if_no_path`."""
 
 
 class GateDevice:
@@ -40,8 +40,8 @@ class GateDevice:
         self.member = member
         name = f"{ERROR_GATE_PREFIX}{member[0]}_{member[1]}"
         self._gate = DmDevice(name)
-        self._park = DmDevice(f"{name}-park")
-        self._linear_shim = DmDevice(f"{name}-path")
+        self._park = DmDevice(f"{name}-park")  # where I/O waits during an outage
+        self._linear_shim = DmDevice(f"{name}-path")  # hides a SCSI device handler from multipath
         self._main_path = self._park_path = ""  # the two paths of the multipath table, MAJOR:MINOR
         self._sectors = 0
         self.number = (0, 0)
@@ -53,8 +53,6 @@ class GateDevice:
     @property
     def member_is_gone(self) -> bool:
         return not _sysfs(_major_minor(self.member)).exists()
-
-    # --- creation and removal ------------------------------------------------------------------
 
     def create(self, member_path: str) -> None:
         """Create an open error gate, replacing any that an earlier array has left on this disk."""
@@ -129,7 +127,7 @@ class GateDevice:
     # --- device-mapper messages, which never wait for I/O --------------------------------------
 
     def failed_paths(self) -> tuple[bool, bool]:
-        """Return whether dm-multipath has failed the direct path, and the path through `_park`."""
+        """Return whether each dm-multipath path has failed: (direct, through the park device)."""
         words = self._gate.status().fields
         main, park = (
             words[words.index(path) + 1] == "F" for path in (self._main_path, self._park_path)
@@ -142,15 +140,15 @@ class GateDevice:
         self._gate.message(f"fail_path {self._main_path}")
 
     def open(self, *, retry: bool) -> None:
-        """Let I/O reach the member again. `retry` keeps the path through the `_park` device active,
-        so that dm-multipath fails that path if a request that waited there gets an error."""
+        """Let I/O reach the member again. `retry` also keeps the park device's path active, so that
+        an error of a request that was parked there shows up as a failure of that path."""
         self._gate.message(f"reinstate_path {self._main_path}")
         self._gate.message("switch_group 1")
         if not retry:
             self._gate.message(f"fail_path {self._park_path}")
 
     def fail_io(self) -> None:
-        """Make all I/O fail, except for requests already waiting in the suspended `_park`."""
+        """Make all I/O fail, except for requests already waiting in the suspended park device."""
         self.close()
         self._gate.message("fail_if_no_path")
 
@@ -168,7 +166,7 @@ class GateDevice:
         self._park.suspend()
 
     def enable_auto_park(self) -> None:
-        """Prepare to run without a daemon: after a path error, I/O waits in `_park` at no cost."""
+        """Prepare to run without a daemon: after a path error, I/O is parked and uses no CPU."""
         self.suspend_park()
         self.park()
 
@@ -185,8 +183,8 @@ class GateDevice:
             self._park.set_table(self._sectors or 1, "error")
 
     def pass_errors(self) -> None:
-        """Retry the delayed requests once, give md their results, and open the error gate. It is
-        suspended meanwhile, because new requests would fail while it has no working path."""
+        """Retry the delayed requests once, give md their results, and open the error gate. The gate
+        is suspended meanwhile, because new requests would fail while it has no working path."""
         with ThreadPoolExecutor(1) as pool:
             suspending = pool.submit(self._gate.suspend)
             while not suspending.done() and self._has_queue_if_no_path():
@@ -228,7 +226,6 @@ class GateDevice:
         self._park.set_table(self._sectors, "linear", f"{_major_minor(self.member)} 0")
 
     def load_table(self) -> None:
-        """Load a new dm-multipath table, which sends I/O straight to the member."""
         if self._park.status().target == "error":
             self._reset_park()
         # dm-multipath would apply a SCSI device handler (ALUA) to both paths, and refuse the table.

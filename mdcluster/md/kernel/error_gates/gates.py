@@ -64,7 +64,6 @@ def _modprobe(*options: str) -> bool:
 
 
 def is_reachable(disk: Disk) -> bool:
-    """Return whether the disk can be read directly, bypassing its error gate."""
     try:
         fd = os.open(disk.path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
     except OSError:
@@ -118,9 +117,9 @@ class ErrorGate:
         self.report_count = 0
         self.path_errors = 0
         self._applied_position = applied_position
-        self._parked = False
+        self._parked = False  # I/O waits in the park device.
         self._probe = _Probe(disk, policy.retry_ms)
-        self._lock = threading.Lock()  # It guards state and dm messages. No I/O waits under it.
+        self._lock = threading.Lock()  # guards `state` and dm messages; never held across I/O
         self._position_lock = threading.Lock()
         self._wake = threading.Event()
         self._has_thread = False
@@ -138,7 +137,7 @@ class ErrorGate:
     # --- calls that never wait for I/O ---------------------------------------------------------
 
     def handle(self, event: GateEvent) -> None:
-        """Apply `event`. If the error gate must close or fail I/O, it does before this returns."""
+        """Apply `event`. If it closes the error gate or fails I/O, that is done on return."""
         with self._lock:
             if self._unmanaged or not self.state.apply(event, monotonic_ms()):
                 return
@@ -201,7 +200,6 @@ class ErrorGate:
     # --- calls that may wait for the member's I/O ----------------------------------------------
 
     def pause(self, on: bool) -> None:
-        """Make all I/O wait, including reads, or let it resume."""
         with self._lock:
             if self._unmanaged or self.state.paused == on:
                 return
@@ -312,7 +310,7 @@ class ErrorGate:
             self._wake.wait(_TOTAL_OUTAGE_TICK_S if self._in_total_outage else TICK_S)
 
     def _on_probe_done(self) -> None:
-        """Retry early if the disk answers after all disks were down, or if md may get errors."""
+        """Retry I/O at once if the disk answers after a total outage, or if errors now go to md."""
         errors_pass = monotonic_ms() < self.state.pass_errors_until_ms and self.is_last_copy()
         if (
             (errors_pass or self._in_total_outage)

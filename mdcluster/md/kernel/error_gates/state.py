@@ -18,10 +18,10 @@ from enum import Enum, auto
 from typing import Final
 
 SLOW_PROBE_MS: Final = 2000
-"""A test read that takes longer than both this and `path_retry_ms` counts as an interruption."""
+"""A test read slower than both this and `path_retry_ms` means that the disk was unreachable."""
 PASS_ERRORS_WINDOW_MS: Final = 30_000
-"""Once an error of the only remaining copy has reached md, further errors are not delayed for this
-long. md retries a failed request sector by sector, and each would wait for `path_retry_ms`."""
+"""Once an error of the only remaining copy has reached md, further errors pass at once for this
+long. md retries a failed request sector by sector, and each retry would wait `path_retry_ms`."""
 
 
 class GatePhase(Enum):
@@ -181,8 +181,8 @@ class GateState:
         self, now_ms: int, own: Reachability, mirrors: Sequence[Sequence[Reachability]]
     ) -> bool:
         """Return whether to ask the cluster to fail the member. `mirrors` has the other copies of
-        each part of its data. One per part must have been readable for all of `path_retry_ms`, or
-        after a loss of all paths the slowest member to return would be failed."""
+        each part of its data. Each part needs a copy that has been readable for `path_retry_ms`.
+        Without that rule, an outage of all disks would fail whichever member returns last."""
         retry_ms = self.policy.retry_ms
         if (
             self.phase is not GatePhase.OUTAGE

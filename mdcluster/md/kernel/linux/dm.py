@@ -31,10 +31,10 @@ class DmError(DriverError):
 class DmStatus(NamedTuple):
     """The status of a device with one target. `target` is empty while the device has no table."""
 
-    number: tuple[int, int]
+    number: tuple[int, int]  # major and minor
     suspended: bool
     target: str
-    fields: list[str]
+    fields: list[str]  # the words of the target's status or table line
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,7 @@ _IOCTL_NAMES: Final = {SET_ARRAY_INFO: "SET_ARRAY_INFO", SET_DISK_FAULTY: "SET_D
 
 
 class MdDevice:
-    """A read-only descriptor of an md device. While it is open, no other program can stop md."""
+    """A read-only descriptor of an md device. While it is open, others cannot stop the array."""
 
     def __init__(self, path: str) -> None:
         self.path = path

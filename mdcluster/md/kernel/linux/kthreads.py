@@ -11,7 +11,7 @@ class KernelThreads:
         self._by_name: dict[str, Path] = {}
 
     def find(self, name: str) -> Path | None:
-        """Return the /proc directory of the thread called `name`. Any thread may call this."""
+        """Return the /proc directory of the kernel thread `name`. This method is thread-safe."""
         proc_dir = self._by_name.get(name)
         if proc_dir is not None and _name_of(proc_dir) == name:
             return proc_dir

@@ -30,7 +30,7 @@ class PageCaches:
         elif self._dropped_at_join_epoch.get(state.uuid) != state.last_join_epoch:
             self._dropped_at_join_epoch[state.uuid] = state.last_join_epoch
             try:
-                # Dropping pages starts writeback, which may block until this commit is applied.
+                # The drop starts writeback, which may block until the caller has applied `state`.
                 await self._workers.run(
                     device, DROP_DEADLINE_MS, partial(drop_page_cache, f"/dev/{device}")
                 )

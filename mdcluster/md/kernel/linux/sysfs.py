@@ -187,9 +187,9 @@ class MemberDir:
 
     @property
     def has_iostats(self) -> bool:
-        """Whether the kernel keeps I/O statistics for the device. It keeps none for multipath NVMe
-        on Linux 6.1, or for its partitions on any version. A count of 0 shows that, because every
-        disk is read before it is attached. Error gates start at 0, but always have statistics."""
+        """Whether the kernel keeps I/O statistics for the device. Multipath NVMe disks have none on
+        Linux 6.1, and their partitions never do. Every disk is read before it is attached, so a
+        count of 0 means no statistics. Error gates start at 0, but always have statistics."""
         return self.sectors_transferred > 0 or (self.block_dir / "dm").exists()
 
     def _read_counters(self, attribute: str) -> list[int]:
@@ -222,7 +222,6 @@ class ArrayDir:
 
     @property
     def suspended_sectors(self) -> tuple[int, int]:
-        """The range [lo, hi) in which writes wait, in array sectors."""
         return _number(self.read("suspend_lo")), _number(self.read("suspend_hi"))
 
     @property
@@ -243,7 +242,6 @@ class ArrayDir:
 
     @property
     def writes_in_flight(self) -> int:
-        """The number of application writes that md has admitted and not yet completed."""
         return sum(_numbers(self.path.parent / "inflight")[1:])
 
     @property

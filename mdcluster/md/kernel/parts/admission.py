@@ -1,8 +1,8 @@
 """Admission of writes to a kernel array while md is in the state write-pending.
 
 Writing "active" to `array_state` unblocks every blocked write, including failed writes. The driver
-therefore does so under `activation_lock`, and only while `activated` is set. `MemberFailures.fail`
-clears that flag under the same lock before it fails a member.
+therefore does so under `activation_lock`, and only while `writes_allowed` is set.
+`MemberFailures.fail` clears that flag under the same lock before it fails a member.
 """
 
 import threading
@@ -27,7 +27,7 @@ class WriteAdmission:
     writes_allowed: bool = False
     activation_lock: threading.Lock = field(default_factory=threading.Lock)
     early_release_lock: threading.Lock = field(default_factory=threading.Lock)
-    """Locked in `MemberFailures._release_early`, whose brief `blocked` flag is no new failure."""
+    """Held while a failed member is briefly `blocked`, so that no one sees a new failure in it."""
     _postponed: dict[str, Callable[[], None]] = field(default_factory=dict)
 
     @property
@@ -42,8 +42,8 @@ class WriteAdmission:
             if self.md.read_only or self.table.pending_failure():
                 return
             self.writes_allowed = True
-            # If a mirror is unreachable, a blocked write may exist only on the failed member.
-            # `ArrayWatcher` then unblocks writes once the mirror is back.
+            # Keep writes blocked if a member has just failed and its mirror is unreachable: a write
+            # may exist only on the failed member. `ArrayWatcher` unblocks once the mirror is back.
             if not (self.table.failed_since_unblock and self.table.in_outage):
                 self._admit()
         for name, step in list(self._postponed.items()):

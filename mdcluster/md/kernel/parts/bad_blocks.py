@@ -20,9 +20,7 @@ class BadBlocks:
     md: ArrayDevice
     table: MemberTable
     unreadable: Ranges = ()  # the array sectors that no member can supply, as of the last commit
-    sync_window: Range | None = (
-        None  # the range that md may copy now; None once the sync is stopped
-    )
+    sync_window: Range | None = None  # the range that md may copy now; None if no sync runs
     repair_pending: bool = False  # The committed state lists sectors that need a repair.
     recovery_source_failed: bool = False  # A trial read of a recovery's source has failed.
 
@@ -68,11 +66,9 @@ class BadBlocks:
 
     def clear_sync_read_errors(self) -> bool:
         """Reset md's error records for bad sectors in the sync window, so that they fail no member.
-
         md repairs such a sector from a mirror and counts it in `errors`. If the repair fails, md
         blocks the members concerned (raid1.c, fix_sync_read_error), and the driver copies the
-        window again. A failed write still shows as `write_error`. Return False if no sync runs.
-        """
+        window again. A failed write still shows as `write_error`. Return whether a sync runs."""
         window = self.sync_window
         if window is None:
             return False

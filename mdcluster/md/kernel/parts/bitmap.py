@@ -40,7 +40,7 @@ class Bitmap:
             put("bitmap/metadata", "external")
             put("bitmap/chunksize", self.md.state.bitmap_chunk_sectors * 512)
             put("bitmap/time_base", BIT_CLEAR_DELAY_S)
-            put("bitmap/space", self.slot.size_sectors)  # Otherwise a resize may enlarge chunks.
+            put("bitmap/space", self.slot.size_sectors)  # Unset, a resize may enlarge the chunks.
         self.slot.load()
         self.set_slot(self.slot)
 

@@ -31,14 +31,14 @@ EXTENTS_PER_PAGE: Final = 128
 class BlockedWrites:
     md: ArrayDevice
     table: MemberTable
-    _md_wait_count: int = 0  # the number of md operations that may be waiting for failed writes
+    _md_wait_count: int = 0  # how many sysfs writes may be stuck in md behind failed writes
     # The cluster has failed these members, so writes that failed only on them may be unblocked.
     _unblockable_members: set[DeviceId] = field(default_factory=set)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     @contextmanager
     def md_waiting(self) -> Iterator[None]:
-        """Enclose an operation in which md may wait for failed writes while it holds its lock."""
+        """Mark a sysfs write during which md may wait for failed writes while it holds its lock."""
         with self._lock:
             self._md_wait_count += 1
         try:
@@ -55,10 +55,8 @@ class BlockedWrites:
 
     def unblock(self, failed: Iterable[DeviceId]) -> None:
         """End md's wait for writes that failed only on the `failed` members or on an only copy.
-
         Only writing "active" works without md's lock. md then acknowledges each write that any
-        in-sync member has, so a member that stays in use first gets the writes that it missed.
-        """
+        in-sync member has, so a member that stays in use first gets the writes that it missed."""
         failed = frozenset(failed)
         while self.add_unblockable(failed):
             if self._may_unblock():
@@ -72,7 +70,7 @@ class BlockedWrites:
             time.sleep(POLL_S)
 
     def add_unblockable(self, failed: Iterable[DeviceId]) -> bool:
-        """Add members to a running `unblock`. Return whether md may be awaiting failed writes."""
+        """If md may be awaiting failed writes, let `unblock` cover `failed` too and return True."""
         with self._lock:
             if self._md_wait_count:
                 self._unblockable_members.update(failed)
@@ -82,7 +80,7 @@ class BlockedWrites:
         others = [
             m for m in self.table.members.values() if m.device not in self._unblockable_members
         ]
-        # Ignore errors of an only copy. The call that handles them may be queued behind md's wait.
+        # Ignore errors of a last copy: the `unblock` call for them may be stuck behind md's lock.
         others = [
             m for m in others if not (self.table.is_last_good(m) or self._failed_on_every_copy(m))
         ]
@@ -93,13 +91,13 @@ class BlockedWrites:
         )
 
     def _failed_on_every_copy(self, member: AttachedMember) -> bool:
-        """Return whether the writes that failed on `member` also failed on all its mirrors, which
-        the cluster has dropped. Such writes end in an error. `unblock_last_copy` misses them while
-        the commit that drops the last mirror is queued behind an operation that waits for them."""
+        """Return whether the writes that failed on `member` also failed on all its mirrors, and the
+        cluster has failed those mirrors. Such writes end in an error. `member` is then the last
+        copy, but this node may not know yet, as that commit can be stuck behind these writes."""
         groups = [group for group in self.md.geometry.mirror_sets if member.entry.role in group]
         refused = failed_write_ranges(member)
         if len(groups) != 1 or not 0 < len(refused) < EXTENTS_PER_PAGE:
-            return False  # Copies at other offsets, or a cut or empty list, cannot be compared.
+            return False  # Lists cannot be compared if empty, truncated, or at different offsets.
         mirrors = [
             m
             for m in self.table.members.values()

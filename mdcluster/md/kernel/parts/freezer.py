@@ -69,7 +69,7 @@ class Freezer:
 
     @contextmanager
     def expecting_unfreeze(self) -> Iterator[None]:
-        """Keep `refreeze` idle during a stop or a switch to read-only, as md unfreezes then."""
+        """Disable `refreeze` around a stop or a switch to read-only, as md unfreezes the array."""
         frozen, self._frozen = self._frozen, False
         try:
             yield
@@ -84,7 +84,7 @@ class Freezer:
             self._frozen = False
 
     def start_action(self, action: str) -> None:
-        """Unfreeze md, and lock other programs out of `sync_action` until `freeze`."""
+        """Write `action` to `sync_action`, then make that file read-only until `freeze`."""
         self.md.dir.write("sync_action", action)
         set_writable(self.md.dir.path / "sync_action", False)
 

@@ -24,8 +24,7 @@ from mdcluster.metadata.superblock import BLOCK, SECTOR, SUPER_OFFSET_BYTES
 
 log = logging.getLogger(__name__)
 
-SYSFS_WRITE_BYTES_MAX: Final = 4000
-"""One write to a sysfs attribute is at most a page."""
+SYSFS_WRITE_BYTES_MAX: Final = 4000  # sysfs accepts at most a page per write.
 BIT_CLEAR_DELAY_S: Final = 5
 """The minimum time without a write before md clears a bit (`bitmap/time_base`)."""
 
@@ -59,8 +58,8 @@ class LocalBitmapSlot:
         return raw.slot_bytes(geometry.array_sectors, self._chunk_sectors) <= self._size_bytes
 
     def resize(self) -> None:
-        """Follow a resize of the array. On every host md flags the new space for resync, in memory
-        only (md-bitmap.c, md_bitmap_resize)."""
+        """Adapt the tracked bits to the array's new size. On every host md flags the new space for
+        resync, in memory only (md-bitmap.c, md_bitmap_resize)."""
         before, self._array_sectors = self._chunk_count, self._array.md.geometry.array_sectors
         self._chunk_count = raw.chunk_count(self._array_sectors, self._chunk_sectors)
         raw.set_range(self._resync_bits, before, max(before, self._chunk_count))
@@ -123,7 +122,7 @@ class LocalBitmapSlot:
         erases those slots next, so wait until the bits are on disk. md itself does not wait for a
         bitmap page that is already being written (md-bitmap.c, __bitmap_unplug)."""
         bits = raw.union(self._read_union(offset) for offset in offsets_sectors)
-        # Set `_resync_bits` again, as md has cleared those of a window that later failed.
+        # Include `_resync_bits`, as md clears a window's flags even if the window later fails.
         self._set_bits_in_md(raw.extents(raw.union((bits, self._resync_bits)), self._chunk_count))
         self._array.md.wait_until(
             lambda: self._is_on_disk(bits), "md did not write the requested bitmap bits"
@@ -139,9 +138,9 @@ class LocalBitmapSlot:
         self.merge([self.offset_sectors])
 
     def merge_from_member(self, path: str) -> None:
-        """Set the bits found on a returning member, before md overwrites its bitmap slot. md clears
-        a bit on the other members even if the preceding flush never reached this member, which may
-        since have lost its write cache."""
+        """Merge a returning member's copy of our bitmap, before md overwrites that copy. It may
+        have bits that md cleared on the other members although this member missed the flush, and
+        the member may since have lost those writes from its cache."""
         try:
             theirs = self._bits_on(path, self.offset_sectors)
         except MetadataError as error:
@@ -163,7 +162,6 @@ class LocalBitmapSlot:
         return sum(hi - lo for lo, hi in self.ranges_to_copy(lo_sectors, hi_sectors))
 
     def ranges_to_copy(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
-        """Yield the parts of [lo, hi) that md has to copy."""
         hi = min(hi_sectors, self._array_sectors)
         return raw.sector_extents(
             bytes(self._resync_bits), hi, self._chunk_sectors, lo_sectors=lo_sectors
@@ -176,7 +174,6 @@ class LocalBitmapSlot:
         return next((lo for lo, _ in self.dirty_ranges(from_sectors, self._array_sectors)), None)
 
     def dirty_ranges(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
-        """Yield the parts of [lo, hi) whose bits are set on disk."""
         bits = raw.union(filter(None, self._read(self.offset_sectors).values()))
         hi = min(hi_sectors, self._array_sectors)
         return raw.sector_extents(bits, hi, self._chunk_sectors, lo_sectors=lo_sectors)

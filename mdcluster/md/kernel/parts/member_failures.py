@@ -31,7 +31,7 @@ from mdcluster.md.kernel.parts.read_policy import READ_ERRORS_MAX, ReadPolicy
 BAD_BLOCKS_MAX = 512
 """The capacity of md's bad block list (MAX_BADBLOCKS of include/linux/badblocks.h)."""
 GATE_RELEASE_DELAY_S = 1.0
-"""How long a closed error gate delays errors for nodes that are still applying a member failure."""
+"""How long an error gate stays closed after a failure commit, so that other nodes close theirs."""
 
 
 @dataclass(eq=False)
@@ -145,13 +145,11 @@ class MemberFailures:
         return waits and "faulty" not in member_dir.flags
 
     def stop_waiting_for(self, failed: frozenset[DeviceId], *, applied_everywhere: bool) -> None:
-        """Stop waiting for failed members' I/O. With `applied_everywhere`, no node uses them."""
+        """End waits for failed members' I/O. `applied_everywhere` means that no node uses them."""
         members = [m for m in self.table.members.values() if m.device in failed]
         may_release = partial(_may_release, applied_everywhere=applied_everywhere)
         gated = [m for m in members if m.gate and may_release(m.gate)]
-        if (
-            self.blocked_writes.md_waits
-        ):  # md holds its lock, so a new `faulty` flag would block writes.
+        if self.blocked_writes.md_waits:  # Under md's lock, a new `faulty` flag would block writes.
             self.release_awaited_gates(failed, applied_everywhere=applied_everywhere)
             if applied_everywhere or gated:
                 self.blocked_writes.unblock(failed)
@@ -169,7 +167,7 @@ class MemberFailures:
     def release_awaited_gates(
         self, failed: frozenset[DeviceId], *, applied_everywhere: bool
     ) -> None:
-        """Make these members' error gates fail their I/O, if md waits for it under its lock."""
+        """Fail the I/O held at these members' error gates, if md awaits that I/O under its lock."""
         for member in list(self.table.members.values()) if self.blocked_writes.md_waits else ():
             gate = member.gate
             if (
@@ -180,7 +178,7 @@ class MemberFailures:
                 gate.release()
 
     def _release_early(self, member: AttachedMember) -> None:
-        """Fail an error gate's I/O ahead of `unblock`, since an earlier call is waiting for it."""
+        """Fail the I/O held at an error gate now, since a call ahead of `unblock` waits for it."""
         with self.admission.early_release_lock:
             if not self.table.is_last_good(member):
                 self.table.mark_failed(member)
@@ -268,9 +266,9 @@ class MemberFailures:
 
 
 def _forbid_rewrites(faulty: AttachedMember) -> None:
-    """Set `failfast`, or md would answer a read error at the error gate by writing to a recovering
-    mirror (handle_read_error), which could undo another host's write. Use a thread, because setting
-    the flag needs md's lock, whose holder may be waiting at this error gate."""
+    """Set `failfast` on the faulty member. Without it, md would answer a read error by writing to a
+    recovering mirror (handle_read_error), which could undo another host's write. Use a thread,
+    because setting the flag needs md's lock, whose holder may be waiting at this error gate."""
 
     def set_failfast() -> None:
         with suppress(DriverError):  # The member has been removed meanwhile.

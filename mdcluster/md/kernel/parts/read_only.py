@@ -43,7 +43,7 @@ def set_faulty(md: ArrayDevice, member_dir: MemberDir, number: tuple[int, int]) 
         if "blocked" in member_dir.flags:
             member_dir.write("state", "-blocked")
     except SysfsError:
-        if member_dir.path.exists():  # Otherwise another thread has removed the device.
+        if member_dir.path.exists():  # Ignore the error if another thread removed the device.
             raise
 
 
@@ -80,10 +80,8 @@ def _set_role(md: ArrayDevice, member_dir: MemberDir, role: int) -> None:
 
     def moved() -> bool:
         with suppress(SysfsError):
-            if role >= 0:
-                member_dir.write(
-                    "state", "insync"
-                )  # Otherwise an incomplete raid10 refuses the device.
+            if role >= 0:  # An incomplete raid10 refuses a device that is not "insync".
+                member_dir.write("state", "insync")
             member_dir.write("slot", role if role >= 0 else "none")
         return member_dir.slot == role
 

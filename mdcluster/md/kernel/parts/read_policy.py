@@ -23,20 +23,16 @@ class ReadPolicy:
     admission: WriteAdmission
     ranges: SuspendedRanges
     freezer: Freezer
-    pinned: bool = True
-    avoided_members: frozenset[DeviceId] = (
-        frozenset()
-    )  # A raid1 reads these members only as a last resort.
+    pinned: bool = True  # All reads go to one copy.
+    avoided_members: frozenset[DeviceId] = frozenset()  # A raid1 reads these only as a last resort.
     blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
 
     def apply(self) -> None:
-        """Pin reads to the first in-sync member, or balance them over all members.
-
-        A raid10 reads its first copy above `resync_start` (raid10.c, read_balance), which a running
-        sync sets to its own position. A raid1 does the same, but on Linux 6.12 even if that member
-        is recovering (raid1.c, choose_first_rdev). So the other raid1 members become write-mostly
-        instead. That includes recovering members, which md reads below the recovery position.
-        """
+        """Pin reads to the first in-sync member, or balance them over all members. A raid10 is
+        pinned by `resync_start`, above which it reads its first copy (raid10.c, read_balance). A
+        running sync sets that value to its own position. On Linux 6.12 a raid1 would then read even
+        a recovering member (raid1.c, choose_first_rdev), so its other members become write-mostly
+        instead. That includes recovering members, which md reads below the recovery position."""
         self.admission.run_or_postpone("pin", self._set_write_mostly)
         self.set_read_error_policy()
         if not self.freezer.syncing:
@@ -64,7 +60,7 @@ class ReadPolicy:
 
     @property
     def uses_failfast(self) -> bool:
-        """Whether members have md's `failfast` flag, so that even a sync's read error fails one."""
+        """Whether members have md's `failfast` flag, so that even a sync read error fails them."""
         return self._ignores_max_read_errors and not self.table.has_single_copy
 
     @property
@@ -74,9 +70,9 @@ class ReadPolicy:
         return self.md.state.level == 1 and kernel_version() < (6, 8)
 
     def set_read_error_policy(self) -> None:
-        """Make a read error fail the member. Otherwise md would rewrite the block from a mirror
-        (raid1.c, fix_read_error), which could undo another host's write. Do not if some data has
-        only one copy, because failing that copy would make md refuse all writes."""
+        """Make a read error fail the member, since md's rewrite from a mirror (raid1.c,
+        fix_read_error) could undo another host's write. If some data has only one copy, keep md's
+        default instead, because failing that copy would make md refuse all writes."""
         alone = self.table.has_single_copy
         self.md.dir.write("max_read_errors", READ_ERRORS_MAX if alone else 0)
         for member in self.table.members.values():

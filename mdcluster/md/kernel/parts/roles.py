@@ -93,9 +93,7 @@ class MemberRoles:
             self.md.wait_until(lambda: self.table.is_quiet, "md did not finish its writes")
             member.set_in_transition(True)
             problem = ""
-            while not self._is_reattached(
-                member
-            ):  # Never give up, or writes would miss the member.
+            while not self._is_reattached(member):  # Never give up, or it would miss writes.
                 try:
                     self._attach_again(member)
                 except DriverError as error:
@@ -142,7 +140,7 @@ class MemberRoles:
         if member.held_at_gate and member.entry.role >= 0:
             self.admission.raise_if_writes_blocked()
         with self.ranges.suspended_if_md_drains():
-            member.set_in_transition(member.entry.role < 0)  # A removed spare has not failed.
+            member.set_in_transition(member.entry.role < 0)  # Do not report a spare as failed.
             self._detach(member.dir, member.md_number)
         self.table.remove(member.device)
         self.takeover.save()
@@ -208,12 +206,10 @@ class MemberRoles:
             )
 
     def give_role(self, member: AttachedMember, valid_sectors: int | None) -> None:
-        """Give a member its role. It is valid below `valid_sectors`, or everywhere if that is None.
-
+        """Give a member its role. Its data is valid below `valid_sectors`, or everywhere if None.
         Writing "insync" before `slot` makes md recover by the bitmap (md.c, slot_store and
         saved_raid_disk). If another member has the role, md treats this member as its replacement,
-        until the recovery ends or the other member is faulty and removed.
-        """
+        until the recovery ends or the other member is faulty and removed."""
         member.dir.write("recovery_start", "none" if valid_sectors is None else valid_sectors)
         if member.entry.bitmap_covered and valid_sectors is not None:
             member.dir.write("state", "insync")
@@ -267,8 +263,8 @@ class MemberRoles:
             raise
 
     def replaced_members(self) -> list[AttachedMember]:
-        """Return the faulty raid10 members that still share a role with their replacement. md
-        ignores the replacement (raid10.c, _enough), and would fail all I/O if the mirror failed."""
+        """Return the faulty raid10 members that still share a role with their replacement. md then
+        ignores the replacement (raid10.c, _enough), and would fail all I/O if its mirror failed."""
         if self.md.state.level != 10:
             return []
         members = self.table.members.values()
@@ -309,13 +305,11 @@ class MemberRoles:
 
     @contextmanager
     def setting_bits(self) -> Iterator[None]:
-        """Enclose the setting of bitmap bits, and protect recovering members meanwhile.
-
-        Setting bits lowers `resync_start`, above which a raid1 reads its first member. Since Linux
-        6.9 that may be a recovering member (raid1.c, choose_first_rdev), so such members briefly
-        lose their roles. In a degraded array they also get a full copy of the bitmap, because one
-        of them may be the only member left when the missing member returns.
-        """
+        """Protect recovering members while the caller sets bitmap bits. Setting bits lowers
+        `resync_start`, above which a raid1 reads its first member. Since Linux 6.9 that may be a
+        recovering member (raid1.c, choose_first_rdev), so such members briefly lose their roles. In
+        a degraded array they also get a full copy of the bitmap, because one of them may be the
+        only member left when the missing member returns."""
         exposed = [m for m in self.table.recovering if not m.entry.replacement]
         if self.md.state.level != 1 or self.md.is_linux_6_1:
             exposed = []
@@ -335,8 +329,8 @@ class MemberRoles:
                     self.reads.clear_resync_start()
 
     def prevent_auto_recovery(self) -> None:
-        """Keep md from starting its own recovery. After a failed `--replace` it would use any spare
-        instead (raid1.c, raid1_add_disk), and it would give a vacant role to a non-member disk."""
+        """Keep md from starting its own recovery. After a failed `--replace`, md would recover onto
+        any spare (raid1.c, raid1_add_disk). It would also give a vacant role to a non-member."""
         for member_dir in self.table.unknown_devices:
             self._remove_unknown_device(member_dir)
         replaced = {m.entry.role for m in self.table.members.values() if m.entry.replacement}
@@ -349,9 +343,7 @@ class MemberRoles:
         offset, so a recovery would overwrite the superblock (md.c, md_add_new_disk)."""
         log.warning("array %s: removed %s, which is not a member", self.md.name, member_dir.name)
         with self.ranges.suspended_if_md_drains():
-            if (
-                "faulty" not in member_dir.flags
-            ):  # md would give a working spare a role on "remove".
+            if "faulty" not in member_dir.flags:  # "remove" would give a working spare a role.
                 member_dir.write("state", "faulty")
             self.table.retry_while_busy(partial(member_dir.write, "state", "remove"))
 

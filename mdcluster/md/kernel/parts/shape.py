@@ -32,8 +32,8 @@ class ArrayShape:
     roles: MemberRoles
 
     def set_raid_disks(self, raid_disks: int) -> None:
-        """Change a raid1's number of roles, and close gaps between them (raid1.c, raid1_reshape). A
-        clean array enters write-pending meanwhile, which the driver must end (md_allow_write)."""
+        """Change a raid1's number of roles, and close gaps between them (raid1.c, raid1_reshape).
+        md may enter write-pending meanwhile (md_allow_write), so this method ends that state."""
         if self.md.state.level != 1:
             raise DriverError(
                 f"array {self.md.name}: cannot change the number of devices of a raid10"
@@ -68,10 +68,8 @@ class ArrayShape:
 
     def set_size(self, size_sectors: int, visible_sectors: int) -> None:
         """Use `size_sectors` of each member, and expose `visible_sectors` of that to applications.
-
         `array_size` is lowered first, since md never uses less than it exposes (raid1_resize). A
-        spectator changes only `array_size` (update_size), and grows when its array is restarted.
-        """
+        spectator changes only `array_size` (update_size), and grows when its array is restarted."""
         if size_sectors != self.md.state.size_sectors and not self.md.read_only:
             self._check_size(size_sectors)
             self.set_visible_size(min(visible_sectors, self.md.visible_sectors))
@@ -107,7 +105,6 @@ class ArrayShape:
         self.reads.apply()
 
     def reload_gates(self) -> None:
-        """Reload the error gates of disks that have grown or have turned their write caches on."""
         gates = [m.gate for m in self.table.members.values() if m.gate and not m.failed]
         if outdated := [
             x for x in gates if x.device.is_smaller_than_disk or x.device.drops_flushes
@@ -142,7 +139,7 @@ class ArrayShape:
         if self.freezer.syncing:
             raise DriverError(f"array {self.md.name}: cannot change its bitmap during a sync")
         with self.ranges.all_suspended():
-            # A raid1 counts a failed write as drained, and the new bitmap would not record it.
+            # Look for failed writes: a raid1 counts them as drained, and a new bitmap lacks them.
             for gap_s in (0, SAMPLE_GAP_S):
                 time.sleep(gap_s)
                 self.md.wait_until(lambda: self.md.thread_idle, "md did not finish its writes")

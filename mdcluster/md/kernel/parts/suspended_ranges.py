@@ -1,8 +1,8 @@
 """Suspended write ranges of a kernel array.
 
 * No range is moved while a member failure is pending, because Linux 6.1 would wait for ever.
-* Before md waits for all I/O, the driver suspends all writes (`all_suspended`, `drained`).
-  Otherwise a write that fails meanwhile could be unblocked only after that wait.
+* Before an operation in which md waits for all I/O, the driver suspends all writes. Otherwise a
+  write that fails meanwhile could be unblocked only after that wait.
 """
 
 import logging
@@ -39,12 +39,10 @@ class SuspendedRanges:
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def suspend(self, timeout_s: float = MD_TIMEOUT_S) -> None:
-        """Move md's suspended range as requested, and return when its writes have drained.
-
-        The overlap of the old and new range stays suspended. Wait while an error gate retries I/O,
-        and raise DriverError if a member failure still blocks writes after `timeout_s`. Ranges that
-        are requested meanwhile are applied too, because their callers may have timed out.
-        """
+        """Move md's suspended range as requested, and return when its writes have drained. The
+        overlap of the old and new range stays suspended. Wait while an error gate retries I/O, and
+        raise DriverError if a member failure still blocks writes after `timeout_s`. Ranges that are
+        requested meanwhile are applied too, because their callers may have timed out."""
         with self._move_lock:
             self._wait_for_unblock(timeout_s)
             done: tuple[int, int] | None = None
@@ -63,7 +61,7 @@ class SuspendedRanges:
 
     def _wait_for_unblock(self, timeout_s: float) -> None:
         while self.table.in_outage and not self.table.pending_failure():
-            time.sleep(10 * POLL_S)  # On Linux 6.1, md would wait for this I/O under its lock.
+            time.sleep(10 * POLL_S)  # Linux 6.1 would await the gate's delayed I/O under md's lock.
         problem = "failure pending: not every node has applied it"
         self.md.wait_until(lambda: not self.table.pending_failure(), problem, timeout_s)
 
@@ -121,8 +119,8 @@ class SuspendedRanges:
 
 def sysfs_writes_for_move(old: tuple[int, int], new: tuple[int, int]) -> list[tuple[str, int]]:
     """Return the sysfs writes that move the suspended range, keeping the overlap suspended. Each
-    drains the range and stalls all I/O for an RCU grace period, so a range is emptied with a single
-    write, at the position where the next window begins."""
+    write drains the range and stalls all I/O for an RCU grace period. To save writes, an emptied
+    range is left at the position where the next window begins."""
     (old_lo, old_hi), (lo, hi) = old, new
     if lo >= hi:
         return [("suspend_lo", old_hi) if old_lo else ("suspend_hi", 0)] * (old_lo < old_hi)

@@ -87,7 +87,6 @@ def copy_range(
 
 
 def is_readable(table: MemberTable, span: Range) -> bool:
-    """Return whether the first in-sync copy of each of these array sectors can be read."""
     good = {m.entry.role: m for m in table.in_sync}
     for piece in _split_pieces(table.geometry.pieces(*span)):
         source = next((copy for copy in piece.copies if copy.role in good), None)
@@ -125,7 +124,6 @@ def _salvage_piece(
     kind: SyncKind,
     known_unreadable: Ranges,
 ) -> SalvageResult:
-    """Copy a range that has bad sectors, taking each sector from a mirror that can read it."""
     lo, sources = piece.lo_sectors, [place for place in locations if place[0].committed_in_sync]
     copies = [_read_pages(*place, piece, check) for place in sources]
     found = salvage(lo, copies, kind, PAGE_SECTORS, known_unreadable)
@@ -167,11 +165,10 @@ def copy_missed_writes(
 ) -> None:
     """Copy the writes that failed on `member` from its mirrors, so that md may acknowledge them.
 
-    If a raid10's disk count is no multiple of its copies, a member can have the only copy of some
-    data and share other data. It stays in use, and md would acknowledge writes that it lacks.
+    In a raid10 whose disk count is no multiple of its copies, a member that has the only copy of
+    some data stays in use after a write error, and md would acknowledge writes that it lacks.
     `refused` lists (first, length) in device sectors. Raise MemberIoError if they still fail. A
-    range from a failed mirror is copied only once (`rescued_ranges`), as it misses later writes.
-    """
+    failed mirror misses later writes, so each range is copied from it once (`rescued_ranges`)."""
     start = member.entry.data_offset_sectors
     for first, length in refused:
         lo, hi = first - start, first - start + length
