@@ -20,17 +20,16 @@ from mdcluster.core.rules.sync.bad_sectors import awaits_bad_sector_re_add
 BAD_SECTOR_DELAY_MS = 1000
 SPARE_WAIT_MS = 16_000
 """Once the backoff exceeds this, a spare replaces a member that failed for a bad sector."""
-RETRY_MAX_MS = 60_000
-"""Longest interval between attempts while a member is unreachable."""
+RETRY_MAX_MS = 60_000  # between re-add attempts while a member is unreachable
 DELAY_MAX_MS = 3_600_000
 """Longest delay for a flapping member. The delay resets once the member has worked this long."""
 
 
 @dataclass(slots=True)
 class _Backoff:
-    failure: CommitVersion  # the value of `Member.version_at_failure`, which identifies the failure
-    delay_ms: int
-    retry_ms: int
+    failure: CommitVersion  # `Member.version_at_failure`, which identifies the failure
+    delay_ms: int  # before the first re-add attempt
+    retry_ms: int  # between later attempts
     due_ms: int | None  # None means no further attempts
     last_faulty_ms: int
 
@@ -60,7 +59,7 @@ class ReAdder:
                 return FailMember(state.uuid, member.device, "a spare replaces it")
             if backoff.due_ms is not None and now_ms >= backoff.due_ms:
                 backoff.retry_ms = min(2 * backoff.retry_ms, RETRY_MAX_MS)
-                # If no bitmap covers its absence, try once: the refusal advises the administrator.
+                # Without a bitmap the re-add is refused. Try it once, for the refusal's advice.
                 backoff.due_ms = now_ms + backoff.retry_ms if member.bitmap_covered else None
                 return ReAddMember(state.uuid, member.device, "", automatic=True)
         return None

@@ -64,9 +64,8 @@ class DeferredFences:
         self._replica = replica
         self._progress: dict[Incarnation, _FenceProgress] = {}
         self._confirmed_fenced: set[Incarnation] = set()
-        self._fence_attempts: dict[
-            Incarnation, tuple[int, str]
-        ] = {}  # next fence attempt, last error
+        # For each incarnation: the time of the next fence attempt, and the last error.
+        self._fence_attempts: dict[Incarnation, tuple[int, str]] = {}
 
     # --- deferring a fence -------------------------------------------------------------------
 
@@ -150,7 +149,7 @@ class DeferredFences:
         )
 
     def on_deferred(self, state: ArrayState) -> None:
-        """Retry fencing at once, since the commit has left fewer members to fence the node from."""
+        """Retry fencing now that the deferral is committed, since the lost members are exempt."""
         for incarnation in sorted({incarnation for incarnation, _ in state.deferred_fences}):
             self._detector.retry_fence_in(incarnation, 0)
 

@@ -92,7 +92,7 @@ class FormerWriters:
         if incarnation in self._finished or incarnation in self._detector.fenced:
             return True
         if (succeeded_ms := self._detector.successor_seen_ms(incarnation)) != NEVER:
-            # The node has restarted, but writes from before a reboot can still be in the SAN.
+            # The node has restarted. Wait for its earlier writes, which may still be in the SAN.
             landed_ms = (
                 self._env.timing.write_settle_ms if self._env.config.arrays_outlive_daemon else 0
             )

@@ -24,7 +24,7 @@ class MissingMembers:
     """The members that each node cannot find, for an array that cannot start yet."""
 
     def __init__(self, since_ms: int) -> None:
-        self.since_ms: int | None = since_ms  # when a degraded start became possible, if it is
+        self.since_ms: int | None = since_ms  # None while too many members are missing to start
         self.by_incarnation: dict[Incarnation, MissingDevices] = {}
 
 
@@ -76,7 +76,7 @@ class Joins:
         return self._detector.has_reported(incarnation) and self._env.now_ms >= due_ms
 
     def _paused_for_join(self, array: ArrayId) -> bool:
-        """Pause any sync, since a joining node writes at once. Return whether copying has ended."""
+        """Pause any sync so that a node can join and write. Return whether copying has stopped."""
         sync = self._syncs.jobs.get(array)
         if sync is None:
             return True

@@ -12,14 +12,14 @@ class WriterMemory:
         self.re_adder = ReAdder(env)
         self.repairs = RepairScheduler(env)
         self.unowned_syncs = UnownedSyncs(env)
-        self.proposal_serial = 0  # numbers the writer's own proposals
+        self.proposal_serial = 0  # counter for the IDs of the writer's own proposals
         self.refused: dict[str, str] = {}  # proposal ID -> reason, oldest first
         self.last_refreshed = ""  # the array whose superblocks were refreshed last
         self.next_compaction_ms = 0  # earliest time to retry `CompactRoles`, which nodes may refuse
         self.next_site_check_ms = 0
         # For each start that waits for members: its proposal ID, and when the wait began.
         self.member_waits: dict[ArrayId, tuple[str, int]] = {}
-        # For each array that the writer's site cannot reach: when that was first and last seen.
+        # For each array with a member that the writer's site cannot reach: first and last seen, ms.
         self.site_outages: dict[ArrayId, tuple[int, int]] = {}
-        # Round number -> None if the round was abandoned, or the array that it made read-only.
+        # Rounds whose late replies get `Abandon`: ID -> the array of a `READONLY` round, or None.
         self.ended_rounds: dict[int, ArrayId | None] = {}

@@ -33,7 +33,7 @@ from mdcluster.core.rules.re_add import may_compact_roles, must_compact_roles
 from mdcluster.core.rules.sync.unowned import is_unowned
 
 TRANSFER_WAIT_MS = 10_000
-"""How long a writer has to join an array that needs a sync, before it transfers the role."""
+"""How long a new writer keeps its role although it does not run an array that needs a sync."""
 
 
 class Reconciler:
@@ -90,8 +90,7 @@ class Reconciler:
             return pipelines
         return [pipeline for pipeline in pipelines if pipeline.stage is Stage.IDLE]
 
-    def unsettled_pipelines(self) -> list[Pipeline]:
-        """Return all pipelines except those of healthy arrays with no pending change."""
+    def unsettled_pipelines(self) -> list[Pipeline]:  # all but idle, healthy arrays
         steady = (
             self._steady
             if self._steady_nodes == self._node_sets(self._detector.candidates())
@@ -158,7 +157,7 @@ class Reconciler:
                 self._commits.propose_internal(attempt)
 
     def _reconcile_shape_and_sync(self, state: ArrayState) -> None:
-        """Propose the next reshape or sync step. Every node must have applied all commits."""
+        """Propose the next reshape or sync step. Call this only when all commits are applied."""
         if state.old_size_sectors is not None:
             self._commits.propose_internal(CompleteResize(state.uuid))
             return
@@ -200,9 +199,7 @@ class Reconciler:
         now_ms = self._env.now_ms
         if now_ms < max(self._next_transfer_ms, self._next_writer_search_ms) or not state.running:
             return
-        self._next_writer_search_ms = (
-            now_ms + 1
-        )  # the search below covers all arrays, so run it once
+        self._next_writer_search_ms = now_ms + 1  # one search per step covers all arrays
         able = better_writers(
             (s for _, s in self._commits.committed_arrays() if self._detector.all_reported(s)),
             self._env.me.node,

@@ -35,7 +35,7 @@ class SiteReconciler:
         self._detector = detector
         self._commits = commits
         self._memory = memory
-        self._transfer_candidate: tuple[NodeId | None, int] = None, 0  # next writer, time chosen
+        self._transfer_candidate: tuple[NodeId | None, int] = None, 0  # next writer, and since when
 
     def reconcile(self) -> None:
         now_ms = self._env.now_ms

@@ -1,8 +1,8 @@
 """One term of this node as the writer: its parts, their events, and the transfer of the role.
 
 `Node` creates a `WriterTerm` when it is elected and drops it when it steps down. The modules in
-`leader/` make the decisions, and this module passes events and results between them.
-"""
+`leader/` make the decisions, and this module passes events and results between them. State that
+outlives the term is in `WriterMemory`."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -66,13 +66,11 @@ from mdcluster.core.rules.sync.unowned import needs_stopped_array
 from mdcluster.core.upgrade import Upgrade
 
 REFRESH_INTERVAL_MS = 60_000
-"""How often the writer rewrites each array's superblocks, which a former writer's late write may
-have reverted. Only a clone made since the last rewrite can be mistaken for the member itself."""
+"""How often each array's superblocks are rewritten. This undoes late writes by former writers, and
+makes older clones of a member recognisable as outdated."""
 
 
 class WriterTerm:
-    """The writer's state for one term. State that outlives the term is in `WriterMemory`."""
-
     def __init__(
         self,
         env: Env,
@@ -230,7 +228,7 @@ class WriterTerm:
         self._schedule_refresh()
 
     def _schedule_refresh(self) -> None:
-        """Stagger the arrays' superblock refreshes, so that replies do not delay heartbeats."""
+        """Schedule the next superblock refresh. Arrays are staggered so heartbeats are not late."""
         arrays = len(self.commits.pipelines) - 1
         self._env.set_timer_in(
             ("patrol",), REFRESH_INTERVAL_MS * self._refresh_batch_size() // max(arrays, 1)
@@ -257,7 +255,7 @@ class WriterTerm:
         peer.caught_up = peer.caught_up or commits.has_caught_up(peer.digest)
 
     def on_first_report(self, incarnation: Incarnation) -> None:
-        """Rewrite all superblocks: a node that reports in this term has no old write in flight."""
+        """Handle a node's first report. Its old writes have now ended, so rewrite superblocks."""
         self.reconciler.recheck()
         self.syncs.on_report(incarnation)
         self.joins.on_report(incarnation)
@@ -308,7 +306,7 @@ class WriterTerm:
             state, version, others, self.commits.on_gate_opened
         )
 
-    def is_harmless(self, state: ArrayState, incarnation: Incarnation) -> bool:
+    def is_harmless(self, state: ArrayState, incarnation: Incarnation) -> bool:  # cannot write
         return self.deferred_fences.is_unable_to_write(state, incarnation)
 
     def on_propose(self, sender: Incarnation, msg: messages.Propose) -> None:
@@ -317,7 +315,7 @@ class WriterTerm:
         if cut_off and isinstance(change, FailMember):
             return  # the fence itself may have caused the sender's I/O errors
         if msg.term != self._stable_state.term:
-            return  # another writer may have refused this delayed proposal since
+            return  # the proposal is from another term, whose writer may have refused it
         proposal = Proposal(msg.proposal, change, msg.force, sender.node)
         if self.is_failure_from_fenced_node(sender, msg):
             self.commits.answer(proposal, "refused", "this node no longer runs the array")
@@ -332,14 +330,12 @@ class WriterTerm:
             self.joins.reset_backoff(change.array)
 
     def is_failure_from_fenced_node(self, sender: Incarnation, msg: messages.Propose) -> bool:
-        """Return whether `msg` is an I/O error of a node that an earlier writer may have fenced.
-
-        Such a node may have lost its storage session too, and then sees no reservation conflict.
-        """
+        """Return whether `msg` is an I/O error of a node that an earlier writer may have fenced. If
+        that node also lost its storage session, it gets plain errors, not reservation conflicts."""
         if not (self._env.config.uses_reservations and isinstance(msg.change, FailMember)):
             return False
         state = self._stable_state.array(msg.change.array)
-        automatic = msg.proposal.startswith(f"{sender.boot_id}:")  # the ID of a daemon's proposal
+        automatic = msg.proposal.startswith(f"{sender.boot_id}:")  # by the daemon, not a user
         return automatic and state is not None and sender not in state.running
 
     def on_dry_run(self, sender: Incarnation, msg: messages.DryRun) -> None:
@@ -347,7 +343,7 @@ class WriterTerm:
             self.dry_runner.on_dry_run(sender, msg)
 
     def stop_unowned_sync(self, proposal: Proposal) -> str:
-        """Stop an exclusive array that runs only for a sync, if needed. Return any wait reason."""
+        """Stop a sync-only array if the change needs it stopped. Return why to wait, or ''."""
         commits = self.commits
         pipeline = commits.pipelines.get(getattr(proposal.change, "array", ""))
         state = pipeline.committed.state if pipeline and pipeline.committed else None
@@ -392,7 +388,7 @@ class WriterTerm:
         return syncs.quiesce(array, quiesced, idle=True) or self.planner.start(pipeline, proposal)
 
     def _on_quiesced(self, pipeline: Pipeline, proposal: Proposal) -> None:
-        """Continue the proposal if the sync has quiesced, which a member failure can prevent."""
+        """Continue the proposal. If a member failure kept the sync from pausing, have it wait."""
         if pipeline.proposal is not proposal:
             return
         if not self.syncs.is_quiesced(ArrayId(pipeline.key)):
@@ -424,7 +420,7 @@ class WriterTerm:
     def may_unblock(self, state: ArrayState) -> bool:
         return self.syncs.may_unblock(state)
 
-    def progress(self, state: ArrayState) -> Checkpoint | None:
+    def progress(self, state: ArrayState) -> Checkpoint | None:  # of the sync
         return self.syncs.pending_checkpoint(state)
 
     def superblock_failed(
@@ -432,15 +428,14 @@ class WriterTerm:
     ) -> None:
         """Report a failed superblock write, and propose to fail the member.
 
-        Nothing is proposed if this node does not run the array, since the fault may be its own.
-        A `kind` of None also proposes nothing, and means that the outage may be short.
-        """
+        Nothing is proposed if this node does not run the array, since the fault may be its own, or
+        if `kind` is None, which means that the outage may be short."""
         self._env.notify("superblock_failed", array=state.name, device=device, why=why)
         if kind is not None and self._replica.runs(state):
             self._departures.propose_failure(state.uuid, device, why, kind)
 
     def on_cannot_apply(self, entry: Entry, why: str) -> None:
-        """Leave an array whose commit the writer's own md cannot apply, so that others continue."""
+        """Stop the array here if this node cannot apply its commit, so the others can continue."""
         if isinstance(entry.state, ArrayState):
             self._departures.leave(entry.state.uuid, f"cannot apply a change on this node: {why}")
 

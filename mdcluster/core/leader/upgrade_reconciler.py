@@ -31,9 +31,7 @@ class UpgradeReconciler:
         self._catch_up = catch_up
         self.refusal = upgrade.refusal
         self._timings: tuple[object, ...] = ()  # the timings of the newest cluster entry
-        self._timings_version = (
-            ZERO_VERSION  # the first cluster entry of this term with these timings
-        )
+        self._timings_version = ZERO_VERSION  # this term's first commit that has `_timings`
         self._old_leases_end_ms: int | None = None  # when leases granted under the old timings end
 
     def on_cluster(self) -> None:

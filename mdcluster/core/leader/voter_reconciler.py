@@ -67,11 +67,10 @@ class VoterReconciler:
     ) -> AddVoter | RemoveVoter | TransferWriter | None:
         """Return the next change that makes the voters match clusterips, if enough nodes agree.
 
-        A quorum of the voters that the file names must have read the same file, since a removed
-        node cannot read it. The agreeing nodes must also be at least half of all bound voters. So
-        one of two voters can be removed, but a truncated file on one of three removes none. The
-        witness and voters that were never seen do not count.
-        """
+        A quorum of the voters that the file names must have read the same file; a removed node need
+        not. These nodes must also be at least half of all voters. So one of two voters can be
+        removed, but a truncated file on one of three removes none. The witness and voters that
+        never connected do not count."""
         specs, digest = self._env.config.node_specs, self._env.config.clusterips_digest
         wanted = {x.name: x.priority for x in specs if not x.spectator}
         present = {v.name: v.priority for v in cluster.voters}

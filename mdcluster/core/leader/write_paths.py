@@ -41,7 +41,7 @@ class WritePathFinder:
         self._rounds = rounds
         self._transfer = transfer
         self._probing: set[ArrayId] = set()
-        self._no_better_writer: dict[ArrayId, CommitVersion] = {}  # no other node could write these
+        self._no_better_writer: dict[ArrayId, CommitVersion] = {}
 
     def find_better_writer(
         self,

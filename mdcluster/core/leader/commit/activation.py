@@ -27,7 +27,7 @@ def activation_wait(env: Env, detector: FailureDetector, state: object, change: 
 
 
 def _is_responsive(env: Env, detector: FailureDetector, incarnation: Incarnation) -> bool:
-    """Be stricter than the failure detector, so that an early failover waits and is not refused."""
+    """Return whether the node answered within two heartbeats. If not, a failover waits for it."""
     if incarnation == env.me:
         return True
     answers = detector.has_reported(incarnation) and detector.alive(incarnation.node)

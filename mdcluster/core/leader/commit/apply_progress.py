@@ -56,7 +56,6 @@ class ApplyProgress:
             pipeline.problems.pop(incarnation, None)
 
     def lagging(self, pipeline: Pipeline, commit: UnappliedCommit) -> list[Incarnation]:
-        """Return the incarnations that must still apply this commit and are not fenced."""
         return sorted(
             x
             for x in commit.must_apply
@@ -65,7 +64,6 @@ class ApplyProgress:
         )
 
     def missed_stop(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
-        """Return whether the incarnation has yet to apply a change that stops the array on it."""
         pending = pipeline.entry if pipeline.stage is Stage.REPLICATING else None
         if (
             pending
@@ -83,7 +81,7 @@ class ApplyProgress:
     def progress_of_others(
         self, pipeline: Pipeline, node: NodeId, harmless: Container[Incarnation] = ()
     ) -> PeerProgress:
-        """Summarise how far nodes have applied the commits, omitting `node` and `harmless`."""
+        """Summarise the apply progress of all nodes but `node` and the `harmless` (locked out)."""
         behind = {x for commit in pipeline.unapplied for x in self.lagging(pipeline, commit)}
         others = [x for x in behind if x.node != node and x not in harmless]
         newest = pipeline.committed.version if pipeline.committed else ZERO_VERSION
@@ -115,7 +113,7 @@ class ApplyProgress:
     def why_late(self, pipeline: Pipeline) -> str:
         """Describe the nodes that are late or fail to apply a commit, or return ''."""
         missing = self.lagging(pipeline, pipeline.unapplied[0]) if pipeline.unapplied else []
-        if missing and pipeline.unapplied[0].first_applied_ms is None:  # so nobody is late yet
+        if missing and pipeline.unapplied[0].first_applied_ms is None:  # no deadline has started
             failing = [
                 self._wait_record(pipeline, x, "").text for x in missing if x in pipeline.problems
             ]
@@ -165,7 +163,7 @@ def blocks_writes(before: ArrayState | ClusterState | None, commit: UnappliedCom
 
 
 def _delays_progress(pipeline: Pipeline) -> bool:
-    """Return whether the unapplied commits delay writes or a sync, or number `UNAPPLIED_MAX`."""
+    """Return whether the unapplied commits delay writes or a sync, or have reached their limit."""
     state = pipeline.committed.state if pipeline.committed else None
     repair = (
         isinstance(state, ArrayState) and not state.sync_blocked and needs_sync(state) is not None

@@ -93,14 +93,11 @@ from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.old_copies import accept_old_copies, expire_old_copies
 from mdcluster.core.rules.policy import Policy, policy_of
 
-KEPT_PROPOSAL_IDS_MAX = 8
-REFUSED_MAX = 256
-"""Number of refused proposals that the writer remembers, so that retries get the same answer."""
-REPLY_ALLOWANCE_MS = 5
-"""Time allowed per outstanding reply before messages are resent."""
+KEPT_PROPOSAL_IDS_MAX = 8  # per forgotten array, to recognise retries
+REFUSED_MAX = 256  # the writer remembers refusals so that retries get the same answer
+REPLY_ALLOWANCE_MS = 5  # each outstanding reply delays a resend by this much
 SUPERBLOCK_TIMER = "project"
 SUPERBLOCK_RETRY_MAX_MS = 8_000
-"""Longest backoff before a failed superblock write is retried."""
 
 
 class CommitHooks(Protocol):
@@ -109,7 +106,7 @@ class CommitHooks(Protocol):
     former_writers: FormerWriters
     upgrade: UpgradeReconciler
 
-    def progress(self, state: ArrayState) -> Checkpoint | None: ...
+    def progress(self, state: ArrayState) -> Checkpoint | None: ...  # of a sync
     def keeps_quorum(self, voters: ClusterState) -> bool: ...
     def stop_unowned_sync(self, proposal: Proposal) -> str: ...
     def start_round(self, pipeline: Pipeline, proposal: Proposal) -> bool: ...
@@ -119,7 +116,7 @@ class CommitHooks(Protocol):
     def superblock_failed(
         self, state: ArrayState, device: DeviceId, why: str, kind: FailureKind | None
     ) -> None: ...
-    def is_harmless(self, state: ArrayState, incarnation: Incarnation) -> bool: ...
+    def is_harmless(self, state: ArrayState, incarnation: Incarnation) -> bool: ...  # cannot write
     def may_unblock(self, state: ArrayState) -> bool: ...
     def on_applied_everywhere(self, entry: Entry) -> None: ...
     def on_cannot_apply(self, entry: Entry, why: str) -> None: ...
@@ -164,7 +161,6 @@ class Commits:
     # --- start and end of a term ----------------------------------------------------------
 
     def recommit(self, newest: Iterable[Entry]) -> None:
-        """Commit the newest version of every entry again, under this writer's term."""
         entries = list(newest)
         self._recommits = {e.key for e in entries}
         for old in entries:
@@ -193,7 +189,7 @@ class Commits:
 
     @staticmethod
     def _pending_proposals(pipeline: Pipeline) -> list[Proposal]:
-        """Return the unanswered proposals. A committed `BumpEventCount` counts as finished."""
+        """Return the unanswered proposals, except a `BumpEventCount` that is already committed."""
         applied = (c.proposal for c in pipeline.unapplied if not c.is_version_bump)
         proposals = [*pipeline.queue, pipeline.proposal, *applied, *pipeline.awaiting_tombstone]
         return [a for a in proposals if a is not None]
@@ -258,7 +254,7 @@ class Commits:
         return proposal.proposal_id in recent
 
     def _is_retry(self, pipeline: Pipeline, proposal: Proposal) -> bool:
-        """Return whether the proposal is pending or committed. Its latest sender gets the reply."""
+        """Return whether the proposal's ID is known. If so, the reply goes to the latest sender."""
         for known in self._pending_proposals(pipeline):
             if known.proposal_id == proposal.proposal_id:
                 known.origin = proposal.origin
@@ -302,7 +298,6 @@ class Commits:
             self._env.notify("refused", change=tag_of(type(proposal.change)), why=text)
 
     def advance(self, pipeline: Pipeline) -> None:
-        """Start the entry's next proposal or due superblock rewrite, if the pipeline is idle."""
         while pipeline.stage is Stage.IDLE and self._election.ready:
             if (
                 pipeline.rewrite_superblocks
@@ -348,7 +343,7 @@ class Commits:
         running_nodes: tuple[Incarnation, ...],
         first: Iterable[ArrayChange] = (),
     ) -> bool:
-        """Commit the proposal whose round has succeeded. Return False if it is now refused."""
+        """Commit the proposal whose round succeeded. Return False if revalidation refuses it."""
         pipeline.stage = Stage.IDLE
         made = self._commit_proposal(pipeline, running_nodes, first)
         self.advance(pipeline)
@@ -381,7 +376,7 @@ class Commits:
             else:
                 self._finish_uncommitted(pipeline, "done", "")
             return True
-        proposal.force = proposal.force and result is not before  # a no-op has forced nothing
+        proposal.force = proposal.force and result is not before  # a no-op does not count as forced
         recent = pipeline.committed.recent_proposals if pipeline.committed else ()
         if Policy.SAFE_TO_REPEAT not in policy_of(proposal.change):
             recent = (*recent, *self._proposal_ids_to_keep(proposal.change), proposal.proposal_id)[
@@ -407,7 +402,7 @@ class Commits:
         return expire_old_copies(state, self._stable_state.version_on_members(state.uuid))
 
     def _proposal_ids_to_keep(self, change: Change) -> tuple[str, ...]:
-        """Return a forgotten array's proposal IDs, which the cluster entry keeps for retries."""
+        """For `ForgetArray`, return the array's last proposal IDs, so retries are recognised."""
         pipeline = self.pipelines.get(change.array) if isinstance(change, ForgetArray) else None
         if pipeline is None or pipeline.committed is None:
             return ()
@@ -476,7 +471,7 @@ class Commits:
         self._try_commit(pipeline, pipeline.entry)
 
     def _try_commit(self, pipeline: Pipeline, entry: Entry) -> None:
-        """Either quorum commits, or the loss of an old voter could block a change of voters."""
+        """Commit on a quorum of the old or the new voters, so a lost voter cannot block this."""
         sets = self.previous_voters(pipeline), self._stable_state.cluster
         if any(is_quorum(voters, pipeline.acks, self._env.names) for voters in sets):
             self._on_committed(pipeline, entry)
@@ -562,7 +557,7 @@ class Commits:
         self._env.emit(WriteSuperblocks(pipeline.entry, on_members, bool(late)))
 
     def _takes_old_copies(self, pipeline: Pipeline) -> bool:
-        """Detect a forced start with outdated members, which feature levels < 5 cannot record."""
+        """Return whether a forced start accepts outdated members, below feature level 5."""
         proposal = pipeline.unapplied[-1].proposal if pipeline.unapplied else None
         return (
             proposal is not None
@@ -596,7 +591,7 @@ class Commits:
             pipeline.stall_reason = why
             return
         due = self.outages.members_to_fail(entry.state, ev.failed, self._env.now_ms)
-        # A long backoff could make two short outages of a member look like one.
+        # Retry soon, or two short outages of a member could look like one long outage.
         if self.outages.in_retry_time(entry.state.uuid, self._env.now_ms):
             pipeline.superblock_retry_ms = 0
         if ev.failed:
@@ -625,7 +620,7 @@ class Commits:
         return ""
 
     def _retry_superblocks_later(self, pipeline: Pipeline) -> None:
-        """Retry the superblock writes with backoff, since a last good member is never failed."""
+        """Retry failed superblock writes later, since the last good member is never set faulty."""
         least_ms = self._env.timing.retry_max_ms
         pipeline.superblock_retry_ms = min(
             max(2 * pipeline.superblock_retry_ms, least_ms), SUPERBLOCK_RETRY_MAX_MS
@@ -658,7 +653,7 @@ class Commits:
         )
         if incarnation is not None and incarnation not in self._detector.fenced:
             if node in self._detector.suspects:
-                return  # the node seems dead; `pipeline.sent` then proves that it missed the commit
+                return  # the node seems dead, and `pipeline.sent` will show it never got the commit
             pipeline.sent[incarnation] = entry.version
         on_members = self._stable_state.on_members.get(pipeline.key, ZERO_VERSION)
         progress = self.applied.progress_of_others(pipeline, node, self._unable_to_write(pipeline))
@@ -702,7 +697,7 @@ class Commits:
         self.advance(pipeline)
 
     def unblock_early(self, pipeline: Pipeline) -> None:
-        """Unblock writes if no lagging node can complete a write (see `deferred_fences.py`)."""
+        """Unblock writes if none of the nodes that have not applied the commit can still write."""
         entry, harmless = pipeline.committed, self._unable_to_write(pipeline)
         if entry is None or not (harmless and pipeline.is_distributed):
             return
@@ -761,8 +756,7 @@ class Commits:
         """Refresh the superblocks of the next `count` arrays, round robin.
 
         An array in use also gets a new commit version. Application writes cause no commits, so
-        an old copy of a member would otherwise look current.
-        """
+        an old copy of a member would otherwise look current."""
         keys = sorted(key for key in self.pipelines if key != CLUSTER_KEY)
         for _ in keys[:count]:
             key = keys[bisect_right(keys, self._memory.last_refreshed) % len(keys)]
@@ -789,7 +783,7 @@ class Commits:
         )
 
     def _backlog_ms(self) -> int:
-        """Estimate the time that outstanding replies need. Earlier retries would only add load."""
+        """Estimate how long the outstanding replies will take. Resending sooner only adds load."""
         busy = sum(1 for t in self.pipelines.values() if t.unapplied or t.entry is not None)
         answers = max(busy, len(self._recommits)) * len(self._detector.up)
         return min(answers * REPLY_ALLOWANCE_MS, self._env.timing.apply_deadline_ms // 2)
@@ -823,7 +817,7 @@ class Commits:
                 self._detector.mark_for_fencing(incarnation)
 
     def _awaited(self, pipeline: Pipeline) -> list[Incarnation]:
-        """Cover all commits, as a node stuck in the oldest may need others to apply the newest."""
+        """Return the nodes that lag on any commit: one stuck node may be waiting for the others."""
         return sorted(
             {x for one in pipeline.unapplied for x in self.applied.lagging(pipeline, one)}
         )
@@ -893,8 +887,8 @@ class Commits:
             return
         pause_ms = max(2 * self._env.timing.heartbeat_ms, self._backlog_ms())
         pause_ms += REPLY_ALLOWANCE_MS * max(len(self.pipelines) - ARRAYS_PER_MESSAGE_MAX, 0)
-        # With many arrays a heartbeat often crosses a commit. So a node that seems behind for the
-        # first time gets only the `UnblockWrites` sent since it was up to date, and next time all.
+        # With many arrays, a heartbeat is often outdated on arrival. So the first mismatch resends
+        # only the `UnblockWrites` since the node was last up to date. A second one resends all.
         confirmed = self._unblocked_by_node.pop(node, {})
         self._next_catch_up_ms[node] = self._env.now_ms + pause_ms
         incarnation = self._detector.incarnations.get(node)
@@ -917,7 +911,7 @@ def _end_incarnation_is_next(pipeline: Pipeline) -> bool:
 
 
 def _is_still_queued(proposal: Proposal, pipeline: Pipeline) -> bool:
-    """Return whether the proposal is queued. A queued `ReleaseArray` counts as carried out."""
+    """Return whether the proposal is queued, and is not a `ReleaseArray` (which counts as done)."""
     return proposal in pipeline.queue and not isinstance(proposal.change, ReleaseArray)
 
 

@@ -32,8 +32,7 @@ from mdcluster.core.model.waits import Wait
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.sync.unowned import needs_stopped_array, reported_state
 
-DryRunCallback = Callable[[DryRunPlan | str], None]
-"""Callback that receives the plan, or the reason for a refusal."""
+DryRunCallback = Callable[[DryRunPlan | str], None]  # a string is the reason for a refusal
 
 
 class DryRunner:
@@ -92,7 +91,7 @@ class DryRunner:
 
         if (stop := self._stop_before(change)) is not None and stop.node == change.node:
             running = tuple(x for x in self._detector.candidates() if x.node == stop.node)
-            # The node has all members open already.
+            # No round is needed: the node runs the array for a sync, so its members are open.
             done(self._plan(pipeline, proposals, OpenResult(running, ())))
             return
         if proposals[0].proposal_id in self._opening:

@@ -75,7 +75,7 @@ _SELF_CONTAINED = (
     Checkpoint,
     EndSync,
 )
-"""Changes that can arrive for all arrays at once, and whose rules depend on no other array."""
+"""Frequent changes whose rules need no other array's state, so that state is not collected."""
 
 
 class ProposalEvaluator:
@@ -231,7 +231,7 @@ class ProposalEvaluator:
         )
 
     def _with_crash_details(self, pipeline: Pipeline, change: ArrayChange) -> ArrayChange:
-        """Add whether the dead node may have lost bitmap bits, and the failures that it missed."""
+        """Add to `EndIncarnation` the failures the node missed, and if it may have lost bits."""
         cluster = committed_state(self._pipelines()[CLUSTER_KEY])
         assert isinstance(cluster, ClusterState)
         if not isinstance(change, EndIncarnation) or cluster.level < 5:
@@ -260,8 +260,7 @@ class ProposalEvaluator:
         """Return why the change must wait for nodes to apply earlier commits, or ''.
 
         A reshape must start from a state that every node has (see `reshape.py`). A device may be
-        erased only when no node can still use it as a member.
-        """
+        erased only when no node can still use it as a member."""
         why = activation_wait(self._env, self._detector, committed_state(pipeline), change)
         if why := why or self._forget_wait(change):
             return why  # only dry runs get here, since real proposals wait in `retry_reason`
@@ -288,9 +287,8 @@ class ProposalEvaluator:
     def _is_stopping(self, pipeline: Pipeline) -> bool:
         """Return whether a live node has yet to apply a commit that stops the array on it.
 
-        If a start overtook the stop, the node would keep its old bitmap slot. The former owner of
-        an exclusive array counts even if it is silent.
-        """
+        If a later start overtook the stop, the node would keep its old bitmap slot. The former
+        owner of an exclusive array counts even if it is silent."""
         return any(
             x not in commit.entry.state.running
             and (commit.entry.state.exclusive or self._detector.alive(x.node))
@@ -334,7 +332,7 @@ class ProposalEvaluator:
         )
 
     def term_needed(self, change: Change) -> int:
-        """Return the term to exceed so that commit versions pass an adopted event count, or 0."""
+        """Return the term to exceed if an array to adopt has too high an event count, else 0."""
         if not isinstance(change, AdoptArray):
             return 0
         if change.array in self._pipelines() and not resolves_fork(change):
@@ -388,8 +386,7 @@ class ProposalEvaluator:
     def may_forget(self, change: ForgetArray) -> bool:
         """Return whether the array is out of use and every node has applied its commits.
 
-        A released array also needs plain superblocks on all members, unless the members are lost.
-        """
+        A released array also needs plain superblocks on all members, unless they are lost."""
         pipeline = self._pipelines().get(change.array)
         entry = pipeline.committed if pipeline else None
         return (
@@ -418,8 +415,7 @@ class ProposalEvaluator:
 
         A quorum of the new voters must first store every committed entry. Quorums of consecutive
         voter sets overlap, but after two changes they need not, and an entry that only some of the
-        first set have stored could be lost (docs/adr/0008).
-        """
+        first set have stored could be lost (docs/adr/0008)."""
         if Policy.CHANGES_VOTERS not in policy_of(change):
             return ""
         assert isinstance(change, VoterChange)
@@ -447,7 +443,7 @@ class ProposalEvaluator:
         return ""
 
     def _end_fenced_changes(self, state: ArrayState | None) -> list[EndIncarnation]:
-        """End the fenced incarnations first, so that no stop counts their shutdown as clean."""
+        """Return `EndIncarnation` for each fenced node, so that a stop cannot mark it as clean."""
         running = state.running if state is not None else ()
         return [
             EndIncarnation(state.uuid, x) for x in running if x in self._detector.fenced and state
@@ -456,7 +452,7 @@ class ProposalEvaluator:
     def _checkpoints(
         self, state: ArrayState | None, changes: Iterable[Change]
     ) -> tuple[Checkpoint, ...]:
-        """Return a checkpoint if the changes may interrupt the sync, so that it can resume."""
+        """Return a checkpoint of the sync's progress, if one of the changes may interrupt it."""
         ends = any(Policy.SAVES_CHECKPOINT in policy_of(x) for x in changes)
         found = self._progress(state) if state is not None and ends else None
         return (found,) if found is not None else ()

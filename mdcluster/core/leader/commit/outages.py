@@ -15,11 +15,11 @@ from mdcluster.core.rules.geometry import survives_without
 
 
 class SuperblockOutages:
-    """Times how long members are unreachable. Without error gates, an error fails them at once."""
+    """Times members' outages. Without `path_retry_ms`, a write error fails a member at once."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
-        self._since_ms: dict[ArrayId, dict[DeviceId, int]] = {}
+        self._since_ms: dict[ArrayId, dict[DeviceId, int]] = {}  # outage start
 
     def in_retry_time(self, array: ArrayId, now_ms: int) -> bool:
         """Return whether a member has been unreachable, but for less than `path_retry_ms`."""
@@ -33,8 +33,8 @@ class SuperblockOutages:
         """Return the members to fail, given the errors of one attempt to write all superblocks."""
         before = self._since_ms.pop(state.uuid, {})
         codes = {device: reason_of(why).code for device, why in failed}
-        # Overwritten members (`Code.INVALID`) are left to the periodic superblock check. It reports
-        # them together, because one of them may have to stay in the array.
+        # A member whose superblock was overwritten (`Code.INVALID`) is not failed here. The
+        # periodic check reports all such members together, as the array may have to keep one.
         others = [device for device, code in codes.items() if code != Code.INVALID]
         if (retry_ms := self._env.config.path_retry_ms) is None:
             return dict.fromkeys(others, FailureKind.NONE)

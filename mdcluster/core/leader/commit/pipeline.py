@@ -10,11 +10,8 @@ from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.rules.old_copies import AcceptedCopies
 
-QUEUE_MAX = 64
-"""Most proposals that may be queued for one entry. Further proposals are refused."""
-
-UNAPPLIED_MAX = 64
-"""Most commits of one entry that may be waiting for nodes to apply them."""
+QUEUE_MAX = 64  # proposals per entry; further proposals are refused
+UNAPPLIED_MAX = 64  # per entry; further proposals stay queued
 
 
 @dataclass(slots=True)
@@ -35,17 +32,14 @@ class Stage(StrEnum):
 
 @dataclass(slots=True)
 class UnappliedCommit:
-    """A committed entry that not every node has applied yet."""
-
     entry: Entry
     must_apply: frozenset[Incarnation]
     proposal: Proposal | None
-    removed: frozenset[DeviceId] | None = None  # the members that it removes; None if unknown
-    first_applied_ms: int | None = None  # starts the other nodes' deadline to apply the commit
+    removed: frozenset[DeviceId] | None = None  # None if unknown
+    first_applied_ms: int | None = None  # the other nodes' deadline to apply runs from this time
 
     @property
     def is_version_bump(self) -> bool:
-        """Whether the commit only advances the commit version and leaves the state unchanged."""
         return self.proposal is not None and isinstance(self.proposal.change, BumpEventCount)
 
 
@@ -65,7 +59,6 @@ class Pipeline:
     awaiting_tombstone: list[Proposal] = field(default_factory=list)
     applied_by: dict[Incarnation, CommitVersion] = field(default_factory=dict)
     problems: dict[Incarnation, str] = field(default_factory=dict)
-    # The commit that each node is applying.
     applying: dict[Incarnation, CommitVersion] = field(default_factory=dict)
     # When each node last reported that it is still applying a commit.
     progress_reported_ms: dict[Incarnation, int] = field(default_factory=dict)
@@ -76,21 +69,18 @@ class Pipeline:
     writing_superblocks: bool = False
     stall_reason: str = ""  # why the superblock writes are stalled
     resend_ms: int = 0  # current backoff for resending messages
-    # For each member that failed in this term, the commit that failed it.
-    failed_at: dict[DeviceId, CommitVersion] = field(default_factory=dict)
-    # The newest commit sent to each node.
-    sent: dict[Incarnation, CommitVersion] = field(default_factory=dict)
+    failed_at: dict[DeviceId, CommitVersion] = field(default_factory=dict)  # in this term only
+    sent: dict[Incarnation, CommitVersion] = field(default_factory=dict)  # the newest per node
     leave_records: dict[Incarnation, LeaveRecord] = field(default_factory=dict)
-    superblock_errors: tuple[tuple[DeviceId, str], ...] = ()  # from the latest attempt
+    superblock_errors: tuple[tuple[DeviceId, str], ...] = ()  # from the latest superblock write
 
     def must_apply_on(self, incarnation: Incarnation, state: ArrayState) -> bool:
-        """Return False if the incarnation has recorded on disk that it stopped the array."""
+        """Return whether the node must apply `state`. It need not if it has stopped and exited."""
         return incarnation not in self.leave_records or not self.leave_records[
             incarnation
         ].applies_to(state)
 
     def unsent_failures(self, incarnation: Incarnation) -> tuple[DeviceId, ...]:
-        """Return the failed members whose failure was never sent to the incarnation."""
         sent = self.sent.get(incarnation, ZERO_VERSION)
         return tuple(sorted(device for device, at in self.failed_at.items() if at > sent))
 

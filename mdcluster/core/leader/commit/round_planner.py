@@ -98,7 +98,7 @@ class RoundPlanner:
         newest = committed_state(pipeline)
         state = newest if isinstance(newest, ArrayState) else None
         if isinstance(proposal.change, StartArray) and state is not None and state.running:
-            proposal.force = False  # an old copy must never join members that are in use
+            proposal.force = False  # `--force` must not add an outdated member to a running array
         need = self.required_round(proposal.change, state)
         if need is not None:
             self._begin(pipeline, proposal, state, *need)
@@ -132,8 +132,8 @@ class RoundPlanner:
             return RoundKind.OPEN, {self._env.me}
         if isinstance(change, SplitMember | CompleteSplit) and self._running(state):
             return RoundKind.SPLIT, self._running(state)
-        # `TrustBitmap` needs the round because a node that left the array uncleanly acknowledges
-        # commits without adding the bitmap, but refuses a `RESHAPE` round.
+        # `TrustBitmap` needs every node to have added the new bitmap. A node that left the array
+        # uncleanly acknowledges commits without adding it, and only this round detects that.
         reshapes = isinstance(
             change, SetRaidDisks | CompactRoles | SetSize | SetBitmap | TrustBitmap
         )
@@ -205,7 +205,6 @@ class RoundPlanner:
         return {x for x in state.running if x not in self._detector.fenced}
 
     def _running_or_candidates(self, state: ArrayState) -> set[Incarnation]:
-        """Return the incarnations that run the array, or else all that are able to run it."""
         return self._running(state) or self._detector.candidates()
 
     # --- claiming, erasing and searching for devices --------------------------------------
@@ -267,7 +266,7 @@ class RoundPlanner:
         return ""
 
     def _old_copy(self, pipeline: Pipeline, change: Change, round_: Round) -> str:
-        """Refuse to re-add an old copy of a member. The bitmaps cover only later writes."""
+        """Return a refusal if the disk is older than at its failure: bitmaps miss those writes."""
         if not isinstance(change, ReAddMember):
             return ""
         assert pipeline.committed is not None and isinstance(pipeline.committed.state, ArrayState)
@@ -295,7 +294,6 @@ class RoundPlanner:
     def _search_members(
         self, pipeline: Pipeline, change: ForgetArray, incarnations: set[Incarnation]
     ) -> None:
-        """Let `--forget` proceed only if no node can find any member of the array."""
         about = self._commits.pipelines.get(change.array)
         state = about.committed.state if about is not None and about.committed else None
         assert isinstance(state, ArrayState)
@@ -390,7 +388,7 @@ class RoundPlanner:
         found = {x: unlisted | lacks for x, lacks in self._missing(round_, force).items()}
         able = tuple(sorted(incarnation for incarnation, missing in found.items() if not missing))
         if able and isinstance(change, StartArray) and state.running and not state.exclusive:
-            return OpenResult((), ())  # `Joins` adds the node later, between two sync windows
+            return OpenResult((), ())  # the array is running, so `Joins` adds the node later
         if able:
             return OpenResult(able, self._outdated_failures(state, round_) if force else ())
         gone = _missing_everywhere(list(found.values())) if found else {}
@@ -417,7 +415,7 @@ class RoundPlanner:
     def _outdated_failures(
         self, state: ArrayState, round_: Round, first: tuple[FailMember, ...] = ()
     ) -> tuple[FailMember, ...]:
-        """Return failures for the outdated members that a forced start can omit, oldest first."""
+        """Return a `FailMember` for each outdated member that the array can spare, oldest first."""
         for failure in first:
             after = apply_change(state, failure, others=())
             assert not isinstance(after, Refused)  # `_failures` has checked each failure
@@ -436,7 +434,6 @@ class RoundPlanner:
         return tuple(failures)
 
     def _missing(self, round_: Round, force: bool) -> dict[Incarnation, MissingDevices]:
-        """Return the members that each node lacks, omitting nodes that replied with an error."""
         return {
             x: self._unusable_members(round_, reply, force)
             for x, reply in sorted(round_.replies.items())
@@ -456,7 +453,7 @@ class RoundPlanner:
     # --- stop, read-only, split and reshape rounds ----------------------------------------
 
     def _if_unused(self, start_round: StartRound) -> StartRound:
-        """Precede a round with a check that the array is not open, so a refusal stops no node."""
+        """Make the round first check that no node has the array open, so a refusal stops none."""
 
         def check(array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
             def checked(round_: Round, why: str) -> None:
@@ -473,7 +470,7 @@ class RoundPlanner:
         return check
 
     def _split_round(self, proposal: Proposal) -> StartRound:
-        """Wrap `Rounds.split` to record in `CompleteSplit` the longest time that writes paused."""
+        """Return a starter of `SPLIT` rounds that stores the longest write pause in the change."""
 
         def begin(array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
             def answered(round_: Round, why: str) -> None:
@@ -558,8 +555,7 @@ class RoundPlanner:
     ) -> None:
         """Refuse to fail a member that the writer's site needs as its last copy.
 
-        After `path_retry_ms`, fail the mirrors that this site has `lost`, since it may be idle.
-        """
+        After `path_retry_ms`, fail the `lost` mirrors instead: an idle site never reports them."""
         name = self._env.name_of(referee.node)
         if self._ties.note_outage(state.uuid) >= (self._env.config.path_retry_ms or 0):
             for device in sorted(lost):

@@ -56,8 +56,6 @@ class RoundKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RoundReply:
-    """One participant's reply: a problem, or the devices that it found and did not find."""
-
     problem: str
     found: tuple[tuple[DeviceId, CommitVersion], ...] = ()
     missing: tuple[tuple[DeviceId, str], ...] = ()
@@ -77,7 +75,7 @@ class Round:
     claims: tuple[DeviceClaim, ...] = ()
     requesting_node: NodeId | None = None
     replies: dict[Incarnation, RoundReply] = field(default_factory=dict)
-    # The superblocks' version when the round began. Commits may raise it during a dry run.
+    # The superblocks' commit version when the round began. Members below it are outdated.
     on_members: CommitVersion = ZERO_VERSION
 
 
@@ -98,7 +96,7 @@ class Rounds:
         self._env = env
         self._term = term
         self._op = term << 32  # no two writers use the same number for a round
-        self._abandoned = ended  # see `WriterMemory.ended_rounds`
+        self._abandoned = ended
         self.version_on_members = version_on_members
         self.missed_stop = missed_stop
         self.awaits_readonly = awaits_readonly
@@ -126,8 +124,7 @@ class Rounds:
         """Write nonces to new devices, and then ask `incarnations` to find them.
 
         `named_on` is the node on which the user gave the paths. With `adopt`, the devices must
-        still be the members of the plain array that it describes.
-        """
+        still be the members of the plain array that it describes."""
         round_ = self._new(RoundKind.CLAIM, array, incarnations, done)
         paths = {m.device: m.path for m in members}
         round_.claims = tuple(DeviceClaim(d, p, b"") for d, p in paths.items())
@@ -213,7 +210,7 @@ class Rounds:
         round_.message = message
         for incarnation in sorted(round_.participants):
             self._send(round_, incarnation, message)
-        # A round without participants ends by its timer: callers expect `done` to run later.
+        # An empty round is left to its timer, because `done` must not run before this call returns.
         if round_.participants:
             self._end_if_complete(round_)
 
@@ -258,15 +255,15 @@ class Rounds:
             self._end_if_complete(round_)
         elif op in self._abandoned:
             array = self._abandoned[op]
-            # `Abandon` would make a node admit writes just before it applies the read-only commit.
+            # Send no `Abandon` to a node with a pending read-only commit: it would allow writes.
             if array is None or not self.awaits_readonly(array, sender):
-                self._env.send(sender.node, Abandon(self._term, op))  # an earlier one may be lost
+                self._env.send(sender.node, Abandon(self._term, op))  # the first may have been lost
 
     def on_fenced(self, incarnation: Incarnation) -> None:
         self._skip(incarnation, list(self.rounds.values()))
 
     def skip_in_probes(self, incarnation: Incarnation) -> None:
-        """Stop waiting for a node that is being fenced, since blocked writes wait for probes."""
+        """Drop a node that is being fenced from probe rounds, which delay blocked writes."""
         self._skip(
             incarnation, [one for one in self.rounds.values() if one.kind is RoundKind.PROBE]
         )

@@ -13,7 +13,7 @@ from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.rules.geometry import mirror_sets
 
 StrandedNodes = dict[Incarnation, frozenset[DeviceId]]
-"""Maps each node that needs a member as its last copy to the mirrors that it cannot reach."""
+"""For each node that can reach only one copy of some data, the mirrors that it cannot reach."""
 
 
 class SiteTieBreaker:

@@ -1,7 +1,7 @@
 """A sync's use of the bitmaps: which slots it merges first, and whether it skips clean chunks.
 
-* md ignores positions when it has a bitmap, so the bits must be durable before the copy starts.
-  They cover the rest of a resync, and the slots of dead nodes and re-added members.
+* With a bitmap, md copies only dirty chunks, so the bits must be durable before the copy starts.
+  They mark the rest of a resync, dead nodes' writes, and writes that re-added members missed.
 * While a member may still be re-added, even a full recovery first merges all slots into the
   writer's. The recovered member may outlive all others, and it lacks the slot of any node that was
   stopped when the member was attached (docs/adr/0021).
@@ -13,8 +13,8 @@ from mdcluster.core.rules.geometry import awaits_re_add, vacant_roles
 
 
 class BitmapPlan:
-    """Decides which bitmap slots a sync merges into the writer's. `SyncJob` updates `state`.
-    `merge_all` means that an earlier writer began the sync, so its slot may hold merged bits."""
+    """Decides which bitmap slots a sync merges into the writer's. `merge_all` merges every node's
+    slot, because an earlier writer began the sync and may have merged bits into its own."""
 
     def __init__(self, state: ArrayState, kind: SyncKind, me: Incarnation, merge_all: bool) -> None:
         self.state = state
@@ -31,7 +31,6 @@ class BitmapPlan:
 
     @property
     def skips_clean(self) -> bool:
-        """Whether the sync copies only the chunks that some node's bitmap marks as dirty."""
         if self._recovers:
             return all(m.bitmap_covered for m in self._recovering)
         return bool(self.dirty_slots)
@@ -56,7 +55,7 @@ class BitmapPlan:
 
     @property
     def resume_sectors(self) -> int:
-        """The position below which an interrupted full recovery needs only the dirty chunks."""
+        """The position that an interrupted full recovery had reached, or 0."""
         members = self._recovering if self._recovers else ()
         return min((m.resume_sectors for m in members if m.full_recovery), default=0)
 

@@ -2,11 +2,8 @@
 
 from mdcluster.core.env import Env
 
-IDLE_CHECKPOINT_INTERVALS = 5
-"""With large or rare windows, sync progress is committed every this many `checkpoint_ms`."""
-
-PENDING_CHECKPOINT_INTERVALS = 10
-"""While a proposal of sync progress is uncommitted, the next waits this many `checkpoint_ms`."""
+IDLE_CHECKPOINT_INTERVALS = 5  # multiplies `checkpoint_ms` while windows are large or rare
+PENDING_CHECKPOINT_INTERVALS = 10  # multiplies `checkpoint_ms` while a checkpoint is uncommitted
 
 
 class CheckpointSchedule:

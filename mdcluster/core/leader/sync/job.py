@@ -27,10 +27,10 @@ No dirty range is skipped, even if another writer takes over.
 * A window with sectors that no member can supply is complete only once that loss is committed. If
   the list of such sectors is full, only a sync that would write filler there has to wait.
 
-A window that is not confirmed in time, or cannot be copied, is lifted and retried with backoff. At
-full speed the next window is announced during the current copy. With a speed limit, each window is
-lifted before the pause. Windows are in sync positions (see `geometry.py`), but `SuspendRange`
-carries array sectors. After `SyncStopped`, no earlier copy reports a result.
+If a window is not confirmed in time or cannot be copied, writes resume and it is retried later. At
+full speed the next window is suspended during the current copy. With a speed limit, writes resume
+before each pause. Windows are in sync positions (see `geometry.py`), but `SuspendRange` carries
+array sectors. After `SyncStopped`, no earlier copy reports a result.
 """
 
 from collections.abc import Callable
@@ -100,7 +100,7 @@ class SyncJob:
         self._marked_from = max(self._complete, self._bitmap.resume_sectors)
         if self._slots_to_zero:
             self._complete = 0  # dead nodes may have left dirty chunks in the part already synced
-        self._mismatched = state.mismatched_sectors if scrubs else 0  # counted up to `_complete`
+        self._mismatched = state.mismatched_sectors if scrubs else 0  # total found so far
         self._unreadable: Ranges = ()  # the unreadable sectors found in the range under repair
         self._checkpoints = CheckpointSchedule(env, sync.position_sectors)
 
@@ -110,9 +110,7 @@ class SyncJob:
         self._pacer = WindowPacer(env, limits, background=sync.background, optional=scrubs)
         self._activity = WriteActivity()
         self._copying: tuple[int, int] | None = None
-        self._copy_ahead_to = (
-            0  # md may copy past the current window up to this sector; 0 forbids it
-        )
+        self._copy_ahead_to = 0  # md may copy past the window up to this sector; 0 forbids that
         self._in_dirty_range = False  # the last copy ended in a dirty range
         self._clean_to = 0  # no chunk is dirty between `_complete` and this position
         self._due_ms = 0  # earliest time for the next window
@@ -121,7 +119,7 @@ class SyncJob:
 
         self._failures = self._suspend_timeouts = 0
         self._problem = ""
-        self.unreadable_list_full = False  # a copy failed: `ArrayState.unreadable` has no room
+        self.unreadable_list_full = False  # set if `ArrayState.unreadable` could not take a range
 
     def _apply(self, event: SyncEvent) -> None:
         assert event in TRANSITIONS[self._phase], f"{event} in {self._phase}"
@@ -131,14 +129,13 @@ class SyncJob:
         """Apply new speed and window limits, and end any pause that the old limits caused."""
         before, self._pacer.limits = self._pacer.limits, limits
         if limits == replace(before, cpu_is_scarce=limits.cpu_is_scarce):
-            return  # `cpu_is_scarce` changes so often that it would defeat the speed limit
+            return  # only the CPU flag changed, which is too frequent to end a speed-limit pause
         if self._phase is SyncPhase.RUNNING and self._env.now_ms < self._due_ms:
             self._due_ms = self._env.now_ms
             self._env.timers.set(self._timer_key, self._due_ms)
 
     @property
     def others(self) -> frozenset[Incarnation]:
-        """The other incarnations, which must suspend writes for this sync."""
         return frozenset(self._coordinator.others)
 
     @property
@@ -172,7 +169,7 @@ class SyncJob:
         return self._complete, self._end
 
     def report(self) -> SuspendedRangeReport:
-        """Return the sync's progress as a report whose suspended range is empty."""
+        """Return the sync's position as a `SuspendedRangeReport` that suspends nothing."""
         return SuspendedRangeReport(self.array, self.serial, 0, 0, self._complete)
 
     def waiting(self) -> Wait | None:
@@ -242,9 +239,9 @@ class SyncJob:
         self._advance()
 
     def abort_window(self) -> None:
-        """Abort the current window, because a commit is about to end the sync. Waiting could
-        deadlock: the driver suspends a range before copying it, and since Linux 6.7 suspending
-        waits for failed writes, which only that commit unblocks."""
+        """Abort the current window, because a commit is about to end the sync. Letting it finish
+        could deadlock: since Linux 6.7, suspending the window waits for failed writes, and only
+        that commit unblocks them."""
         if self._copying is not None and self._phase is SyncPhase.RUNNING:
             self._halt(STUCK_RETRY_MS)
 
@@ -317,7 +314,6 @@ class SyncJob:
         )
 
     def on_timer(self, key: TimerKey) -> None:
-        """Handle a timer whose key is `("resync", array, purpose)`."""
         if self.done:
             return
         if key[2] == "hold":
@@ -351,7 +347,7 @@ class SyncJob:
         return min(self._backoff_ms(self._failures - 1) << doublings, STUCK_RETRY_MS)
 
     def _retry_bitmap_later(self, problem: str) -> None:
-        """Retry a bitmap update later, and lift all suspended ranges, even a former writer's."""
+        """Retry a bitmap update later. Meanwhile, let all nodes resume their suspended writes."""
         self._coordinator.lift_everywhere(self._complete)
         self._env.set_timer_in(self._timer_key, self._note_failure(problem))
 
@@ -360,7 +356,7 @@ class SyncJob:
     def _set_bits(self) -> None:
         lo = self._marked_from = max(self._complete, self._marked_from)
         if not self._state.writes_bitmap:
-            self._start()  # without a bitmap, md copies by position
+            self._start()  # without a bitmap there is nothing to prepare
         elif lo < self._end and self._bitmap.marks_all and not self._awaits_merge:
             self._bitmap_requests += 1
             self._env.emit(SetBits(self.array, self.serial, lo, self._end))
@@ -386,7 +382,7 @@ class SyncJob:
             return
         self._awaits_merge = False
         if self.kind is SyncKind.RECOVER and not self._bitmap.skips_clean:
-            self._start()  # a full recovery copies everything; the bitmaps serve a later re-add
+            self._start()  # a full recovery copies everything; the merge was for a later re-add
             return
         self._set_start_position(event.next_dirty_sectors)
         if self.kind is SyncKind.RESYNC and self._complete < self._marked_from:
@@ -396,12 +392,11 @@ class SyncJob:
             self._zero_next_slot()
 
     def _set_start_position(self, next_dirty: int) -> None:
-        """Move the start position to the first sector that md may copy."""
         if self.kind is SyncKind.BITMAP:
             self._end = geometry.bitmap_resync_end(self._state)
         first_dirty = min(next_dirty, self._end)
         if self.kind is SyncKind.RESYNC:
-            first_dirty = min(self._marked_from, first_dirty)  # from there on, all is copied
+            first_dirty = min(self._marked_from, first_dirty)  # a resync copies all above this
         self._complete = self._clean_to = first_dirty
         if first_dirty < self._end:
             self._clean_to = geometry.bitmap_chunk_start(self._state, first_dirty)
@@ -473,8 +468,8 @@ class SyncJob:
 
     @property
     def _may_copy_ahead(self) -> bool:
-        """Whether md may copy into the next window early. It may not before a clean range, which is
-        skipped, or in a check or repair, which counts mismatches per window."""
+        """Whether md may start on the next window early. This is not allowed if a clean range
+        follows, or in a check or repair, which counts mismatches per window."""
         if self._slots_to_zero or self._pause_reasons or self.kind in SCRUB_KINDS:
             return False
         return self._in_dirty_range and self._pacer.idle_full_speed
@@ -559,9 +554,8 @@ class SyncJob:
         return f"no member can supply sectors {format_ranges(new[:1])}, and {why}"
 
     def _skip_clean_range(self, next_dirty_sectors: int) -> None:
-        """Skip clean chunks that extend beyond the suspended range. They need no suspension, since
-        md does not copy chunks that this node dirties there later. With `marks_own_writes` md does
-        copy them, so the next window includes them."""
+        """Move past clean chunks beyond the suspended range, as md will not copy them. But if md
+        may copy this node's new writes (`marks_own_writes`), add them to the next window."""
         resync_from = self._marked_from if self.kind is SyncKind.RESYNC else 0
         clean_to = min(next_dirty_sectors, self._end if self._bitmap.skips_clean else resync_from)
         if clean_to <= max(self._coordinator.window[1], self._complete):
@@ -579,7 +573,6 @@ class SyncJob:
             self._propose(self.checkpoint())
 
     def _halt(self, delay_ms: int) -> None:
-        """Stop copying, and restart from the last complete position after `delay_ms`."""
         self._apply(SyncEvent.INTERRUPTED)
         self._due_ms = self._env.now_ms + delay_ms
         self._stop_copying()
@@ -600,7 +593,6 @@ class SyncJob:
             self._schedule_restart()
 
     def _schedule_restart(self) -> None:
-        """Once all copying has stopped, let nodes write again and schedule the sync's restart."""
         if not self._stops_pending and self._copying is None:
             self._lift_until_due()
 
@@ -619,7 +611,7 @@ class SyncJob:
             self._advance()
 
     def _on_suspend_timer(self) -> None:
-        """Resend the suspend request. If confirmations are overdue, withdraw it and back off."""
+        """Resend the suspend request, or withdraw it and back off if confirmations are overdue."""
         may_lift = self._phase in (SyncPhase.RUNNING, SyncPhase.SUSPENDING_ALL) and not self.copying
         if not (self._coordinator.overdue and may_lift):
             self._coordinator.resend()
@@ -644,7 +636,6 @@ class SyncJob:
             self._propose_end()
 
     def _propose_end(self) -> None:
-        """Propose `EndSync`, and keep repeating it until `on_state` sees the commit."""
         slots = tuple(slot.incarnation for slot in self._bitmap.dirty_slots)
         self._propose(EndSync(self.array, self.serial, slots, self._mismatched, self._unreadable))
         self._env.set_timer_in(self._timer_key, self._env.timing.retry_max_ms)

@@ -23,8 +23,6 @@ PAUSE_FOR_CANCEL = "a committed change has cancelled it"
 
 
 class SyncRunner:
-    """Starts, pauses and stops the sync jobs of one term."""
-
     def __init__(
         self,
         env: Env,
@@ -44,12 +42,11 @@ class SyncRunner:
         self.begun: set[tuple[ArrayId, int]] = set()  # (array, serial) of syncs begun this term
         # These coordinators make the nodes resume writes that an earlier sync left suspended.
         self.orphaned_ranges: dict[ArrayId, SuspendCoordinator] = {}
-        self._abandoned: dict[ArrayId, SuspendCoordinator] = {}  # from syncs stopped in mid-window
+        self._abandoned: dict[ArrayId, SuspendCoordinator] = {}  # of syncs stopped in mid-window
         self._quiesce_callbacks: dict[ArrayId, Callable[[], None]] = {}
         self.stopping = False  # no sync starts, because the writer role is being transferred
 
     def is_steady(self, array: ArrayId) -> bool:
-        """Return whether the array has neither a sync nor a suspended range."""
         left = self.orphaned_ranges.get(array)
         busy = array in self.jobs or array in self._quiesce_callbacks
         return left is not None and left.all_answered and not busy
@@ -58,7 +55,7 @@ class SyncRunner:
         if sync := self.jobs.get(array):
             if not self._replica.failures_pending(array):
                 sync.resume(PAUSE_FOR_FAILURE)
-            sync.resume(PAUSE_FOR_QUIESCE)  # the change that paused the sync was refused
+            sync.resume(PAUSE_FOR_QUIESCE)  # in case a change paused the sync and was then refused
 
     def stop_all(self) -> None:
         """Stop all syncs. A `SyncStopped` event follows when a sync's last write has returned."""
@@ -97,7 +94,7 @@ class SyncRunner:
             self._quiesce_callbacks.pop(array)()
 
     def pending_checkpoint(self, state: ArrayState) -> Checkpoint | None:
-        """Return the sync's progress as a change to commit, or None if that is committed."""
+        """Return the sync's progress as a `Checkpoint`, or None if it is already committed."""
         if state.sync is None:
             return None
         sync = self.jobs.get(state.uuid)
@@ -139,7 +136,7 @@ class SyncRunner:
         sync.begin()
 
     def lift_orphaned_ranges(self, state: ArrayState) -> bool:
-        """End the suspensions left by earlier syncs. Return True until the nodes have confirmed."""
+        """Resume writes that earlier syncs left suspended. Return whether replies are pending."""
         sync = self.jobs.get(state.uuid)
         if sync is not None and sync.done:
             del self.jobs[state.uuid]
@@ -187,7 +184,6 @@ class SyncRunner:
             left.resend()
 
     def _reports(self) -> Iterable[SuspendedRangeReport]:
-        """Yield the suspended ranges of this node and of every node that has reported."""
         yield from self._suspensions.reports()
         for report in self._detector.reports.values():
             yield from report.suspended_ranges
@@ -197,8 +193,8 @@ class SyncRunner:
         return {incarnation for incarnation in state.running if incarnation not in gone}
 
     def may_unblock(self, state: ArrayState) -> bool:
-        """Return whether `UnblockWrites` may be sent for this state. That message clears all
-        suspended ranges, so a sync that a member change ends in mid-window must stop first."""
+        """Return whether `UnblockWrites` may be sent. It ends all write suspensions, so if `state`
+        cancels the sync, the sync must first stop copying its window."""
         sync = self.jobs.get(state.uuid)
         if sync is None or (state.sync is not None and state.sync.serial == sync.serial):
             return True
@@ -224,7 +220,7 @@ class SyncRunner:
         sync.on_state(state)
         if not state.active or self._env.me not in state.running:
             sync.stop()
-            self.orphaned_ranges.pop(state.uuid, None)  # makes `lift_orphaned_ranges` start anew
+            self.orphaned_ranges.pop(state.uuid, None)  # so `lift_orphaned_ranges` runs again
             self._abandoned[state.uuid] = sync.coordinator
         if sync.done:
             del self.jobs[state.uuid]
@@ -234,12 +230,9 @@ class SyncRunner:
         for sync in self.jobs.values():
             sync.on_restarted(incarnation)
         for suspended in self._detector.reports[incarnation].suspended_ranges:
-            left = self.orphaned_ranges.pop(
-                suspended.array, None
-            )  # `lift_orphaned_ranges` starts anew
-            if (
-                left is not None and suspended.array not in self.jobs
-            ):  # a sync would use the same timer
+            # Drop the coordinator so that `lift_orphaned_ranges` also covers this node's range.
+            left = self.orphaned_ranges.pop(suspended.array, None)
+            if left is not None and suspended.array not in self.jobs:  # a job shares the timer key
                 self._env.timers.cancel(left.timer_key)
 
     def on_fenced(self, incarnation: Incarnation) -> None:
@@ -250,5 +243,4 @@ class SyncRunner:
 
 
 def _known_complete(state: ArrayState) -> int:
-    """Return the position below which the array is known to be synced."""
     return sync_end_sectors(state) if state.sync is None else state.sync.position_sectors

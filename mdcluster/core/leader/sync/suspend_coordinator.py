@@ -41,16 +41,15 @@ class SuspendCoordinator:
         self._env, self._term, self._state, self._serial = env, term, state, serial
         self.others = set(others)
         self.window = (0, 0)
-        self.announced_ms = env.now_ms
-        """The time at which the window's current end was first announced."""
+        self.announced_ms = env.now_ms  # when the current window was first requested
         self._request_count = env.now_ms
         self._message: SuspendRange | None = None
-        self._unanswered: dict[Incarnation, SuspendRange] = {}  # includes requests not yet sent
+        self._unanswered: dict[Incarnation, SuspendRange] = {}  # some await their turn to be sent
         self._unconfirmed: set[Incarnation] = set()
         self._serial_suspend = serial_suspend
-        self._turn_holder: Incarnation | None = None  # the one `serial_suspend` node being asked
+        self._turn_holder: Incarnation | None = None
         self._turn_ended_ms = 0
-        self._unsuspended: set[Incarnation] = set()  # `serial_suspend` nodes that suspend nothing
+        self._unsuspended: set[Incarnation] = set()  # tracked only for nodes that take turns
         self._problems: dict[Incarnation, str] = {}
         self._idle: dict[Incarnation, bool] = {}
         self._resend_ms = 0
@@ -58,12 +57,10 @@ class SuspendCoordinator:
 
     @property
     def confirmed(self) -> bool:
-        """Whether every node has confirmed the latest request, or has left."""
         return not self._unconfirmed
 
     @property
     def others_idle(self) -> bool:
-        """Whether every other node reported in its latest reply that it is not writing."""
         return all(self._idle.get(incarnation) for incarnation in self.others)
 
     @property
@@ -72,12 +69,12 @@ class SuspendCoordinator:
 
     @property
     def overdue(self) -> bool:
-        """Whether a confirmation is late. A `serial_suspend` node's reply restarts the deadline."""
+        """Whether a confirmation is late. If nodes take turns, each turn restarts the deadline."""
         waited_ms = self._env.now_ms - max(self.announced_ms, self._turn_ended_ms)
         return bool(self._unconfirmed) and waited_ms >= self._env.timing.hold_deadline_ms
 
     def continue_from(self, former: "SuspendCoordinator") -> None:
-        """Take over from a stopped sync, whose last suspend request a node may still be running."""
+        """Inherit a stopped sync's turn and request count, as its last request may be running."""
         self._turn_holder = former._turn_holder
         self._request_count = max(self._request_count, former._request_count)
 
@@ -99,7 +96,6 @@ class SuspendCoordinator:
         self._stop_awaiting()
 
     def lift_everywhere(self, complete: int) -> None:
-        """Let all nodes that run the array, including the writer, resume suspended writes."""
         own = {self._env.me} & set(self._state.running)
         self._request((complete, complete), complete, self.others | own)
         self._stop_awaiting()
@@ -139,7 +135,7 @@ class SuspendCoordinator:
         return request
 
     def _send(self) -> None:
-        """Send the unanswered requests, but to at most one `serial_suspend` node."""
+        """Send the unanswered requests. Of the nodes that take turns, only one gets its request."""
         for incarnation, request in sorted(self._unanswered.items()):
             if not self._serial_suspend(incarnation) or self._has_turn(incarnation):
                 self._env.send(incarnation.node, request)

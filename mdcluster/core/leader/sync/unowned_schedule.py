@@ -11,7 +11,7 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.rules.sync.unowned import is_sync_due
 
 START_DELAY_MAX_MS: Final = 160_000
-"""The limit of `unowned_sync_delay_ms`, which doubles after each unfinished sync."""
+"""Longest delay before an array is started for a sync. Each unfinished sync doubles the delay."""
 
 
 @dataclass(slots=True)

@@ -10,13 +10,11 @@ from mdcluster.core.messages import SuspendedRangeReport
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncLimits
 from mdcluster.core.rules.geometry import bitmap_chunk_stride, sync_end_sectors
 
-_ALIGN_SECTORS = 128
-"""md copies 64 KiB at a time (`RESYNC_BLOCK_SIZE` in drivers/md/raid1-10.c)."""
+_ALIGN_SECTORS = 128  # md copies 64 KiB at a time (`RESYNC_BLOCK_SIZE`, drivers/md/raid1-10.c)
 _SMALL_CHUNK_SECTORS = 2048
 
 TRIAL_EVERY = 4
-TRIALS_MIN = 5
-"""How many deliberately resized windows are needed to estimate the fixed cost of a window."""
+TRIALS_MIN = 5  # measurements needed to estimate a window's fixed cost
 TRIALS_KEPT = 31
 
 IDLE_TARGET_FACTOR = 20
@@ -25,12 +23,9 @@ IDLE_GROWTH_FACTOR = 8
 """While no node writes, a window may be up to this multiple of the amount last copied."""
 SPARSE_SECTORS = 16 * 2048
 """When window sizes are tuned, a mostly clean window counts as at most this size."""
-LIMITED_WINDOW_MS = 250
-"""Approximate duration of a window under a speed limit. Larger windows gain no speed."""
-BUSY_PAUSE_FACTOR = 4
-"""While applications write, a background sync pauses for this multiple of a window's duration."""
-_CPU_PAUSE_FACTOR = 19
-"""While other programs need the CPU, a check or repair runs a twentieth of the time."""
+LIMITED_WINDOW_MS = 250  # under a speed limit, longer windows would gain no speed
+BUSY_PAUSE_FACTOR = 4  # while applications write, a background sync runs a fifth of the time
+_CPU_PAUSE_FACTOR = 19  # while CPU time is scarce, a check or repair runs a twentieth of the time
 PAUSE_MAX_MS = 5_000
 
 
@@ -81,8 +76,7 @@ class WindowPacer:
 
     A `background` sync leaves the disks to applications most of the time. Since reads are not
     detected, it pauses half of the time even while no node writes. An `optional` sync restores no
-    redundancy, so it also pauses while the writer's host is short of CPU time.
-    """
+    redundancy, so it also pauses while the writer's host is short of CPU time."""
 
     def __init__(
         self, env: Env, limits: SyncLimits, *, background: bool = False, optional: bool = False
@@ -106,7 +100,7 @@ class WindowPacer:
 
     @property
     def announces_ahead(self) -> bool:
-        """Whether the next window is suspended during the current copy, as at full speed."""
+        """Whether writes to the next window are suspended during the current copy."""
         return not (self.limits.speed_max_kib or self.background or self.yields_cpu)
 
     @property
@@ -174,7 +168,7 @@ class WindowPacer:
         return max(due_ms, now_ms + min(took_ms * factor, PAUSE_MAX_MS))
 
     def _idle_window_ms(self) -> int:
-        """Return a window's target duration while no node writes. A suspension lasts 3 windows."""
+        """Return a window's target duration while no node writes: a third of the suspension."""
         timing = self._env.timing
         return min(IDLE_TARGET_FACTOR * timing.hold_target_ms // 3, timing.hold_deadline_ms // 4)
 
@@ -186,7 +180,6 @@ class WindowPacer:
             )
 
     def _target_ms(self) -> int:
-        """Return the target time for which a window stays suspended."""
         timing = self._env.timing
         if len(self._overheads_ms) < TRIALS_MIN:
             return timing.hold_target_ms
@@ -197,9 +190,9 @@ class WindowPacer:
 
 
 def resume_point(state: ArrayState, reports: Iterable[SuspendedRangeReport]) -> int:
-    """Return the position from which a new writer resumes the sync: the committed one, or a higher
-    one that a former writer announced, since it announced only flushed positions. A check or repair
-    resumes at the committed position, because later mismatches were not recorded."""
+    """Return where a new writer resumes the sync: the highest position that is committed or that a
+    former writer sent to a node, since both are flushed. A check or repair resumes at the committed
+    position, because later mismatches were not recorded."""
     sync = state.sync
     if sync is None:
         return 0

@@ -43,7 +43,6 @@ def _urgency(state: ArrayState) -> int:
 def better_writers(
     states: Iterable[ArrayState], writer: NodeId, others: set[NodeId], *, time_slice_over: bool
 ) -> set[NodeId]:
-    """Return the nodes that should become the writer to run a more urgent sync, if any."""
     due = [(rank, {x.node for x in state.running}) for state in states if (rank := _urgency(state))]
 
     def only_on(node: NodeId, other: NodeId) -> int:
