@@ -10,9 +10,9 @@ from mdcluster.md.io_counters import IoCounters
 
 @dataclass(slots=True)
 class RequestCounts:
-    """Application requests as [reads, others]. Failed requests also count as completed."""
+    """Counts of application requests. Each list is [reads, all other requests]."""
 
-    completed: list[int] = field(default_factory=lambda: [0, 0])
+    completed: list[int] = field(default_factory=lambda: [0, 0])  # includes failed requests
     in_flight: list[int] = field(default_factory=lambda: [0, 0])
     failed: int = 0
     error: str = ""  # the reason for the latest failure
@@ -28,10 +28,10 @@ class RequestCounts:
 class ActivitySample:
     requests: RequestCounts
     members: Mapping[DeviceId, IoCounters]
-    refusal_reason: str = ""  # set while the driver rejects requests before they are counted
+    refusal_reason: str = ""  # why the driver now rejects all requests without counting them
 
 
 @runtime_checkable
-class SampledDriver(Protocol):
+class SampledDriver(Protocol):  # a driver that reports request counts
     def activity(self, array: ArrayId) -> ActivitySample:
         """Sample the counts without blocking. Raise DriverError if the array is not running."""

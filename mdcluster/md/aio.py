@@ -1,7 +1,7 @@
 """A blocking wrapper of Linux native AIO, which runs a batch of small requests in two system calls.
 
-The kernel waits for a killed process's requests only when it frees the address space, so the
-daemon's `ProcessLock` lasts until then. No maintained AIO library works without its own event loop.
+A killed daemon's requests cannot outlive its `ProcessLock`: the kernel waits for them as it frees
+the address space, which holds the lock. Maintained AIO libraries all need their own event loop.
 """
 
 import ctypes

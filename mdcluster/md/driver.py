@@ -36,11 +36,11 @@ UNREADABLE_SLOT_WARNING = (
     "resynced; check that disk"
 )
 LAST_COPY_GONE_MESSAGE = "{} has the last copy of some data, and is gone; see mdcadm --why"
-"""Why no member may be added while data's only copy is missing: md could not apply the commit."""
+"""The error for adding a member while the last copy is missing, as md could not attach it."""
 
 
 class DriverError(MdclusterError):
-    """An md operation failed. The message names the array, member, operation and cause."""
+    """A driver call failed. The message names the array, member, operation and cause."""
 
 
 class ArrayBusyError(DriverError):
@@ -70,7 +70,7 @@ class ArrayStatus:
     array: ArrayId
     members: tuple[MemberStatus, ...]
     write_pending: bool
-    thread_idle: bool
+    thread_idle: bool  # whether md's thread has no failed I/O to handle
     writes_in_flight: int
     suspend_lo_sectors: int
     suspend_hi_sectors: int
@@ -88,18 +88,18 @@ class ArrayStatus:
     unreadable: Ranges = ()  # the array ranges in which members may hold poison
 
     @property
-    def clean(self) -> bool:
-        """Whether no member failure blocks writes. Only then has a suspended range taken effect."""
+    def clean(self) -> bool:  # whether no member failure is pending
+        """Whether no member failure blocks writes. If one does, suspending may not drain writes."""
         has_failure = any(m.blocked or m.unacknowledged_errors for m in self.members)
         return not self.write_pending and self.thread_idle and not has_failure
 
 
 @dataclass(frozen=True, slots=True)
-class SyncStep:
+class SyncStep:  # the result of syncing one window
     """The result of one `limit_sync` call, which advances a sync operation by one window.
 
-    `planned_sectors` were due to be copied or compared. `copied_sectors` equals that number only if
-    the window is complete. A driver without exact counts verifies completion otherwise, or raises.
+    `planned_sectors` counts the sectors to copy or compare, and `copied_sectors` equals it only if
+    the window is complete. A driver that cannot count sectors raises if the window is incomplete.
     `mismatched_sectors` sums the differences that a check or repair found on each member. The
     kernel's mismatch_cnt counts whole requests of up to 64 KiB.
     `unreadable` lists the array sectors that no in-sync member could supply. A window that would
@@ -139,10 +139,10 @@ class BadSectorEvents(Protocol):
 
 
 class MdDriver(Protocol):
-    """The operations on this host's md arrays, in the kernel or in user space."""
+    """The interface that starts, changes and syncs this host's arrays, in kernel or user space."""
 
     @property
-    def serial_holds(self) -> bool:
+    def serial_holds(self) -> bool:  # whether nodes must take turns to suspend writes
         """Whether only one node at a time may move its suspended range, as before Linux 6.7."""
 
     @property
@@ -150,14 +150,14 @@ class MdDriver(Protocol):
         """Whether arrays keep running after this process exits, so that `inherit` finds them."""
 
     @property
-    def strangers(self) -> tuple[str, ...]:
+    def strangers(self) -> tuple[str, ...]:  # running arrays that were not taken over
         """The kernel names of cluster arrays that run on this host but were not taken over."""
 
     @property
-    def in_use(self) -> dict[DeviceId, DiskIdentity]:
+    def in_use(self) -> dict[DeviceId, DiskIdentity]:  # the disks that md has open
         """The disks of the members that md has attached on this host, except faulty members."""
 
-    def in_use_by(self, array: ArrayId) -> dict[DeviceId, DiskIdentity]:
+    def in_use_by(self, array: ArrayId) -> dict[DeviceId, DiskIdentity]:  # its open disks
         """Like `in_use`, but return only the members of one array."""
 
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
@@ -167,10 +167,9 @@ class MdDriver(Protocol):
         of them that are running are returned, as the caller treats the rest as stopped. An unknown
         running array is taken over if possible, or listed in `strangers`. On return, in each array:
 
-        * All writes are suspended, as by `hold` of the whole array, and the earlier suspended range
-          was never lifted in between. Writes may still be in flight, since a failed write does not
-          return until it is unblocked.
-        * Copying has stopped, as after `stop_sync`. md would continue to the last `limit_sync`.
+        * All writes are suspended, as by `hold` of the whole array, with no gap since the earlier
+          suspended range. Failed writes may still be in flight until they are unblocked.
+        * Copying has stopped, as after `stop_sync`. Left alone, md would finish its window.
         * Reads use a single copy, and no write has been unblocked by `unblock` or `activate`.
         * The bitmap slot and its bits are unchanged.
 
@@ -244,11 +243,11 @@ class MdDriver(Protocol):
         """Detach a healthy member like `fail`. Writes that miss the member wait for `activate`."""
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
-        """Stop a `fail` call in progress from waiting for hung I/O on the `failed` members.
+        """Make a `fail` call in progress return sooner: end its wait for I/O on `failed` members.
 
-        `fail` may also wait for a suspended range to move (`serial_holds`) or for a sync to stop,
-        which may in turn wait for writes that failed only on the `failed` members. With `free`,
-        such writes are unblocked. The call has no effect if nothing is waiting.
+        `fail` may also be stuck behind a change of the suspended range or the stop of a sync, which
+        themselves wait for blocked writes. `free` unblocks the writes that failed only on the
+        `failed` members. The call has no effect if nothing is waiting.
         """
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None: ...
@@ -262,20 +261,18 @@ class MdDriver(Protocol):
 
         Writes that a failure has blocked stay blocked. md refuses to attach during a sync
         (drivers/md/md.c, slot_store), so a running sync is interrupted: its `limit_sync` raises,
-        and the caller must call `stop_sync` and start again.
-
-        A `replacement` recovers in the role of an in-sync member, which md continues to read and
-        write (want_replacement).
+        and the caller must call `stop_sync` and start again. A `replacement` recovers in the role
+        of an in-sync member, which md continues to read and write (want_replacement).
         """
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
-        """Return why a member cannot be attached now, or ''. `reshape` asks about a reshape.
+        """Return why attaching a member, or with `reshape` a reshape, is unsafe now, or ''.
 
-        The kernel first waits for all outstanding member I/O, and waits forever if that I/O fails.
-        Before Linux 6.7, attaching a member does not wait.
+        Before either change, the kernel waits for all outstanding member I/O, forever if that I/O
+        fails. Before Linux 6.7, only a reshape waits.
         """
 
-    async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
+    async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:  # sets in_sync
         """Mark recovered members as in sync, so that reads may use them.
 
         Pass all members of a recovery at once, or md would start to recover the others again.
@@ -294,9 +291,9 @@ class MdDriver(Protocol):
     async def set_size(self, array: ArrayId, size_sectors: int, visible_sectors: int) -> None:
         """Use `size_sectors` of each member (component_size), and expose `visible_sectors` of it.
 
-        A resize takes two calls. Each node first uses the larger size and exposes the smaller one.
-        Once all nodes have done so, both become the new size. All other calls see the new sizes on
-        return. New space keeps the members' old contents and is not resynced automatically.
+        A resize takes two calls on each node. The first uses the larger of the old and new size,
+        and exposes the smaller. Once all nodes have made it, the second sets both to the new size.
+        The sizes apply on return. New space keeps its old contents and is not resynced by itself.
         I/O beyond the exposed size fails, but the kernel may still send an earlier blocked write to
         the space that was cut off. A spectator may continue with only part of a larger size.
 
@@ -320,7 +317,7 @@ class MdDriver(Protocol):
     def write_count(self, array: ArrayId) -> int | None:
         """Count this node's application writes since the array started. None means unknown."""
 
-    async def hold_all(self, array: ArrayId, on: bool) -> None:
+    async def hold_all(self, array: ArrayId, on: bool) -> None:  # suspends all writes
         """Suspend or resume all writes, as for a lost I/O lease. The suspended range is kept."""
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None: ...
@@ -382,11 +379,11 @@ class MdDriver(Protocol):
 
 
 SourceCheck = Callable[[ArrayId, Collection[DeviceId]], Awaitable[str]]
-"""Checks a sync's source members for writes from outside the cluster. Returns the finding or ''."""
+"""A search of a sync's source members for writes from outside the cluster. '' means none."""
 
 
 @runtime_checkable
-class CheckedSync(Protocol):
+class CheckedSync(Protocol):  # a driver that checks sync sources
     """A driver that can run a `SourceCheck` between each read of a sync and the matching write."""
 
     def check_sources_with(self, find_foreign_write: SourceCheck) -> None:
@@ -394,7 +391,7 @@ class CheckedSync(Protocol):
 
 
 @runtime_checkable
-class SlidingSync(Protocol):
+class SlidingSync(Protocol):  # a driver whose sync windows overlap
     """A driver that can copy the next window while the previous one is flushed and reported."""
 
     async def slide_sync(self, array: ArrayId, hi_sectors: int, lead_sectors: int) -> SyncStep:

@@ -7,27 +7,24 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 
 ERROR_GATES_LEVEL: Final = 5
-"""Below this feature level a node may still be downgraded to a release without error gates."""
+"""The feature level that enables error gates. Below it, nodes may return to code without them."""
 
 
 @runtime_checkable
 class ErrorGateDriver(Protocol):
-    """A driver whose members have error gates.
-
-    An `MdDriver` call may hang on I/O that a gate has paused, so these methods run concurrently.
-    """
+    """A driver with error gates. Its calls do not wait for `MdDriver` calls, which may hang."""
 
     def postpone_gates(self, until: Callable[[], bool]) -> None:
-        """Attach members without error gates until `until()` is true. Any thread may call it."""
+        """Attach members without error gates until `until()`, called in any thread, is true."""
 
-    def committed(self, state: ArrayState) -> None:
+    def committed(self, state: ArrayState) -> None:  # stops I/O to members that `state` drops
         """Stop new I/O to the members that `state` no longer uses, without blocking.
 
         Other nodes rely on this as soon as this node reports that it has begun to apply `state`.
         """
 
     async def release_gates(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        """Make these failed members' error gates fail I/O instead of pausing it, for `unblock`."""
+        """Prepare for `unblock`: make these failed members' error gates fail I/O, not pause it."""
 
     async def add_gates(self, array: ArrayId) -> None:
         """Add error gates to the members that lack one, if the array allows that now.
@@ -35,7 +32,7 @@ class ErrorGateDriver(Protocol):
         Unlike this interface's other calls, this one waits for the array's operations in progress.
         """
 
-    def unreachable(self) -> list[tuple[ArrayId, DeviceId]]:
+    def unreachable(self) -> list[tuple[ArrayId, DeviceId]]:  # members whose I/O fails
         """Return the members whose I/O is failing on this host."""
 
     def ungated(self) -> list[tuple[ArrayId, DeviceId]]:

@@ -103,7 +103,6 @@ class FaultInjector:
         return self.add_hook(path, refuse, direction=direction, purpose=purpose, times=times)
 
     def simulate_removal(self, path: str) -> Rule:
-        """Add a rule that fails all I/O to `path` with ENXIO, as for a removed device."""
         return self.fail(path, error=errno.ENXIO)
 
     def remove_rule(self, rule: Rule) -> None:

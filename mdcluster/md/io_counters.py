@@ -16,7 +16,7 @@ class IoCounters:
 
 
 @runtime_checkable
-class CountingDriver(Protocol):
+class CountingDriver(Protocol):  # a driver that reports per-member I/O counters
     def io_counters(self) -> Iterator[tuple[ArrayId, DeviceId, IoCounters]]: ...
 
 

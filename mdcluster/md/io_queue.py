@@ -39,7 +39,7 @@ class IoRequest:
     future: "asyncio.Future[Any]"  # gets the outcome, or RequestTimeoutError at the deadline
     started_s: float
     ended_s = 0.0
-    transfer: aio.Transfer | None = None  # the same read or write for Linux AIO, if it is allowed
+    transfer: aio.Transfer | None = None  # this request in AIO form, or None if it cannot use AIO
 
     def __init__(self, call: Callable[..., Any], *arguments: Any) -> None:
         self.call = call
@@ -84,7 +84,7 @@ class IoQueue:
     """The request queue of one member. Call its methods only from the event loop.
 
     `on_late_write` gets a future that resolves when a timed-out write returns. `before_batch` gets
-    True if an AIO batch contains writes. If that hook raises OSError, the requests run one by one.
+    whether an AIO batch has writes, and may raise OSError to have its requests run one by one.
     """
 
     def __init__(
@@ -111,9 +111,7 @@ class IoQueue:
         self._lock = threading.Lock()  # serialises starting threads and taking waiting requests
         self._waiting: deque[IoRequest] = deque()
         self._thread_count = 0
-        self._thread_starting = (
-            False  # True while an I/O thread starts; it will start another if needed
-        )
+        self._thread_starting = False  # Threads start one at a time; each starts the next.
 
     def submit(self, request: IoRequest) -> IoRequest:
         """Queue the request and return it. Its future never resolves before this call returns."""

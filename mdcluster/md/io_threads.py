@@ -18,9 +18,7 @@ from mdcluster.md.buffers import release_free_buffers
 
 IDLE_S: Final = 2.0
 _Inbox = SimpleQueue[Callable[[], None]]
-_idle_threads: list[
-    _Inbox
-] = []  # idle threads, reused newest first, so that surplus threads time out
+_idle_threads: list[_Inbox] = []  # reused newest first, so that surplus threads time out
 
 
 def spawn(work: Callable[[], None]) -> None:
@@ -38,7 +36,7 @@ def _serve(inbox: _Inbox) -> None:
         try:
             work = inbox.get(timeout=IDLE_S)
         except Empty:
-            with suppress(ValueError):  # `spawn` has just picked this thread, so it must not exit.
+            with suppress(ValueError):  # raised if `spawn` has just given this thread work
                 _idle_threads.remove(inbox)
                 break
             continue
@@ -50,7 +48,7 @@ def _serve(inbox: _Inbox) -> None:
 
 
 class Completions:
-    """`call_soon_threadsafe` with one wake-up for all calls that arrive together."""
+    """A queue of calls from threads to the event loop, which wakes once for many calls."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._calls: deque[tuple[Callable[[Any], object], object]] = deque()

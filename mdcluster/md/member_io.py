@@ -63,7 +63,7 @@ class IoSettings:
     timed_out_writes: TimedOutWrites
     faults: FaultInjector | None
     is_only_daemon: Callable[[], bool]  # False if another mdclusterd on this host may lock members
-    before_write: Callable[[str, DiskIdentity], None] | None = None  # may veto by raising OSError
+    before_write: Callable[[str, DiskIdentity], None] | None = None  # may raise to refuse a write
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ class MemberIo:
 
     @classmethod
     async def open(cls, path: str, settings: IoSettings, *, read_only: bool) -> "MemberIo":
-        """Raise DriverError if the open fails or times out, or a timed-out write is in flight."""
+        """Open a member. Raise DriverError on failure, or if an old write may still reach it."""
         request = IoRequest(_open, path, read_only, settings)
         try:
             opened = await IoQueue(path, settings.deadline_ms).submit(request).future
@@ -147,10 +147,7 @@ class MemberIo:
     async def read(
         self, offset_sectors: int, into: memoryview, purpose: Purpose = Purpose.DATA
     ) -> memoryview:
-        """Read into the aligned buffer `into`, and return it.
-
-        After an error the buffer must not be reused, because a timed-out read may still change it.
-        """
+        """Fill and return `into`. Never reuse it after an error, as a late read may change it."""
         await self.start_read(offset_sectors, into, purpose).future
         return into
 
@@ -333,7 +330,7 @@ def _open(path: str, read_only: bool, settings: IoSettings) -> _OpenedDevice:
 
 
 def _lock_exclusive(path: str, is_only_daemon: Callable[[], bool]) -> int:
-    """Return an O_EXCL descriptor, or -1 for a file or a disk that another mdclusterd may hold."""
+    """Lock a disk with O_EXCL. Return -1 for a file, or if another mdclusterd may hold the lock."""
     if not stat.S_ISBLK(os.stat(path).st_mode):
         return -1
     try:
@@ -432,7 +429,7 @@ def _write_all(fd: int, data: memoryview, offset_bytes: int, durable: bool, path
 
 
 def _punch_hole(fd: int, offset_bytes: int, length_bytes: int) -> int:
-    """Return 0 or an errno. Unlike BLKDISCARD, a punched hole reads as zeros on block devices."""
+    """Zero a range, which BLKDISCARD would not guarantee. Return 0 or an errno."""
     fallocate = getattr(_LIBC, "fallocate64", _LIBC.fallocate)
     failed = fallocate(fd, _PUNCH_HOLE, ctypes.c_int64(offset_bytes), ctypes.c_int64(length_bytes))
     return ctypes.get_errno() if failed else 0

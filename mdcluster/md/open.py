@@ -58,10 +58,10 @@ def _embedded_boot_id() -> str:
     return f"{text[:_UUID_VERSION_INDEX]}8{text[_UUID_VERSION_INDEX + 1 :]}"
 
 
-def may_lose_bits(incarnation: Incarnation) -> bool:
-    """Whether the incarnation may have used the kernel driver, whose bitmap can miss a write.
+def may_lose_bits(incarnation: Incarnation) -> bool:  # whether its bitmap can miss a write
+    """Whether this incarnation may have used the kernel driver, whose bitmap can miss a write.
 
-    The boot ID's UUID version decides, because the writer may never have heard from that host.
+    The UUID version of the boot ID shows the driver, even for a host that was never heard from.
     """
     return incarnation.boot_id[_UUID_VERSION_INDEX : _UUID_VERSION_INDEX + 1] != "8"
 

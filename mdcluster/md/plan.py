@@ -11,7 +11,7 @@ An attached spare gets its role by a second `add`. Removing it first would deadl
 waits for all writes, including those that are blocked until every node has applied this commit.
 
 A member that failed on this node is re-added only after its failure was committed and unblocked.
-An earlier commit may predate the failure, and no sync would copy the writes that the member missed.
+Without that commit, the cluster would not know that the member missed writes and needs a recovery.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -51,7 +51,7 @@ class Stop:
 class Fail:
     array: ArrayId
     device: DeviceId
-    split: bool = False
+    split: bool = False  # whether the member is healthy, and is detached for a snapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +150,7 @@ def plan(
         members = tuple(m for m in state.members if not state.is_split(m.device))
         state = replace(state, members=members)
     steps = _member_steps(status, state, paths, spectator)
-    if status.unreadable != state.unreadable:  # First, so that no read returns a member's poison.
+    if status.unreadable != state.unreadable:  # This step is first, so that no read returns poison.
         steps = (SetUnreadableStep(state.uuid, state.unreadable), *steps)
     if not spectator and status.has_bitmap != state.writes_bitmap:
         # Changing the bitmap lets the kernel start a sync, so it must precede adding a member.
@@ -341,7 +341,7 @@ async def _no_hook(_: ArrayId) -> None:
 async def run_steps(
     driver: MdDriver, steps: tuple[Step, ...], before_run: BeforeRun = _no_hook
 ) -> None:
-    """Make the planned driver calls until one raises. Planning again resumes from that point.
+    """Make the planned driver calls. After an error, a new plan contains the remaining calls.
 
     Stopping is forced even if the array is in use, as other nodes do not wait for a committed stop.
     """

@@ -33,15 +33,12 @@ class Copy:
 
 
 @dataclass(frozen=True, slots=True)
-class Piece:
-    """A range [lo, hi) of array sectors that is contiguous on each device.
-
-    `copies` are in the order in which md picks a source to read from, which for raid1 is by role.
-    """
+class Piece:  # an array range that is contiguous on each device
+    """A range [lo, hi) of array sectors that is contiguous on each device."""
 
     lo_sectors: int
     hi_sectors: int
-    copies: tuple[Copy, ...]
+    copies: tuple[Copy, ...]  # in the order in which md picks a source; by role for raid1
 
     @property
     def length_sectors(self) -> int:

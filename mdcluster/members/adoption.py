@@ -210,10 +210,7 @@ def _size_problems(one: PlainMember) -> Iterator[str]:
 
 
 def _role(sb: Superblock, newest: Superblock) -> int:
-    """Return the member's role in the newest superblock, looked up by device number as in mdadm.
-
-    A member whose recovery is unfinished lacks data, so it counts as a spare.
-    """
+    """Return the member's role in the newest superblock, or spare if it is not yet recovered."""
     if sb.feature_map & (FEATURE_RECOVERY | FEATURE_REPLACEMENT):
         return ROLE_SPARE
     roles = newest.dev_roles
@@ -236,7 +233,7 @@ def _layout_problems(members: Sequence[PlainMember], newest: Superblock) -> Iter
         here[role] = one.path
     active = {r for r in newest.dev_roles if r < newest.raid_disks}
     lacking = sorted(active - set(here))
-    # An array from a destroyed cluster may lack members, as it cannot be started to fail them.
+    # A destroyed cluster's array may be adopted without all members: nothing can fail them first.
     if lacking and not newest.has_guard_bit:
         yield (
             f"{len(lacking)} active members were not given (role {', '.join(map(str, lacking))}); "

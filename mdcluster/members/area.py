@@ -54,22 +54,19 @@ _ARRAY_LANE: rings.Lane = "array"
 
 @dataclass(frozen=True, slots=True)
 class CommitWrite:
-    """A commit to write to the members, with the writing node and the Unix time.
-
-    `version_on_members` is the newest commit version known to be on every member with current data.
-    """
+    """A commit to write to the members, with the writing node and the Unix time."""
 
     entry: Entry
     state: ArrayState
     cluster: ClusterState
     me: NodeId
     now_s: int
-    version_on_members: CommitVersion = ZERO_VERSION
+    version_on_members: CommitVersion = ZERO_VERSION  # every up-to-date member has this version
 
 
 @dataclass(frozen=True, slots=True)
 class AreaCache:
-    """Cached state of a member's cluster area. A later writer may change it, so it lasts a term."""
+    """The cached state of a member's cluster area, valid only for this writer's term."""
 
     term: int
     identity: DiskIdentity
@@ -77,7 +74,7 @@ class AreaCache:
     next_ring_index: int  # the index of the next record in this node's commit ring
     has_nonce: bool = False  # whether the member still has a nonce to erase
     last_contents: tuple[object, ...] = ()  # the newest commit in the ring, without its version
-    duplicate_index: int | None = None  # the ring's second newest record, if it equals the newest
+    duplicate_index: int | None = None  # the second newest record, if only its version differs
 
 
 def check_commit_write(write: CommitWrite) -> None:
@@ -259,7 +256,7 @@ def _refuse_old_copy(
     """Raise OldCopyError if the disk lacks a commit that is known to have been written to it."""
     least = min_version(write.state, member, write.version_on_members)
     newest = CommitVersion.of_events(superblock.events) if superblock is not None else ZERO_VERSION
-    if newest < least:  # A deposed writer can revert the superblock, but not others' commit rings.
+    if newest < least:  # A deposed writer may have reverted the superblock, so check the rings.
         newest = max(newest, CommitVersion(*read_member(path).newest_version))
     if newest < least:
         raise OldCopyError(
@@ -326,8 +323,8 @@ def _assign_rings(
 ) -> dict[UUID, int]:
     """Assign each node its previous commit ring, or else the lowest free one.
 
-    If rings run out, the writer takes the last ring. If it had none, a superblock from a deposed
-    writer's delayed write would look like the member's newest commit.
+    If rings run out, the writer takes the last one. Its commits must be in a ring, or they would
+    leave no trace once a deposed writer's delayed write has reverted the superblock.
     """
     known = {n.node_uuid: n.voter_index for n in before if n.voter_index is not None}
     shared = {node: known[node] for node in nodes if node in known}

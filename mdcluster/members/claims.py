@@ -47,12 +47,12 @@ from mdcluster.write_gate import GateCheck
 
 @dataclass(frozen=True, slots=True)
 class ClaimedDisk:
-    """A disk whose `original_block` a nonce has replaced. It is locked until it is a member."""
+    """A disk that is reserved by a nonce, and locked with O_EXCL until it becomes a member."""
 
     path: str
     identity: DiskIdentity | None
     nonce: Nonce
-    original_block: bytes
+    original_block: bytes  # the block that the nonce replaced
     lock: ExclusiveLock = field(default_factory=ExclusiveLock, compare=False)
 
 
@@ -103,7 +103,7 @@ def claim_problem(
 
 
 def describe_overwritten_data(seen: DeviceScan, arrays: Iterable[ArrayState]) -> str:
-    """Describe the data that --add would overwrite without asking, or return ''."""
+    """Return a notice if --add overwrites a member of a deleted array of this cluster, or ''."""
     if seen.superblock is None or not _is_of_forgotten_array(seen, arrays):
         return ""
     return f"{seen.path} no longer has the data of the former array {seen.superblock.set_name}"
@@ -211,10 +211,7 @@ def _has_newer_data(seen: DeviceScan, state: ArrayState | None) -> bool:
 def claim_disk(
     seen: DeviceScan, array: ArrayId, member: NewMember, check: GateCheck, *, exclusive: bool = True
 ) -> ClaimedDisk:
-    """Write a nonce to the disk and read it back, or raise MembersError or MetadataError.
-
-    This fails if another command has written a nonce or superblock since the scan `seen`.
-    """
+    """Write and verify a nonce. Raise MembersError if the metadata changed since scan `seen`."""
     path = seen.path
     lock = lock_exclusive(path) if exclusive else ExclusiveLock()
     try:

@@ -38,7 +38,7 @@ def _blocks_to_erase(seen: DeviceScan) -> Iterator[tuple[int, int]]:
     if seen.nonce is not None:
         yield NONCE_OFFSET_BYTES, BLOCK
     if seen.superblock is None and seen.header is None:
-        return  # The disk never became a member, so everything but the nonce is someone else's.
+        return  # The disk never became a member, so only the nonce is ours to erase.
     for copy in range(HEADER_COPIES):
         yield AREA_OFFSET_BYTES + copy * HEADER_BYTES, HEADER_BYTES
     with DeviceReader(seen.path) as device:

@@ -46,7 +46,7 @@ def read_superblock_and_headers(path: str) -> tuple[bytes, list[bytes]]:
 def find_foreign_write(
     path: str, expected: ExpectedMetadata, metadata: tuple[bytes, list[bytes]] | None = None
 ) -> str:
-    """Describe a write from outside the cluster, or return ''. `metadata` is metadata just read."""
+    """Describe a write from outside the cluster, or return ''. Read `metadata` unless given."""
     try:
         raw, headers = metadata or read_superblock_and_headers(path)
     except MetadataError:
@@ -84,7 +84,7 @@ def _describe_overwrite(seen: DeviceScan, expected: ExpectedMetadata, *, has_mag
         return "its cluster metadata is gone"
     if seen.version >= expected.min_version:
         return ""
-    # A deposed writer's delayed write can revert the superblock, but not others' commit rings.
+    # A deposed writer's delayed write may have reverted the superblock, so check the commit rings.
     device = read_member(seen.path)
     newest = CommitVersion(*device.newest_version)
     if newest >= expected.min_version or device.superblock is None:

@@ -1,7 +1,7 @@
 """Leave records: blocks on the members by which a node reports that it has stopped an array.
 
-Each voter has one block before the nonce, which only it writes, so no write gate applies. Claiming
-a disk erases all records, as their `join_epoch` restarts after a release or a fork (`forks.py`).
+Each voter alone writes its own block, so no write gate applies. Claiming a disk erases all records,
+since a released or forked array restarts its `join_epoch` count and old records could match again.
 """
 
 import struct
@@ -40,7 +40,7 @@ def encode_record(record: LeaveRecord) -> bytes:
 
 
 def _offset_bytes(path: str, device: DeviceId, record: LeaveRecord) -> int | None:
-    """Return where the node's record goes, or None if it has no block or the disk has a nonce."""
+    """Return the offset of this node's record, or None if the disk cannot hold one now."""
     proof = verify_member(path, require_uuid(record.array, "array"), require_uuid(device, "device"))
     if proof.header is None or proof.has_nonce or not proof.is_cluster_member:
         return None
@@ -93,11 +93,11 @@ class LeaveRecordStore:
     async def read(
         self, states: Iterable[ArrayState], incarnation: Incarnation
     ) -> tuple[LeaveRecord, ...]:
-        """Read each array's record. Stop at a missing one, as the node must then be fenced."""
+        """Read the incarnation's leave record for each array that it ran, until one is missing."""
         found = []
         for state in (state for state in states if incarnation in state.running):
             if (record := await self._read_one(state, incarnation)) is None:
-                break
+                break  # The node must be fenced anyway.
             found.append(record)
         return tuple(found)
 

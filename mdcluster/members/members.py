@@ -77,8 +77,7 @@ class MemberDisks:
     """The member disks of one daemon. Use it from a single event loop.
 
     `patterns`, `in_use` and `path_cache` are passed to `DeviceRegistry`. `entries` returns this
-    node's newest entries by key. `on_members` returns the newest commit version that is known to be
-    on every member of an array.
+    node's newest entries. `version_on_members` returns a version that all of an array's disks have.
     """
 
     def __init__(
@@ -98,9 +97,7 @@ class MemberDisks:
         version_on_members: Callable[[ArrayId], CommitVersion] = lambda _: ZERO_VERSION,
     ) -> None:
         self._version_on_members = version_on_members
-        self._writes_in_flight: set[object] = (
-            set()
-        )  # the metadata writes that are running in worker threads
+        self._writes_in_flight: set[object] = set()  # metadata writes in worker threads
         self._me = me
         self._gate = gate
         self._timing = timing
@@ -147,7 +144,7 @@ class MemberDisks:
         return write()
 
     def _write_if_intact(self, path: str, expected: ExpectedMetadata, write: Callable[[], T]) -> T:
-        """Call `write`, unless the member was adopted or overwritten, which `write` would hide."""
+        """Call `write` unless the member was adopted or overwritten. Writing would hide that."""
         self._ownership.check(path)
         if why := find_foreign_write(path, expected):
             raise errors.OverwrittenError(why)
@@ -201,7 +198,7 @@ class MemberDisks:
     async def paths_of(self, state: ArrayState) -> dict[DeviceId, str]:
         """Return the paths of the non-faulty members that this node can find, for `assemble`.
 
-        Raise AdoptedError if another cluster owns a member that md has not opened yet.
+        Raise AdoptedByOtherClusterError if another cluster owns a member that md has not opened.
         """
         for member in state.writable:
             # Drop our O_EXCL lock, in case we claimed the disk and a later writer committed it.
@@ -222,7 +219,7 @@ class MemberDisks:
     def former_paths(self) -> dict[DeviceId, str]:
         return self.registry.former_paths
 
-    async def look(self, paths: Iterable[str]) -> dict[str, DeviceScan]:
+    async def look(self, paths: Iterable[str]) -> dict[str, DeviceScan]:  # scans these devices
         """Scan these devices now. Errors are reported in each result's `problem`."""
         names = tuple(dict.fromkeys(paths))
         scans = await self.registry.scan_devices(names)
@@ -262,7 +259,7 @@ class MemberDisks:
             if seen.member_ids == (state.uuid, member.device)
         )
 
-    async def present(self) -> dict[DeviceId, str]:
+    async def present(self) -> dict[DeviceId, str]:  # scans for the paths of all members
         """Scan now, and return the path of every member on this node, except ambiguous clones."""
         devices = [one.device for one in await self.registry.scan() if one.device is not None]
         known = self.registry.paths
@@ -302,7 +299,7 @@ class MemberDisks:
     async def _write_one(
         self, member: Member, commit_write: area.CommitWrite, late_writes: bool
     ) -> str:
-        """Return why writing the member failed, or ''. Raise if the member is not to blame."""
+        """Write the commit. Return the member's error or ''. Raise if it is not to blame."""
         device = member.device
         cache = self._area_caches.pop(device, None)
         opened = self._in_use_by(commit_write.state.uuid).get(device)
@@ -351,13 +348,12 @@ class MemberDisks:
         return ""
 
     async def _is_being_claimed(self, path: str, device: DeviceId) -> bool:
-        """Whether the disk has a nonce but no commit yet. Its first commit may wipe data."""
+        """Whether the disk has a nonce but no commit yet, so that writing one may wipe its data."""
         seen = await self.registry.scan_device(path, probe=False)
         return seen.nonce is not None and not (seen.device == device and seen.member_ids)
 
     @property
     def _claims(self) -> list[ClaimedDisk]:
-        """The devices that this node has claimed with a nonce for a change in progress."""
         return [one for marked in self._claims_by_op.values() for one in marked]
 
     def _claim_of(self, array: ArrayId, device: DeviceId) -> ClaimedDisk | None:
@@ -380,7 +376,7 @@ class MemberDisks:
     # --- adoption ---------------------------------------------------------------------------
 
     async def adoption(self, paths: Sequence[str], name: str | None, force: bool) -> AdoptArray:
-        """Read these plain md members and return the change that adopts them, or raise."""
+        """Read these plain md members, and return the change that adopts them."""
         deadline_ms = self._timing.probe_deadline_ms
         calls = (
             self.workers.run(path, deadline_ms, partial(read_plain_member, path, force))
@@ -445,7 +441,7 @@ class MemberDisks:
     async def _fork_problem(
         self, members: Sequence[NewMember], scans: Sequence[DeviceScan], force: bool
     ) -> str:
-        """Refuse a disk used apart from its array. `force` permits a new member, not a re-add."""
+        """Return an error if a disk holds a fork of its array. `force` allows it, but no re-add."""
         for member, seen in zip(members, scans, strict=True):
             overruled = force and seen.device != member.device
             if not overruled and (why := await self.forks.refusal(seen)):
@@ -559,10 +555,9 @@ class MemberDisks:
     # --- erasing metadata -------------------------------------------------------------------
 
     async def erase(self, array: ArrayId, device: DeviceId, path: str, force: bool) -> str:
-        """Erase the md and cluster metadata of a device. Return the error, or ''.
+        """Erase a device's md and cluster metadata. Return the error, or ''.
 
-        `path` is only a hint. `force` also erases a disk that was used apart from its array, or
-        that belongs to another cluster.
+        `path` is only a hint. `force` also erases a forked disk, or a disk of another cluster.
         """
         scans = await self.registry.scan([path])
         seen = [one for one in scans if one.member_ids == (array, device)]
@@ -600,7 +595,7 @@ class MemberDisks:
     # --- verifying devices in a round before a commit ---------------------------------------
 
     async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool = False) -> VerifyResult:
-        """Find each device by its nonce or, if it has none, by the UUID in its superblock.
+        """Find each device by the nonce in its claim or, without one, by its superblock's UUID.
 
         `named` means that the user gave the paths on this host, so each path must lead to the disk
         that has the writer's nonce. In the result, `found` has each member's commit version, which
@@ -628,7 +623,7 @@ class MemberDisks:
             if len(same) > 1:  # Disks with one UUID cannot be told apart once the nonce is erased.
                 return VerifyResult(_duplicate_problem(claim, same, "the UUID"))
             if not seen:
-                if not same:  # A member that has already lost its nonce to a commit keeps its path.
+                if not same:  # Keep the path if a commit has replaced the nonce by a superblock.
                     self.registry.forget(claim.device)
                 why = self._why_missing(claim, scans)
                 missing.append((claim.device, f"{why}; {STABLE_PATH_ADVICE}" if named else why))
@@ -669,7 +664,7 @@ class MemberDisks:
     async def _in_sync_fork_problem(
         self, claims: Sequence[DeviceClaim], scans: Sequence[DeviceScan]
     ) -> str:
-        """Refuse an in-sync member whose history diverged, or older members would start alone."""
+        """Return an error if an in-sync member holds a fork, so that no start omits its data."""
         opened = {claim.device for claim in claims if not claim.nonce}
         for seen in (one for one in scans if one.device in opened):
             entry = self._entries().get(seen.array or "")

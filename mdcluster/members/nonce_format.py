@@ -92,7 +92,6 @@ def changed_since_nonce(device: DeviceReader, nonce: Nonce | None) -> bool:
 
 
 def nonce_is_damaged(raw: bytes) -> bool:
-    """Whether the block has a nonce's magic number, but a bad checksum, length or version."""
     return raw[: len(_MAGIC)] == _MAGIC and decode_nonce(raw) is None
 
 

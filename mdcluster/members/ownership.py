@@ -49,22 +49,20 @@ def adopted_reason(path: str, owner: str, hint: str = OUTDATED_HINT) -> Reason:
 
 
 class Ownership:
-    """A check that no other cluster has adopted a member. The daemon sets its callbacks at start.
-
-    `on_refused` is called in the writing thread when `before_write` refuses a write.
-    """
+    """A check that no other cluster has adopted a member."""
 
     def __init__(self) -> None:
         self.cluster_uuid: Callable[[], str | None] = lambda: None
+        # Called in the writing thread when `before_write` refuses a write.
         self.on_refused: Callable[[DiskIdentity, str], None] = lambda _identity, _why: None
         self._checked_ms: dict[DiskIdentity, int] = {}
-        # By path: our cluster UUID and a digest of the cluster area headers that last passed.
+        # For each path, our cluster UUID and a digest of the headers that last passed `check`.
         self._verified_headers: dict[str, tuple[str | None, bytes]] = {}
 
     def check(
         self, path: str, identity: DiskIdentity | None = None, copies: list[bytes] | None = None
     ) -> None:
-        """Raise AdoptedError if another cluster owns the device. An unreadable device passes.
+        """Raise AdoptedByOtherClusterError if another cluster owns the device and it is readable.
 
         If `identity` is given, a different disk at `path` is ignored. `copies` are the cluster
         area's header copies, if the caller has just read them.
@@ -88,10 +86,7 @@ class Ownership:
             raise AdoptedByOtherClusterError(adopted_reason(path, owner))
 
     def before_write(self, path: str, identity: DiskIdentity) -> None:
-        """Raise OSError if another cluster owns the member.
-
-        The embedded driver calls this before each write, since its process may have been frozen.
-        """
+        """Raise OSError if another cluster adopted the member, say while this daemon was frozen."""
         now_ms = boottime_ms()
         if now_ms - self._checked_ms.get(identity, -RECHECK_MS) < RECHECK_MS:
             return

@@ -28,7 +28,7 @@ def last_commit(device: ScannedDevice) -> Entry | None:
 
 
 def read_last_commit(path: str, header: AreaHeader) -> Entry | None:
-    """Read a disk's last commit. Any member's cluster area `header` serves to locate the rings."""
+    """Read a disk's last commit. `header`, which may be another member's, locates the rings."""
     try:
         with DeviceReader(path) as reader:
             rings = tuple(

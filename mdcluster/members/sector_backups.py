@@ -37,7 +37,7 @@ class SectorBackups:
         self._workers = Workers()
 
     async def save(self, state: ArrayState, new: Ranges, paths: Mapping[DeviceId, str]) -> None:
-        """Back up the `new` unreadable ranges before the driver poisons them. Only log errors."""
+        """Back up the `new` unreadable ranges before the driver poisons them. Errors are logged."""
         for member in state.members:
             spans = intersection(new, sectors_to_salvage(state, member))
             if not spans or (path := paths.get(member.device)) is None:

@@ -51,7 +51,7 @@ def import_node_bits(
 ) -> None:
     """Copy the dirty bits of an adopted kernel md-cluster array to `MD_CLUSTER_BITS_SLOT`.
 
-    Call this before replacing the superblock, so that the next writer can repeat it after a crash.
+    Call this before replacing the superblock, so that the next writer can redo an unfinished copy.
     """
     if MD_CLUSTER_BITS_SLOT not in state.slots or not md_cluster_bitmaps.is_clustered(superblock):
         return
@@ -73,7 +73,7 @@ def zero_slot(
     verify_member(path, require_uuid(state.uuid, "array"), require_uuid(member.device, "device"))
     area = area_layout(state)
     at_bytes = slot_offset_sectors(state, index) * SECTOR
-    with DeviceReader(path) as reader, suppress(DeviceError):  # Zero it if it cannot be read, too.
+    with DeviceReader(path) as reader, suppress(DeviceError):  # An unreadable slot is zeroed too.
         if not any(reader.read(at_bytes, area.slot_bytes)):
             return
     with DeviceWriter(path, check, bypass_udev=True) as writer:

@@ -67,11 +67,11 @@ def verify_member(path: str, array: UUID, device: UUID) -> VerifiedMember:
 def is_late_release(
     path: str, superblock: Superblock | None, header: AreaHeader | None, used_since: bool = False
 ) -> bool:
-    """Whether a frozen writer's --release reached the disk after the array was adopted again.
+    """Whether a deposed writer's delayed --release hit the disk after the array was adopted again.
 
-    An adoption empties the commit rings, so all commits in them are then newer than the superblock.
-    An adoption that was interrupted after its first commit looks the same, but leaves a nonce.
-    `used_since` means that mdadm wrote to the disk after that nonce, and makes the result False.
+    The sign is a plain superblock that is older than all commits in the rings, which an adoption
+    empties. An interrupted adoption looks the same, but leaves a nonce. If mdadm wrote to the disk
+    after that nonce (`used_since`), the result is False.
     """
     if superblock is None or superblock.has_guard_bit or header is None or used_since:
         return False

@@ -22,10 +22,10 @@ def wipe_after_cluster_area(
 ) -> bool:
     """Erase signatures after the cluster area. Return whether any remain at the disk's start.
 
-    Changing the start invalidates the nonce, so it is wiped along with the superblock write.
+    The caller wipes the start as it writes the superblock, as doing so now would void the nonce.
     """
     found: Sequence[Signature] = ()
-    with suppress(OSError):  # If libblkid cannot probe the disk, the user has agreed to lose it.
+    with suppress(OSError):  # If probing fails, go on: the user has agreed to lose the disk's data.
         found = find_signatures(gated.path)
     has_md = any(one.offset_bytes == SUPER_OFFSET_BYTES for one in found)
     was_member = has_md or proof.header is not None
@@ -45,7 +45,6 @@ def wipe_after_cluster_area(
 
 
 def zeroed_start_with_superblock(superblock: bytes) -> bytes:
-    """Return the disk's contents up to the nonce: the superblock, surrounded by zeros."""
     return (bytes(SUPER_OFFSET_BYTES) + superblock).ljust(NONCE_OFFSET_BYTES, b"\0")
 
 

@@ -9,8 +9,7 @@ The rules follow those of md for arrays with external metadata and external bad 
 * A write completes on the remaining members, but is not acknowledged while the array is
   write-pending, even if it was admitted before the failure. So no node can read the old data from
   the failed member after the acknowledgement.
-* The last good member of a mirror set is never dropped. Its errors return EIO, and its I/O has no
-  deadline.
+* The last good member of a mirror set is never dropped or timed out. Its errors return EIO.
 
 Unlike in the kernel, `activate` unblocks nothing while a member is still blocked. An error between
 the last status sample and `activate` therefore cannot go unnoticed.
@@ -47,17 +46,15 @@ _PIECES_AT_ONCE = 32
 _TRIM_STEP_SECTORS = 32768  # small, because suspending a range waits for any trim in flight
 _TRIM_CHUNKS = 16  # the number of bitmap chunks that a long trim marks dirty in one bitmap write
 _SubmitWrite = Callable[[AttachedMember, int, Piece], IoRequest]
-"""Submits the write of a range of array sectors to a member, starting at the given sector."""
+"""A function that starts to write one piece to a member, at the given sector of that member."""
 
 
 @dataclass(frozen=True, slots=True)
 class ArraySettings:
-    """An array's options and callbacks. `report_failure` is called once per failed member."""
-
     slot_offset_sectors: int
     read_only: bool
     bitmap_clear_s: float
-    report_failure: Callable[[DeviceId, str], None]
+    report_failure: Callable[[DeviceId, str], None]  # called once per failed member
     report_bad_sectors: Callable[[Ranges], None] = lambda _: None
     report_refusal: Callable[[DeviceId, str], None] = lambda *_: None
 
@@ -85,13 +82,13 @@ class EmbeddedArray:
         self.reads_pinned = state.resync_sectors is not None or any(
             slot.dirty for slot in state.slots
         )
-        self.avoided_members: frozenset[DeviceId] = frozenset()  # read only as a last resort
+        self.avoided_members: frozenset[DeviceId] = frozenset()  # members to read as a last resort
         self.resyncing = False
-        self.read_lease_end_ms: int | None = None  # the end of a spectator's read lease
+        self.read_lease_end_ms: int | None = None  # None except on a spectator
         self._has_torn_write = False
         self.slot_offset_sectors = settings.slot_offset_sectors
         self._is_spectator = settings.read_only or settings.slot_offset_sectors < 0
-        self.admin_read_only = state.readonly
+        self.admin_read_only = state.readonly  # set by the administrator
         self.has_bitmap = state.writes_bitmap
         self._read_retries = 0
         self._read_counter = itertools.count()
@@ -163,13 +160,13 @@ class EmbeddedArray:
             await self.writes.wait_until_unblocked()
 
     async def trim(self, offset_bytes: int, length_bytes: int) -> None:
-        """Punch a hole in every copy. Do nothing once a member has rejected hole punching."""
+        """Punch a hole in every copy, unless some member does not support hole punching."""
         await self.discard(offset_bytes, length_bytes, lambda: True)
 
     async def discard(
         self, offset_bytes: int, length_bytes: int, wanted: Callable[[], bool]
     ) -> None:
-        """Trim the range in parts while `wanted()` is true. Each part is handled like a write."""
+        """Trim the range in parts, stopping once `wanted()` says that the client is gone."""
         lo, end = self._checked_sectors(offset_bytes, length_bytes)
 
         def submit(member: AttachedMember, at: int, piece: Piece) -> IoRequest:
@@ -233,8 +230,8 @@ class EmbeddedArray:
     async def _write_piece(self, piece: Piece, submit: _SubmitWrite) -> bool:
         """Write a range to all its mirrors, and return whether every role received the write.
 
-        Raise OSError if no in-sync member took the write, or if the write failed on a member that
-        stays in use as the last copy of other data, because other nodes still read that member.
+        Raise OSError if no in-sync member took the write. Also raise if the write failed on a
+        member that must stay in use as a last copy, since other nodes would read old data there.
         """
         members = [(m, copy) for copy in piece.copies for m in self.members.in_role(copy.role)]
         requests = [submit(m, m.sector_of(copy), piece) for m, copy in members]
@@ -257,7 +254,7 @@ class EmbeddedArray:
             raise OSError(errno.EIO, f"array {self.name}: the write failed on every good member")
         for (member, _), ok in zip(members, done, strict=True):
             if not ok and member.readable:
-                # The copies differ until they are resynced, after this node next stops the array.
+                # The copies now differ, until the resync after this node next stops the array.
                 self._has_torn_write = True
                 text = f"the write failed on {member.io.path}, which cannot be set faulty"
                 raise OSError(errno.EIO, f"array {self.name}: {text}")
@@ -271,7 +268,7 @@ class EmbeddedArray:
         return True
 
     async def _flush_members(self) -> bool:
-        """Return whether any role missed the flush. Raise OSError if all mirrors of a range did."""
+        """Flush, and return whether any role missed it. Raise OSError if a whole mirror set did."""
 
         async def flush(member: AttachedMember) -> bool:
             if member.failed:
@@ -472,7 +469,7 @@ class EmbeddedArray:
                     if chunk_sectors not in (0, self.bitmap.chunk_sectors):
                         self.bitmap = await self.bitmap.with_chunk_size(chunk_sectors)
                     await self.bitmap.rewrite()
-                    if not self.all_writes_complete:  # A member missed writes that no bitmap has.
+                    if not self.all_writes_complete:  # A member missed writes at unknown places.
                         await self.bitmap.mark_for_sync(0, end)
                 except OSError as error:
                     raise DriverError(f"array {self.name}: cannot add a bitmap: {error}") from error
@@ -491,8 +488,8 @@ class EmbeddedArray:
         """Load this node's bitmap slot from the members, and pin reads if any chunk is dirty."""
         found = await self._read_slot_copies(self.slot_offset_sectors)
         self.bitmap.load(union(map(strip_header, found)))
-        # Only the kernel driver puts a header in a bitmap slot. The members' copies of the slot
-        # differ if a member was attached while this node was not running the array.
+        # Rewrite the slot to remove a header left by the kernel driver, or to make its copies
+        # equal. They differ if a member was attached while this node was not running the array.
         if any(map(has_header, found)) or len(set(found)) > 1:
             await self.bitmap.rewrite()
         self.reads_pinned = self.reads_pinned or self.bitmap.needs_sync()
@@ -502,7 +499,7 @@ class EmbeddedArray:
         return union(map(strip_header, await self._read_slot_copies(offset_sectors)))
 
     async def _read_slot_copies(self, offset_sectors: int) -> list[bytes]:
-        """Read a bitmap slot from each active member. A read error on a last copy sets all bits."""
+        """Read a bitmap slot from each active member. An unreadable last copy reads as all ones."""
         found = []
         for member in self.members:
             if member.role < 0 or member.failed:
@@ -522,7 +519,7 @@ class EmbeddedArray:
         return found
 
     async def _flush_before_clear(self) -> bool:
-        """Flush the members. Return whether all have every write, so that bits may be cleared."""
+        """Flush the members, and return whether they are equal, so that bits may be cleared."""
         if self._is_spectator or self.members.degraded or self.members.failure_pending:
             return False
         try:

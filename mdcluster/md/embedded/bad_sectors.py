@@ -17,14 +17,14 @@ REPORT_AGAIN_MS = 60_000
 
 
 class BadSectors:
-    """An array's bad sectors. Poison may lie in `unreadable`, and `report` requests a repair."""
+    """Reads around an array's bad sectors, and calls `report` to have the cluster repair them."""
 
     def __init__(
         self, members: MemberSet, unreadable: Ranges, report: Callable[[Ranges], None]
     ) -> None:
         self._members = members
         self._report = report
-        self.unreadable = unreadable
+        self.unreadable = unreadable  # the ranges in which members may hold poison
         self._rewritten_ranges: Ranges = ()
         self._reported_ranges: Ranges = ()
         self._reported_ms = 0
@@ -51,11 +51,8 @@ class BadSectors:
 
     async def read_copies(
         self, piece: Piece, unit_sectors: int, purpose: Purpose
-    ) -> list[tuple[AttachedMember, int, bytes]]:
-        """Return (member, member sector, data) for each in-sync copy, with poison for bad sectors.
-
-        Raise OSError if a whole member fails.
-        """
+    ) -> list[tuple[AttachedMember, int, bytes]]:  # Raises OSError if a whole member fails.
+        """Return (member, sector, data) per in-sync copy. Bad sectors read as poison."""
         found = []
         for copy in piece.copies:
             for member in self._members.in_role(copy.role):
@@ -69,7 +66,7 @@ class BadSectors:
     async def _read(
         self, member: AttachedMember, at: int, span: tuple[int, int], unit: int, purpose: Purpose
     ) -> bytes:
-        """Read `span`. Errors can take seconds, so narrow one down by page first, then by block."""
+        """Read `span`. Failed reads are slow, so locate bad sectors by page, then by block."""
         lo, hi = span
         buffer = aligned_buffer((hi - lo) * SECTOR)
         try:

@@ -16,7 +16,7 @@ from mdcluster.metadata import bitmap as raw
 PAGE_BYTES: Final = 4096
 
 SlotWriter = Callable[[int, bytes], Awaitable[None]]
-"""Writes durably at a byte offset of a bitmap slot. Raises OSError if all in-sync members fail."""
+"""A function that durably writes part of a bitmap slot, or raises OSError if no member can."""
 
 
 class SlotBitmap:
@@ -39,9 +39,7 @@ class SlotBitmap:
         self._durable = bytearray(self.size_bytes)  # the bits known to be set on all members
         self._needs_sync = bytearray(self.size_bytes)
         self._writes_by_chunk: Counter[int] = Counter()
-        self._last_write_s: dict[
-            int, float
-        ] = {}  # when each recently written chunk was last written
+        self._last_write_s: dict[int, float] = {}  # by chunk, for recently written chunks
         self._idle = bytearray(self.size_bytes)  # dirty chunks without a current or recent write
         self._dirty_pages: set[int] = set()
         self._change_count = 0
@@ -100,12 +98,11 @@ class SlotBitmap:
         self._mark_bits_for_sync(bytes(self._bits))
 
     async def rewrite(self) -> None:
-        """Durably write the whole slot again, for example for a new member."""
         self._mark_pages_dirty(0, 8 * self.size_bytes)
         await self._flush()
 
     async def with_chunk_size(self, chunk_sectors: int) -> "SlotBitmap":
-        async with self._clear_lock, self._lock:  # A cancelled bitmap write could still land later.
+        async with self._clear_lock, self._lock:  # Let bitmap writes end; `close` cannot stop them.
             await self.close()
         return SlotBitmap(
             self.covered_sectors,
@@ -246,7 +243,6 @@ class SlotBitmap:
 
 
 def _runs(numbers: set[int]) -> Iterator[tuple[int, int]]:
-    """Yield the runs [first, end) of consecutive numbers, in ascending order."""
     for first in sorted(n for n in numbers if n - 1 not in numbers):
         end = first + 1
         while end in numbers:

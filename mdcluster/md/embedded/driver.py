@@ -69,7 +69,7 @@ class EmbeddedDriver:
     its chunk. `is_only_daemon` returns False if another mdclusterd on this host may lock members.
     """
 
-    serial_holds: Final = False
+    serial_holds: Final = False  # whether nodes must take turns to suspend writes
 
     def __init__(
         self,
@@ -98,11 +98,11 @@ class EmbeddedDriver:
     # --- starting and stopping arrays -------------------------------------------------------
 
     @property
-    def strangers(self) -> tuple[str, ...]:
+    def strangers(self) -> tuple[str, ...]:  # running arrays that were not taken over
         return ()
 
     @property
-    def in_use(self) -> dict[DeviceId, DiskIdentity]:
+    def in_use(self) -> dict[DeviceId, DiskIdentity]:  # the disks that md has open
         return dict(pair for array in self._arrays for pair in self.in_use_by(array).items())
 
     def in_use_by(self, array: ArrayId) -> dict[DeviceId, DiskIdentity]:
@@ -290,7 +290,7 @@ class EmbeddedDriver:
             assembled_array.sync.interrupt()
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
-        """Call `fail`, which in this driver already makes writes in flight wait for `activate`."""
+        """Detach a member for a snapshot. In this driver, that is the same as `fail`."""
         await self.fail(array, device)
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
@@ -306,7 +306,7 @@ class EmbeddedDriver:
         await self._assembled(array).array.members.remove(device)
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
-        """Raise DriverError if the member does not fit, or has a timed-out write in flight."""
+        """Attach a member. Raise DriverError if it is unsuitable or has a timed-out write."""
         assembled_array = self._assembled(array)
         target = assembled_array.array
         if assembled_array.sync is not None:
@@ -330,7 +330,7 @@ class EmbeddedDriver:
                 return f"a write to {member.io.path} has not returned yet"
         return ""
 
-    async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
+    async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:  # sets in_sync
         for device in devices:
             self._assembled(array).array.members.mark_in_sync(device)
 
@@ -366,7 +366,7 @@ class EmbeddedDriver:
         self._assembled(array).array.bad_sectors.set_unreadable(unreadable)
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        """Suspend writes to [lo, hi). They have drained only if the array's status is `clean`."""
+        """Suspend writes to [lo, hi), and wait for those in flight unless a failure blocks them."""
         tracker = self._assembled(array).array.writes
         tracker.suspend(lo_sectors, hi_sectors)
         if lo_sectors < hi_sectors:
@@ -375,7 +375,7 @@ class EmbeddedDriver:
     def write_count(self, array: ArrayId) -> int | None:
         return self._assembled(array).array.writes.admitted_count
 
-    async def hold_all(self, array: ArrayId, on: bool) -> None:
+    async def hold_all(self, array: ArrayId, on: bool) -> None:  # suspends all writes
         tracker = self._assembled(array).array.writes
         tracker.all_suspended = on
         tracker.wake_waiters()
@@ -418,7 +418,7 @@ class EmbeddedDriver:
         self._find_foreign_write = find_foreign_write
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
-        """Raise DriverError if the array is read-only, already syncing or needs recovery first."""
+        """Start a sync. Raise DriverError if read-only, already syncing or recovery is due."""
         assembled_array, target = self._assembled(array), self._writable_array(array)
         if assembled_array.sync is not None:
             raise DriverError(

@@ -66,7 +66,7 @@ class MemberSet:
     """The attached members of one array.
 
     `report_failure` is called once per failed member, and `on_failure` when a member with a role is
-    dropped. `report_refusal` is called, rate-limited, while a last copy rejects single requests.
+    dropped. `report_refusal` reports, rate-limited, errors such as ENOSPC of the last good member.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class MemberSet:
         report_refusal: Callable[[DeviceId, str], None] = lambda *_: None,
     ) -> None:
         self._report_refusal = report_refusal
-        self._next_refusal_report_ms = 0  # the earliest time for the next `report_refusal`
+        self._next_refusal_report_ms = 0
         self.name = name
         self.geometry = geometry
         self._members = {member.entry.device: member for member in members}
@@ -114,7 +114,7 @@ class MemberSet:
     async def read(
         self, member: AttachedMember, at: int, into: memoryview, purpose: Purpose = Purpose.DATA
     ) -> None:
-        """Read from a member. A bad sector raises BadSectorError, and other errors fail it."""
+        """Read from a member. A bad sector raises BadSectorError. Other errors fail the member."""
         reading = member.io.start_read(at, into, purpose).future
         span = at, at + len(into) // SECTOR
         await self.await_access(member, reading, f"read of sector {at}", (span, purpose))
@@ -140,7 +140,7 @@ class MemberSet:
         member.bad_ranges = ranges.merged_to_count(
             ranges.union(member.bad_ranges, [span]), BAD_RANGES_MAX + 1
         )
-        # Bad sectors found by a sync never fail a member, as the sync repairs them or replaces it.
+        # Bad sectors that a sync finds never fail a member: the sync repairs or copies around them.
         tolerated = len(member.bad_ranges) <= BAD_RANGES_MAX or purpose is Purpose.COPY
         return tolerated or self.is_last_good(member)
 
@@ -218,7 +218,6 @@ class MemberSet:
 
     @property
     def writes_in_flight(self) -> int:
-        """The number of outstanding writes on the members that are not faulty."""
         return sum(m.io.writes_in_flight for m in self._members.values() if not m.faulty)
 
     def is_last_good(self, member: AttachedMember) -> bool:

@@ -6,7 +6,7 @@ nodes have suspended their writes, so the source cannot change during the copy. 
 checks the write gate right before each write. An unresolved member failure stops all copying.
 
 Between each read and its write, the source's metadata is checked for writes from outside the
-cluster. Formatting starts at a disk's front, so data read before a passed check is still good.
+cluster. Tools like mkfs overwrite the metadata first, so data read before a passed check is good.
 """
 
 import asyncio
@@ -63,7 +63,7 @@ class SyncCopier:
         array.resyncing = kind in _RESYNCING_KINDS
 
     async def copy_up_to(self, hi_sectors: int) -> SyncStep:
-        """Copy up to `hi_sectors`. Raise WriteGateClosedError, or DriverError on error or stop."""
+        """Copy up to `hi_sectors`. Raise on an error, a stop request or a closed write gate."""
         if self._copy_task is not None and not self._copy_task.done():
             raise DriverError(f"array {self._array.name}: the sync is already running")
         hi_sectors = min(hi_sectors, self._array.geometry.size_sectors)
@@ -92,7 +92,6 @@ class SyncCopier:
 
     @property
     def uses_bitmap(self) -> bool:
-        """Whether the sync copies only the chunks that are dirty in this node's bitmap slot."""
         if self.kind is SyncKind.RECOVER:
             targets = self._array.members.recovering
             return bool(targets) and all(m.entry.bitmap_covered for m in targets)
@@ -110,7 +109,7 @@ class SyncCopier:
         planned = sum(_batch_sectors(stretch) for stretch in self._batches(plan))
         self._step_failed, self._copied_sectors, self._mismatched_sectors = False, 0, 0
         self._unreadable = ()
-        # Take the list now, as this window may skip a range that is listed while it is copied.
+        # Read the unreadable ranges first: ranges added during the copy may not get their poison.
         listed = self._array.bad_sectors.unreadable
         self._refuse_if_failure_pending()
         batches = self._batches(plan)
@@ -158,7 +157,7 @@ class SyncCopier:
                     yield batch
 
     async def _copy_batches(self, batches: Iterator[list[Piece]]) -> None:
-        """Copy batches until none is left or one fails, which makes the buffer unsafe to reuse."""
+        """Copy batches until none is left. Stop at an error, as a late read may hit the buffer."""
         buffer = aligned_buffer(BATCH_SECTORS * SECTOR)
         for batch in batches:
             if self._stopping or self._step_failed:
@@ -304,7 +303,7 @@ class SyncCopier:
 
         await _gather_all(flush(member) for member in targets)
         self._refuse_if_failure_pending()
-        self._refuse_if_stopped()  # A member added meanwhile stops the sync, as it lacks this data.
+        self._refuse_if_stopped()  # Adding a member stops the sync, as that member lacks this data.
 
     def _fail_member(self, member: AttachedMember, what: str, error: OSError) -> DriverError:
         why = f"{what}: {error.strerror or error}"

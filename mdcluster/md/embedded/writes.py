@@ -57,9 +57,7 @@ class WriteTracker:
         self._locked_ranges: set[tuple[int, int]] = set()
         self._in_flight: set[AdmittedWrite] = set()
         self._admission_changed = _Signal()
-        self._write_drained = (
-            _Signal()
-        )  # notified when a write finishes or a member failure blocks it
+        self._write_drained = _Signal()  # notified when a write finishes or becomes blocked
 
     @property
     def in_flight(self) -> int:
@@ -85,7 +83,7 @@ class WriteTracker:
         self._write_drained.notify()
 
     async def wait_until_unblocked(self, write: AdmittedWrite | None = None) -> None:
-        """Wait until no member failure is pending. A `write` that has to wait counts as drained."""
+        """Wait until no member failure is pending. Meanwhile, `drain` does not wait for `write`."""
         if write is not None and self.failure_pending:
             write.blocked = True
             self._write_drained.notify()

@@ -53,9 +53,9 @@ class BlockBackend(Protocol):
     async def write(
         self, offset_bytes: int, data: memoryview | bytes, *, fua: bool, wanted: Callable[[], bool]
     ) -> None:
-        """Write the data, and return once it may be acknowledged or, with `fua`, is durable.
+        """Write the data, durably with `fua`, and return once it may be acknowledged.
 
-        Call `wanted` just before the write starts. False means a lost client, so do not write.
+        Skip the write if, just before it starts, `wanted()` says that the client has disconnected.
         """
 
     async def flush(self) -> None:
@@ -72,7 +72,7 @@ class DiscardingBackend(Protocol):
     async def discard(
         self, offset_bytes: int, length_bytes: int, wanted: Callable[[], bool]
     ) -> None:
-        """Trim the range while `wanted()` is true. The server calls this in place of `trim`."""
+        """Trim the range, stopping once `wanted()` says that the client has disconnected."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,10 +99,7 @@ class NbdExport:
     async def execute(
         self, request: Request, payload: memoryview, wanted: Callable[[], bool]
     ) -> bytes | memoryview:
-        """Execute one request, and return the data of a READ or else b"". Raise OSError on failure.
-
-        `wanted` returns whether the client is still connected.
-        """
+        """Run a request and return any data read. `wanted()` is False once the client is gone."""
         backend = self.backend
         error = proto.check_request(
             request,

@@ -140,8 +140,6 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class OptionHeader:
-    """The header of a client's option. `length_bytes` of data follow."""
-
     option: int
     length_bytes: int
 
@@ -245,7 +243,6 @@ def encode_info(info: Info, body: bytes) -> bytes:
 
 
 def encode_server_name(name: str) -> bytes:
-    """Encode one export's name for the reply to NBD_OPT_LIST."""
     raw = name.encode()
     return len(raw).to_bytes(4, "big") + raw
 

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-_IOV_MAX: Final = 1024  # IOV_MAX
+_IOV_MAX: Final = 1024  # the most buffers that one sendmsg accepts
 
 
 class ReplyQueue:
-    """Unsent replies. When one is sent or dropped, `on_done` gets the `cost` given to `put`."""
+    """A queue of unsent replies. `on_done` gets each reply's memory `cost` once it has left."""
 
     def __init__(
         self,

@@ -224,10 +224,7 @@ class _Connection:
 
 
 class NbdServer:
-    """A server for one array on one Unix socket with mode 0600.
-
-    `align_bytes`, a power of two, is the minimum block size. Misaligned requests get EINVAL.
-    """
+    """A server for one array on one Unix socket with mode 0600. Misaligned requests get EINVAL."""
 
     def __init__(
         self,
@@ -238,7 +235,7 @@ class NbdServer:
         limits: NbdLimits | None = None,
         align_bytes: int = 1,
     ) -> None:
-        """Raise ValueError for an invalid name or alignment. Only `start` opens the socket."""
+        """Check the export name, and that `align_bytes` is a power of two, or raise ValueError."""
         if not export or len(export.encode()) > proto.NAME_MAX_BYTES:
             raise ValueError(f"an export name needs 1 to {proto.NAME_MAX_BYTES} bytes")
         if not 1 <= align_bytes <= 65536 or align_bytes & (align_bytes - 1):
@@ -342,7 +339,6 @@ class NbdServer:
 
 
 def _in_flight_bytes(request: Request) -> int:
-    """Return the buffer memory that a request occupies until it is answered."""
     if request.command == Command.READ:
         return min(request.length_bytes, proto.PAYLOAD_MAX_BYTES)
     return request.payload_bytes

@@ -39,9 +39,7 @@ class StreamSocket:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
         self._sock = sock
         self._loop = asyncio.get_running_loop()
-        self._read_ahead = aligned_buffer(
-            _READ_AHEAD_BYTES
-        )  # Pages are allocated only on first use.
+        self._read_ahead = aligned_buffer(_READ_AHEAD_BYTES)  # takes no memory until first used
         self._buffered_lo = self._buffered_hi = 0
         self._bytes_since_yield = 0
         self._send_lock = asyncio.Lock()
@@ -52,7 +50,7 @@ class StreamSocket:
         self._hangup_poll.register(sock, 0)  # poll() always reports POLLHUP and POLLERR.
 
     def take_buffered(self, length_bytes: int) -> memoryview | None:
-        """Consume already buffered bytes, or return None. The next receive overwrites the view."""
+        """Consume bytes already received, or return None. They are valid until the next receive."""
         lo = self._buffered_lo
         if lo + length_bytes > self._buffered_hi:
             return None
@@ -116,9 +114,7 @@ class StreamSocket:
         if self._readable is None or self._readable.done():
             self._unregister_reader()  # No reader is waiting, so stop polling until one does.
         elif self._skip_next_event:
-            self._skip_next_event = (
-                False  # Skip a stale event. The loop reports it again if data is left.
-            )
+            self._skip_next_event = False  # The event may be stale; it recurs if data is left.
         else:
             self._skip_next_event = True
             self._readable.set_result(None)

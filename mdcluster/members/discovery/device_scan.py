@@ -54,7 +54,7 @@ class DeviceScan:
     other_cluster: str = ""  # the cluster that owns the device, if that is not this cluster
     witness_id: str = ""  # set if the device is a shared disk that serves as a witness
     late_release: bool = False  # whether a deposed writer's delayed --release cleared the guard bit
-    tail_signature_offset: int | None = None  # where the last MiB has other software's signature
+    tail_signature_offset: int | None = None  # of a foreign signature in the disk's last MiB
     lost_header: bool = False  # whether the cluster area's header is gone, but not the superblock
     last_commit: Entry | None = None  # from the commit rings; set by `MemberDisks.with_history`
     is_old_copy: bool = False  # whether the disk is an old copy of an in-sync member
@@ -137,7 +137,6 @@ class DeviceScan:
 
     @property
     def version(self) -> CommitVersion | None:
-        """The commit version in the superblock's event count."""
         return None if self.superblock is None else CommitVersion.of_events(self.superblock.events)
 
 
@@ -160,7 +159,7 @@ def identity_of(path: str) -> DiskIdentity:
 
 
 def scan_device(path: str, *, probe: bool = True) -> DeviceScan:
-    """Scan a device, with errors in `problem`. `probe` also seeks foreign data, which is slow."""
+    """Scan a device, reporting errors in `problem`. `probe` adds a slow search for file systems."""
     try:
         identity = identity_of(path)
         scanned_device = read_member(path, with_rings=False)

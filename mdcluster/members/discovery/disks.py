@@ -43,7 +43,6 @@ def list_partitions(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iter
 
 
 def _devices_on_cluster_arrays(proc: Path, sys: Path) -> set[str]:
-    """Return the names of the cluster arrays, and of all block devices stacked on them."""
     found: set[str] = set()
     every = sys.glob("block/md*")
     new = [x for x in every if attribute(x, "md/metadata_version") == _CLUSTER_METADATA_VERSION]

@@ -66,7 +66,7 @@ class DeviceRegistry:
         self._identities: dict[DeviceId, DiskIdentity] = {}
         self._cluster_members: tuple[ClusterMember, ...] = ()
         self.reappeared_members: frozenset[DeviceId] = frozenset()
-        """Members that md has open, but that the last scan found only as other block devices."""
+        """Members that md has open, but whose disk has returned under a new device number."""
         self.absent: set[DeviceId] = set()
         """Devices that once had a path, but that the latest scan did not find."""
         self._hints = {} if path_cache is None else load_path_cache(path_cache)
@@ -78,13 +78,9 @@ class DeviceRegistry:
         """A hook that adds information from the cluster's state to each scan result."""
         self._scans_begun = 0
         self._last_scan: tuple[int, tuple[DeviceScan, ...]] = (0, ())
-        self._skipped_members: dict[
-            DeviceId, DiskIdentity
-        ] = {}  # members in use that the last scan left
+        self._skipped_members: dict[DeviceId, DiskIdentity] = {}  # not read by the last scan
         self._scan_lock = asyncio.Lock()
-        self._wanted_devices: set[DeviceId] = (
-            set()
-        )  # devices that waiting callers want the next scan for
+        self._wanted_devices: set[DeviceId] = set()  # devices that the next scan must look for
         self._save_lock = asyncio.Lock()
         self._scan_semaphore = asyncio.Semaphore(PARALLEL_SCANS)
 
@@ -145,9 +141,7 @@ class DeviceRegistry:
 
     async def save_paths(self) -> None:
         if not self._paths.items() <= self._cached_paths.items():
-            async with (
-                self._save_lock
-            ):  # Concurrent callers then find that nothing is left to write.
+            async with self._save_lock:  # One write then serves all concurrent callers.
                 await self._write_path_cache()
 
     async def _write_path_cache(self) -> None:
@@ -250,7 +244,7 @@ class DeviceRegistry:
             if all(one.identity != in_use[device] for one in seen[device])
         )
         for device, same in seen.items():
-            # If several disks have this UUID, trust only the one that md has open or that we knew.
+            # Of several disks with this UUID, trust only the one that md has open or we saw before.
             if device in in_use:
                 right = [one for one in same if one.identity == in_use[device]]
             else:
@@ -265,10 +259,7 @@ class DeviceRegistry:
         return one.path == self._paths.get(device) if known is None else one.identity == known
 
     async def find(self, device: DeviceId) -> str:
-        """Return the device's path, scanning if it is unknown. Raise MembersError if not found.
-
-        Missing devices cause at most one scan per `RESCAN_MIN_MS`.
-        """
+        """Return the device's path, or raise MembersError. Scan at most once per RESCAN_MIN_MS."""
         if device not in self._paths:
             await self.refresh()
         path = self._paths.get(device)
