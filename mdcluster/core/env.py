@@ -47,10 +47,7 @@ class Timers:
 
 
 class Jitter:
-    """A seeded pseudo-random generator, which keeps the core deterministic.
-
-    It is Knuth's 64-bit linear congruential generator (MMIX). Only timeouts depend on it.
-    """
+    """Knuth's 64-bit linear congruential generator (MMIX), for reproducible random timeouts."""
 
     def __init__(self, seed: int) -> None:
         self._state = seed & 0xFFFFFFFFFFFFFFFF
@@ -88,7 +85,6 @@ class Env:
         self.timers.set(key, self.now_ms + delay_ms)
 
     def name_of(self, node: NodeId) -> str:
-        """Return the node's name in clusterips, or its UUID if the name is unknown."""
         if node in self.names:
             return self.names[node]
         voter = self.voter_of(node)

@@ -260,7 +260,7 @@ class Node:
             departures.FAILURE_RETRY_TIMER: self.on_failed_timer,
             departures.DEPARTURE_RETRY_TIMER: self.on_left_timer,
             departures.SHUTDOWN_TIMER: lambda _: self.departures.on_shutdown_timer(),
-            # These may arrive after stepping down. On the writer, `WriterTerm.handlers` overrides.
+            # These handlers serve late arrivals after a step-down. A writer has its own handlers.
             events.NoncesWritten: lambda e: self.env.emit(effects.DropNonces(e.op)),
             messages.PrepareReply: self._on_late_round_reply,
             messages.ProbeReply: self._on_late_round_reply,
@@ -273,7 +273,6 @@ class Node:
             handler(*args)
 
     def _inherit(self, arrays: frozenset[ArrayId]) -> None:
-        """Take over the arrays that md runs, and note those that should run here but do not."""
         self.replica.inherit(arrays)
         for array in sorted(arrays):
             self.suspensions.inherit(array)
@@ -484,10 +483,8 @@ class Node:
         self._report_requested_by = (sender.node, msg.term)
 
     def _try_report(self) -> None:
-        """Send the requested `NodeReport` once no write-gated I/O or range suspension is running.
-
-        A restarted daemon must also have caught up on the arrays that it inherited.
-        """
+        """Send the requested `NodeReport` once no write-gated I/O or range change is in progress,
+        and this daemon has caught up on the arrays that it inherited."""
         if (
             self._report_requested_by is None
             or self.gated_in_flight
@@ -601,7 +598,7 @@ class Node:
             self.suspensions.on_suspend_range(sender, msg)
 
     def on_range_suspended(self, ev: events.RangeSuspended) -> None:
-        """Handle the driver's result. If md is hung, stop answering so that this node is fenced."""
+        """Pass on the result of suspending a range. If md hangs, fall silent so as to be fenced."""
         if not ev.hung:
             self.suspensions.on_range_suspended(ev)
             return
@@ -640,7 +637,7 @@ class Node:
             self.term.reconcile()
 
     def _refuse_above_level(self, proposal: str, changes: tuple[Change, ...]) -> bool:
-        """Refuse changes that need a higher feature level, as an old writer cannot decode them."""
+        """Refuse `changes` if they need a higher feature level, and return whether they do."""
         if why := self.upgrade.refusal(changes, self.stable_state.cluster):
             self.env.emit(effects.ClientReply(proposal, "refused", why))
         return bool(why)
@@ -722,5 +719,5 @@ class Node:
 
 
 def _rejects_writer(msg: messages.Message) -> bool:
-    """Return whether `msg`, if its term is higher, is a node's rejection of this writer."""
+    """Return whether `msg` is a heartbeat reply, in which a higher term rejects the writer."""
     return isinstance(msg, messages.HeartbeatAck)

@@ -143,7 +143,6 @@ class Upgrade:
         return level_refusal(changes, cluster, self.nodes_below_level)
 
     def nodes_with_other_timing(self) -> list[str]:
-        """Return the names of the nodes that are not known to have this node's timing settings."""
         agree = {
             n for n, profile in self.profiles.items() if profile.timing == self.configured_timing
         }

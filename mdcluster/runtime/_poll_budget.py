@@ -4,7 +4,8 @@ import time
 from typing import Final
 
 CPU_SHARE: Final = 0.02
-"""The fraction of one CPU per periodic check. It is low, as the daemon has real-time priority."""
+"""The CPU share that one periodic check may use. It is low because the daemon runs with
+real-time priority."""
 
 
 class PollBudget:

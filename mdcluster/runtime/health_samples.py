@@ -39,7 +39,7 @@ class HealthSampler:
         if (state := self._state_of(array)) is None:
             return
         activity = None
-        with suppress(DriverError):  # The array does not run on this node.
+        with suppress(DriverError):  # The driver raises this if the array does not run here.
             activity = self._sampled_driver.activity(array) if self._sampled_driver else None
         one = self._arrays[array] = self._arrays.get(array) or ArrayMeasurements()
         one.sample(state, probes, activity, boottime_ms())

@@ -95,9 +95,7 @@ class History:
         return HistoryData(tuple(found), first, self._last_number)
 
     def _write_all(self) -> None:
-        at_line_start = (
-            False  # A crash or a full disk may have left half a line at the end of the file.
-        )
+        at_line_start = False  # A crash or a full disk may have left half a line in the file.
         while (line := self._lines.get()) is not None:
             try:
                 self._write(line if at_line_start else b"\n" + line)

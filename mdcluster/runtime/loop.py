@@ -408,12 +408,11 @@ def _check_encodable(event: events.ChangeRequested | events.DryRunRequested) -> 
 
 
 def _error_if_bug(error: BaseException) -> BaseException | None:
-    """Return the error if it is a bug, whose traceback belongs in the log, or else None."""
     return None if isinstance(error, MdclusterError) else error
 
 
 class CoreTimer:
-    """The core's only timer. A later deadline is cheap: the timer is rearmed only when it fires."""
+    """The core's only timer. Postponing it is cheap: it is rearmed only when the old time comes."""
 
     def __init__(self, clock_ms: Callable[[], int], fire: Callable[[], None]) -> None:
         self._clock_ms = clock_ms
@@ -433,7 +432,6 @@ class CoreTimer:
             self._handle = None
 
     def set(self, at_ms: int) -> None:
-        """Replace the deadline with `at_ms`. A deadline in the past fires at once."""
         self.at_ms = at_ms
         if self._handle is None or at_ms < self._armed_ms:
             self._arm()

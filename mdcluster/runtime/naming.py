@@ -8,7 +8,6 @@ from mdcluster.status.differences import DisplayNames
 
 
 def name_of(node: Node, uuid: str) -> str | None:
-    """Return the name of the node or array with this UUID, or None if it is unknown."""
     state = node.replica.states.get(uuid) or node.stable_state.array(uuid)
     return state.name if state else _node_names(node).get(NodeId(uuid))
 
@@ -23,7 +22,7 @@ def names_by_boot_id(node: Node, runtime: Runtime) -> dict[str, str]:
 
 
 def display_names(node: Node, registry: DeviceRegistry) -> DisplayNames:
-    """Return node names and device paths for describing a commit. A dry run needs more names."""
+    """Return the node names and device paths that are needed to describe a commit."""
     return DisplayNames("the writer", _node_names(node), registry.paths, ())
 
 

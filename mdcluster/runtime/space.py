@@ -34,7 +34,7 @@ class SpaceWatch:
 
     async def run(self) -> None:
         while True:
-            with suppress(OSError, IoTimeoutError):  # Journal writes report a failing disk.
+            with suppress(OSError, IoTimeoutError):  # A failing disk shows in journal writes.
                 call = partial(os.statvfs, self._path)
                 found = await self._workers.run(str(self._path), int(CHECK_INTERVAL_S * 1000), call)
                 full = found.f_bavail * found.f_frsize < RESERVE_BYTES and found.f_blocks > 0

@@ -67,7 +67,7 @@ FRAMES_MIN = 2
 """The fewest frames (checksummed writes) in a journal: one `StartRecord` and one for the vote."""
 _FILE_HEADER_PATTERN = re.compile(
     rb"mdcjrnl([0-9]{1,9})(?: ([!-~]{1,64})\n)?"
-)  # Format 1 had no version.
+)  # Headers of format 1 lack the program's version.
 _FRAME_HEADER = struct.Struct("<4sIQI")
 
 
@@ -95,7 +95,7 @@ class StartRecord:
 
     start_count: int
     lease_ms: int
-    # The arrays that a daemon here stopped before it could commit that, from the latest such exit.
+    # The array stops that a daemon on this host could not commit before it exited.
     leave_records: tuple[LeaveRecord, ...] = added((), since=5)
 
 
@@ -268,9 +268,7 @@ class Store:
 
     def _upgrade_format(self, records: Sequence[Record]) -> None:
         """Raise the file's format if the records or the cluster's feature level need a newer one.
-
-        The header is rewritten with these records, so an older program refuses the journal.
-        """
+        The header is rewritten with these records, so an older program refuses the journal."""
         for record in records:
             state = record.entry.state if isinstance(record, EntryRecord) else None
             if isinstance(state, ClusterState) and state.level > self._format:
@@ -331,7 +329,6 @@ class Store:
             self._rewrite_due |= self._end_offset > FILE_MAX_BYTES // 4
 
     def _rewrite(self, state: JournalState) -> None:
-        """Durably replace the journal with a new file that contains all of `state`."""
         data = _file_header(self._format) + b"".join(
             self._frame([record]) for record in state.records()
         )
@@ -467,7 +464,7 @@ def _frame_at(data: bytes, offset: int) -> tuple[int, bytes] | None:
 
 
 def _refuse_corrupt_middle(path: Path, data: bytes, offset: int, number: int) -> None:
-    """Raise `StoreError` if an intact frame follows `offset`, since a crash tears only the last."""
+    """Raise `StoreError` if an intact frame follows the bad one, which a crash cannot cause."""
     position = data.find(MAGIC, offset)
     while position >= 0:
         found = _frame_at(data, position)
@@ -480,10 +477,8 @@ def _refuse_corrupt_middle(path: Path, data: bytes, offset: int, number: int) ->
 
 
 def _refuse_corrupt_tail(path: Path, data: bytes, offset: int) -> None:
-    """Raise StoreError if the bad last frame was written completely, and so was corrupted later.
-
-    A write that a crash interrupted leaves either a short file or sectors of zeros.
-    """
+    """Raise `StoreError` if the bad last frame was written completely, and so was corrupted later.
+    A write that a crash interrupted leaves either a short file or sectors of zeros."""
     if offset + _FRAME_HEADER.size > len(data):
         return
     magic, length, _, _ = _FRAME_HEADER.unpack_from(data, offset)

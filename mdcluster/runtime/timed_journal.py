@@ -28,7 +28,7 @@ class TimedJournal:
         self._clock_s = clock_s
         self._began_s: float | None = None
         self._ended_s = 0.0
-        self._last_durations_s = (0.0, 0.0)  # the durations of the last two writes
+        self._last_durations_s = (0.0, 0.0)  # of the last two writes, older first
 
     def append(self, records: list[Record]) -> None:
         began_s = self._began_s = self._clock_s()

@@ -25,7 +25,7 @@ PEER_WAITS_EXPIRY_S = 10.0
 """A peer's waits expire after this time, in case the message that they have ended is lost."""
 ANNOUNCEMENT_TOKEN = 0
 """The request ID of a `WhyReply` that is sent unasked. Older daemons ignore such replies."""
-_WAIT_OVERHEAD_BYTES = 200  # JSON keys per wait; also keeps a reply's waits below `ITEMS_MAX`
+_WAIT_OVERHEAD_BYTES = 200  # room for a wait's JSON keys; it also caps waits below `ITEMS_MAX`
 WAITS_MAX = 256
 """The most waits sent to a peer, which must fit in one message and one control socket reply."""
 

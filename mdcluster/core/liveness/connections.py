@@ -16,7 +16,7 @@ A silent connection is dropped only after three times as long (`link_timeout_ms`
 
 
 class Connections:
-    """Tracks the connected nodes. On the writer, `FailureDetector` extends these methods."""
+    """Tracks the connected nodes. The writer uses them through its `FailureDetector`."""
 
     def __init__(self, env: Env, election: Election, io_lease: IoLease) -> None:
         self._env = env
@@ -63,7 +63,7 @@ class Connections:
         return self.suspects
 
     def is_silent(self, incarnation: Incarnation) -> bool:
-        """Return whether `incarnation` may not be serving I/O, as far as a follower can tell."""
+        """Return whether `incarnation` seems dead or replaced, as far as a follower can tell."""
         node, connected = incarnation.node, self.is_connected(incarnation)
         # Two followers may have lost only their mutual link, so the writer's view counts too.
         heard = self._election.writer not in (None, node) and not self._io_lease.all_suspended
@@ -78,7 +78,7 @@ class Connections:
         self.fence_actions.pop(ev.incarnation, None)
 
     def has_fence_action(self, node: NodeId) -> bool:
-        """Return whether the host is being fenced, which would hit any of its incarnations."""
+        """Return whether a fence provider is acting on the host, whichever incarnation runs."""
         return any(incarnation.node == node for incarnation in self.fence_actions)
 
     def waiting(self) -> Iterator[Wait]:

@@ -110,7 +110,7 @@ class FailureDetector:
             self._on_daemon_restarted(incarnation)
 
     def _on_daemon_restarted(self, incarnation: Incarnation) -> None:
-        """Forget what a peer's old daemon sent, since it restarted while its arrays kept going."""
+        """Forget what a peer's old daemon sent. The peer's arrays have kept running."""
         peer = self.peers[incarnation.node]
         peer.lease_request, peer.digest, peer.next_report_request_ms, peer.caught_up = (
             0,
@@ -254,7 +254,7 @@ class FailureDetector:
         return best.node if best else None
 
     def needs_serial_suspend(self, incarnation: Incarnation) -> bool:
-        """Return whether md there can hang if nodes suspend ranges at once. Assume so if unsure."""
+        """Return whether that node's md may hang if several nodes suspend ranges simultaneously."""
         if incarnation == self._env.me:
             return self._env.config.serial_suspend
         report = self.reports.get(incarnation)
@@ -287,11 +287,8 @@ class FailureDetector:
 
     @property
     def possibly_dead(self) -> frozenset[NodeId]:
-        """The nodes that may have died with writes that reached only some members.
-
-        These are the suspects, and the nodes whose array-running incarnation has sent no
-        `NodeReport` in this term.
-        """
+        """The suspects, and the nodes that run an array but sent no `NodeReport` in this term.
+        Any of them may have died with writes that reached only some members."""
         silent = {x.node for x in self.running_incarnations() if not self.has_reported(x)}
         return self.suspects | silent
 
@@ -303,7 +300,8 @@ class FailureDetector:
         return suspect or incarnation in self.fenced or not self.is_connected(incarnation)
 
     def died_after_leaving(self, incarnation: Incarnation) -> bool:
-        """Return whether `incarnation` left all arrays, then fell silent. A commit may await it."""
+        """Return whether `incarnation` runs no array, but is silent for long enough to evict.
+        A commit may still be waiting for its answer."""
         return incarnation not in self.running_incarnations() and self._must_be_fenced(incarnation)
 
     def _must_be_fenced(self, incarnation: Incarnation) -> bool:
@@ -351,10 +349,8 @@ class FailureDetector:
         self.fencing.pop(incarnation, None)
 
     def last_request_ms(self, incarnation: Incarnation) -> int:
-        """Return when the last grantable I/O lease request of `incarnation` arrived.
-
-        The result is never before this term began, as earlier writers granted nothing after that.
-        """
+        """Return when the last grantable I/O lease request of `incarnation` arrived. The earliest
+        result is the start of this term, since earlier writers granted no lease after that."""
         if incarnation in self._marked_for_fencing:
             return self._marked_for_fencing[incarnation]
         peer = self.peers.get(incarnation.node)
@@ -475,7 +471,6 @@ class FailureDetector:
         return self.peers[node].storage_error if node in self.peers and self.alive(node) else ""
 
     def waiting(self) -> list[Wait]:
-        """Return a wait for each node that cannot write its state directory or is being fenced."""
         out = [
             Wait(
                 node,

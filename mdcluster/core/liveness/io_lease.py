@@ -31,7 +31,7 @@ class IoLease:
         self, sender: Incarnation, msg: Heartbeat, digest: int, *, writing: bool
     ) -> None:
         if self.reboot_reason:
-            return  # staying silent makes the writer fence this node
+            return  # a node that needs a reboot stays silent, so that the writer fences it
         sent_ms = self._request_sent_ms.get(msg.granted_request)
         if sent_ms is not None:
             until_ms = sent_ms + self._env.timing.io_lease_usable_ms

@@ -28,11 +28,8 @@ class PreemptionTargets:
     arrays: tuple[frozenset[DeviceId], ...] = ()  # the required members, grouped by array
 
     def without(self, failed: Collection[DeviceId]) -> "PreemptionTargets":
-        """Return the targets without the arrays that have a member in `failed`.
-
-        In such an array, the node's md could drop a preempted member and then acknowledge writes
-        that only a failed member has.
-        """
+        """Return the targets without the arrays that have a member in `failed`. There, the fenced
+        node could drop a preempted member and acknowledge writes that only a failed member has."""
         arrays = self.arrays or (frozenset(self.required),)
         spared = frozenset().union(*(one for one in arrays if not one.isdisjoint(failed)))
         return replace(self, required=tuple(d for d in self.required if d not in spared))
@@ -68,7 +65,7 @@ def to_reserve(node: Reserver) -> list[DeviceId]:
 
 def to_refresh(node: Reserver) -> list[DeviceId]:
     """Return the members to register this node's reservation key on again."""
-    # A node without an I/O lease may have been preempted, and must not undo that.
+    # A node without an I/O lease may have been preempted, so it must not register its key again.
     states = () if node.io_lease.all_suspended else node.replica.states.values()
     return [m.device for state in states if node.env.me in state.running for m in state.writable]
 
@@ -123,7 +120,7 @@ def _stored(node: Reserver) -> list[ArrayState]:
 
 
 def _reservation_obstacle(node: Reserver, exempt: frozenset[Incarnation]) -> str:
-    """Return why members must not be reserved now (a healthy node may have no key), or ''."""
+    """Return why reserving members now could lock out a healthy node that has no key, or ''."""
     if not (node.term and node.election.has_lease):
         return "this node is not the writer"
     detector = node.term.detector

@@ -50,7 +50,7 @@ class Restarts:
             )
 
     def withdraw(self) -> None:
-        """Withdraw an earlier daemon's `Restart`. First feed the watchdog under an I/O lease."""
+        """Withdraw an earlier daemon's restart announcement. The watchdog must have been fed."""
         restart = self._stable_state.cluster.restart_of(self._env.me)
         if (
             restart is not None

@@ -4,7 +4,7 @@ Only the size of resync windows depends on the result. An idle node still suspen
 """
 
 IDLE_AFTER_MS = 5_000
-"""Longer than a resync window lasts, since a write is not counted while it is suspended."""
+"""An array is idle after this long without writes. It outlasts a window, which delays writes."""
 
 
 class WriteActivity:

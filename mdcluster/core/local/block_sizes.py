@@ -17,7 +17,7 @@ class BlockSizes:
         self._unproposed: dict[ArrayId, RaiseBlockSize] = {}
 
     def on_applied(self, key: str, block_bytes: int) -> None:
-        """Propose md's block size if it exceeds the committed size. It is 0 for a stopped array."""
+        """Propose `block_bytes` (0 for a stopped array) if it exceeds the committed block size."""
         self._unproposed.pop(ArrayId(key), None)
         state = self._stable_state.array(key)
         if state is not None and self._me in state.running and block_bytes > state.block_bytes:

@@ -25,9 +25,9 @@ Leaving an array:
 
 Shutdown:
 
-* If arrays outlive the daemon, those in use keep running. A commit that the daemon has missed may
-  list it, even in an array that it never stored, so it waits until a writer finds it caught up.
-* The node also leaves the arrays that it has only prepared to join, after any commit that lists it.
+* If arrays outlive the daemon, those in use keep running. A missed commit may list this node in any
+  array, even an unknown one, so the daemon exits only once a writer finds that it has caught up.
+* The node also leaves arrays that it has only prepared to join, after any commit that adds it.
 """
 
 from collections.abc import Callable, Iterator
@@ -104,8 +104,7 @@ class Departures:
     ) -> None:
         """`quiesce` stops all resync I/O and returns whether it has ended. `join_epoch_in` returns
         the number of this node's current join of an array, or 0. `behind` means that a commit
-        unknown to this daemon may list this incarnation as running an array.
-        """
+        unknown to this daemon may list this incarnation as running an array."""
         self._env = env
         self._quiesce = quiesce
         self._join_epoch_in = join_epoch_in
@@ -120,16 +119,14 @@ class Departures:
         self._leaving: set[ArrayId] = set()  # arrays that md is stopping
         # Arrays for which a commit has confirmed that this node no longer runs them.
         self._departure_committed: set[ArrayId] = set()
-        self._adopted_elsewhere: set[ArrayId] = (
-            set()
-        )  # arrays that lost a member to another cluster
+        self._adopted_elsewhere: set[ArrayId] = set()  # another cluster has adopted a member
         self._prepared: dict[ArrayId, None] = {}  # arrays prepared for a join, oldest first
         self._uncommitted_leaves: dict[ArrayId, LeaveRecord] = {}
-        self.leave_records: dict[ArrayId, LeaveRecord] = {}  # earlier daemons' uncommitted leaves
+        self.leave_records: dict[ArrayId, LeaveRecord] = {}  # uncommitted stops by past daemons
         # For each array, the last I/O request that a member rejected, and the time in ms.
         self._last_io_errors: dict[ArrayId, tuple[MemberFailed, int]] = {}
         self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # signs of writes by outsiders
-        self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # sent with `FailMember`
+        self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # for a member's `FailMember`
         self.may_save_leave_records: Callable[[], bool] = lambda: False
         self.shutting_down = False
 
@@ -166,7 +163,7 @@ class Departures:
     def propose_failure(
         self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind = FailureKind.NONE
     ) -> None:
-        """Propose to fail a member. If its data may be wrong, do so even if others can reach it."""
+        """Propose to fail a member. One with possibly wrong data fails even if peers reach it."""
         if array in self._adopted_elsewhere:
             return
         seen_by = (
@@ -189,7 +186,7 @@ class Departures:
     def _on_refused(self, change: FailMember, kind: FailureKind, refusal: str) -> None:
         array, device = change.array, change.device
         retry_timer = (FAILURE_RETRY_TIMER, array, device, change.why, kind.value)
-        # md has dropped a member that missed writes, so no state that needs it can be applied.
+        # md cannot apply a state that needs a member which it has dropped for missing writes.
         missed_writes = kind is FailureKind.MISSED_WRITES
         state = (
             self._replica.newest_state(array) if missed_writes else self._replica.states.get(array)
@@ -203,7 +200,7 @@ class Departures:
         if array in self.left and self._rejoin.get(array) is Rejoin.IF_NOBODY_RUNS:
             return  # the node is already leaving the array because of this failure
         newest = self._replica.newest_state(array) or state
-        # The writer may have refused because it knows, before this node, of the last good member.
+        # A refusal may also mean that this is the last good member, unknown to this node so far.
         by_policy = self._env.config.local_fault == "leave" and survives_without(newest, device)
         stays = kind in (FailureKind.UNREACHABLE, FailureKind.REFUSED) and not by_policy
         if reason_of(refusal).code == Code.LEAVE_ARRAY and not stays:
@@ -218,9 +215,7 @@ class Departures:
     def member_lost(self, array: ArrayId) -> None:
         """Leave the array if a commit needs data that is only on members that md dropped here."""
         if array not in self.left and self._replica.lacks_last_copy(array):
-            self._env.timers.cancel_all(
-                FAILURE_RETRY_TIMER, array
-            )  # a late retry could undo a rejoin
+            self._env.timers.cancel_all(FAILURE_RETRY_TIMER, array)  # a retry could undo a rejoin
             self.leave(array, LAST_COPY_LOST, rejoin=Rejoin.IF_NOBODY_RUNS)
 
     # --- leaving an array -------------------------------------------------------------------
@@ -268,10 +263,8 @@ class Departures:
         self.propose_departure(array, self._join_epoch_in(array), clean=False)
 
     def before_apply(self, state: ArrayState) -> None:
-        """Do not run the array if an earlier daemon stopped it and `state` does not show that yet.
-
-        Start-up misses this case if the journal has a newer, uncommitted entry.
-        """
+        """Stay out of an array that an earlier daemon stopped, if `state` still lists this node.
+        The check at start-up misses such an array if its stored entry is newer and uncommitted."""
         record = self.leave_records.get(state.uuid)
         if record is not None and record.applies_to(state) and state.uuid not in self.left:
             self.left[state.uuid], self._rejoin[state.uuid] = STOPPED_BEFORE, Rejoin.AT_ONCE
@@ -281,7 +274,7 @@ class Departures:
     def array_left(self, ev: ArrayLeft) -> None:
         clean = ev.clean and not self._replica.failures_pending(ev.array)
         me, applied = self._env.me, self._replica.states.get(ev.array)
-        # Take `join_epoch` from the applied state, since an uncommitted epoch may be reused.
+        # Use the applied state's `join_epoch`, since the number of an uncommitted join may recur.
         if applied is not None and me in applied.running and (slot := applied.slot_of(me)):
             self._uncommitted_leaves[ev.array] = LeaveRecord(ev.array, me, slot.join_epoch, clean)
         self._suspensions.on_array_stopped(ev.array)
@@ -302,10 +295,8 @@ class Departures:
         self._env.notify("array_kept", array=ev.array, why=ev.why)
 
     def propose_departure(self, array: ArrayId, join_epoch: int, *, clean: bool) -> None:
-        """Propose until committed that this node has left the array, since other nodes wait for it.
-
-        `join_epoch` numbers this node's joins, so that a late proposal cannot end a later join.
-        """
+        """Propose this node's departure from the array until it commits, since peers wait for it.
+        `join_epoch` numbers this node's joins, so that a late proposal cannot end a later join."""
 
         def outcome(state: str, text: str) -> None:
             settled = array in self._departure_committed or self._replica.is_released(array)
@@ -347,7 +338,6 @@ class Departures:
             self._rejoin.pop(array, None)
 
     def waiting(self) -> list[Wait]:
-        """Return the waits for arrays that this node has left or whose last good member fails."""
         recent_errors = (
             x for x in self._last_io_errors.values() if self._env.now_ms < x[1] + IO_ERROR_REPORT_MS
         )
@@ -414,7 +404,7 @@ class Departures:
         for array in self._prepared:
             if array not in running and array not in self.left:
                 self.left[array] = DAEMON_STOPPING
-                # md may be starting the array right now.
+                # Stop the array although it is not running yet: md may be starting it right now.
                 self._stop(array, force=not self._arrays_outlive_daemon)
 
     def on_shutdown_timer(self) -> None:

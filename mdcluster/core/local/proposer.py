@@ -106,7 +106,7 @@ class Proposer:
         writer = self._writer()
         change = pending.changes[-1]
         if isinstance(change, TransferWriter) and change.target == writer and not pending.dry_run:
-            # The target is already the writer. Resent transfers could pass the role back and forth.
+            # The target is already the writer, and resending could pass the role back and forth.
             self._finish(proposal, "done", "")
             return
         if writer is not None:

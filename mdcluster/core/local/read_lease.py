@@ -67,7 +67,7 @@ class _Lease:
 
 
 class ReadLeases:
-    """A spectator's read leases. On a daemon that started as a voter, commits just pass through."""
+    """A spectator's read leases. On a voter, this class passes commits straight to `Replica`."""
 
     def __init__(
         self,

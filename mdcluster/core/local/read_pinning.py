@@ -31,9 +31,7 @@ class ReadPinning:
         changed: Iterable[str] | None = None,
     ) -> None:
         """Choose the members to read from, for the arrays in `changed` (None means all).
-
-        `without_writer` means that this node hears no writer, so it cannot know who may have died.
-        """
+        `without_writer` means that this node hears no writer, so any peer may have died."""
         site = self._env.sites.get(self._env.name, "")
         if changed is None or self._last_inputs != (suspects, without_writer, site):
             self._last_inputs = suspects, without_writer, site

@@ -133,10 +133,8 @@ class Replica:
     # --- applying commits ----------------------------------------------------------------
 
     def on_apply(self, sender: NodeId, msg: ApplyEntry) -> None:
-        """Store and apply a committed entry. It has the whole state, so only the newest matters.
-
-        A spectator stores it too, because its answer counts as a stored copy if it becomes a voter.
-        """
+        """Store and apply a committed entry, which supersedes all older ones. A spectator stores it
+        too, because its acknowledgement counts as a stored copy if it becomes a voter."""
         entry = msg.entry
         if entry.version <= self._tombstones.get(entry.key, ZERO_VERSION):
             return  # a late message about an array that has been converted to plain md
@@ -164,11 +162,8 @@ class Replica:
                 self.send_apply_ack(sender, entry.key, msg.term, "", under_way=under_way.version)
 
     def _fail_early(self, state: ArrayState | ClusterState, progress: PeerProgress) -> None:
-        """Let md complete writes that a failed member blocks, unless another node lags behind.
-
-        `state` need not show the member as failed. It may have been removed or re-added since, and
-        the last good member is never failed.
-        """
+        """Let md complete writes that a failed member blocks, unless another node lags behind. That
+        member may not be faulty in `state`: it may be removed, re-added or the last good one."""
         if not isinstance(state, ArrayState) or progress is PeerProgress.BEHIND:
             return
         failed = (*_failed(state), *self._removed_devices(state))
@@ -226,7 +221,6 @@ class Replica:
         return max(stored, applied, under_way.version if under_way else ZERO_VERSION)
 
     def retry(self, key: str) -> None:
-        """Ask the driver again to apply an entry that it failed to apply."""
         entry = self._applying.get(key)
         if entry is not None and key in self.problems:
             del self.problems[key]
@@ -242,7 +236,7 @@ class Replica:
     def on_applied(self, ev: Applied) -> None:
         entry = self._applying.get(ev.key)
         if entry is None or entry.version != ev.version:
-            return  # a newer entry is being applied, and its result will cover both
+            return  # a newer entry is being applied, and only its result matters
         if ev.problem:
             self.problems[ev.key] = ev.problem
             return
@@ -390,7 +384,7 @@ class Replica:
         return dropped and self.runs(before) and self.runs(entry.state)
 
     def _note_blocked_since(self, array: ArrayId) -> None:
-        """Record when writes began to block. Call this before any step that may block them."""
+        """Record when writes began to block. Call this before any step that may block writes."""
         if not self._has_blocked_writes(array) or array not in self._blocked_since_ms:
             self._blocked_since_ms[array] = self._env.now_ms
 
@@ -420,7 +414,7 @@ class Replica:
         return good or device in self._blocking_members.get(array, set())
 
     def possibly_in_use(self, state: ArrayState) -> set[DeviceId]:
-        """Return the failed members whose failure some node may not have applied."""
+        """Return the failed members that some node may still use, having missed their failure."""
         array = state.uuid
         blocking = set(self._blocking_members.get(array, ()))
         runs = array in self.states and self.runs(self.states[array])

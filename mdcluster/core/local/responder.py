@@ -43,7 +43,7 @@ class Responder:
         self._spectator = spectator
         self._departures = departures
         self._watchdog_deadline = watchdog_deadline
-        self._requests: dict[int, tuple[NodeId, int, int]] = {}  # by round: writer, term, pause_ms
+        self._requests: dict[int, tuple[NodeId, int, int]] = {}  # round ID: writer, term, pause_ms
         self.pauses = SplitPauses(env)
         self._newest_prepare: dict[ArrayId, Prepare] = {}
 
@@ -83,9 +83,7 @@ class Responder:
 
     def _is_superseded(self, msg: Prepare) -> bool:
         """Return whether to ignore `msg` because a newer round of the array has been seen.
-
-        A delayed round could otherwise stop a restarted array, or cancel a prepared stop.
-        """
+        A delayed round could otherwise stop a restarted array, or cancel a prepared stop."""
         known = self._newest_prepare.pop(msg.array, msg)
         newest = self._newest_prepare[msg.array] = known if known.op > msg.op else msg
         if len(self._newest_prepare) > ROUNDS_MAX:
@@ -99,14 +97,14 @@ class Responder:
             return SPECTATOR
         why = self._departures.left.get(msg.array)
         if why is not None and msg.stopping:
-            # A committed stop counts as clean, and would drop the resync of unfinished writes.
+            # Refuse the stop: once committed, it would cancel the resync of unfinished writes.
             return f"this node is still leaving the array ({why}); try again"
         if why is not None and not (msg.stopping or msg.readonly or msg.paths_are_local):
             cure = mdcadm("--assemble", "--local", msg.array)
             return f"this node left the array ({why}); run {cure} on it, or restart its daemon"
         opens = bool(msg.claims) and not any(claim.nonce for claim in msg.claims)
         if opens and self._departures.still_runs(msg.array):
-            # A write from before the node was fenced could be acknowledged after a resync undid it.
+            # Refuse the join: md could acknowledge an old write that a resync has since undone.
             return STILL_RUNS
         return ""
 
@@ -137,7 +135,7 @@ class Responder:
             del self._requests[next(iter(self._requests))]
 
     def on_timer(self, op: int) -> None:
-        """Reply again to a round that stops writes, so that the writer resends a lost `Abandon`."""
+        """Repeat the reply to a stop or read-only round, in case its cancellation was lost."""
         request = self._requests.get(op)
         if request is not None:
             self._env.send(request[0], PrepareReply(request[1], op, "", (), ()))

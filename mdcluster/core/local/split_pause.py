@@ -15,8 +15,6 @@ class _Pause:
 
 
 class SplitPauses:
-    """Times the write pause while a member is split off an array: `Apply` to `ResumeWrites`."""
-
     def __init__(self, env: Env) -> None:
         self._env = env
         self._pauses: dict[ArrayId, _Pause] = {}

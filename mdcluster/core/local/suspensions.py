@@ -12,8 +12,8 @@ writer copies only confirmed ranges, and these rules keep a confirmed range susp
 * A restarted daemon does not know the ranges of its predecessor. An inherited array is therefore
   suspended entirely, as if by a request older than any other.
 
-With `serial_suspend`, moving a range can hang md, so nodes take turns. Such a node waits for its
-turn even at the end of the sync. Any answer ends the turn, so it answers a duplicate from memory.
+With `serial_suspend`, md can hang if two nodes move a range at once, so nodes take turns, even for
+the final lifting. Any answer ends a node's turn, so it answers duplicates without calling md.
 """
 
 from collections import defaultdict
@@ -31,23 +31,20 @@ from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, Incarnation
 FAILURE_PENDING = "failure pending"
 
 ALL_SECTORS = 1 << 62
-"""A sector count larger than any array."""
 
 _NUMBER_BITS = 42
-"""Bits for a request number, which starts at the clock in ms: 139 years, and 2 million syncs."""
+"""The low bits of `SuspendRange.serial`. They hold a request number, which starts at the clock in
+ms and so lasts 139 years. The remaining bits can number 2 million sync operations."""
 
 
 def request_serial(serial: int, number: int) -> int:
     """Pack the serial number of a sync operation and a request number into `SuspendRange.serial`.
-
-    Without `number`, a late duplicate of an empty request could lift a range confirmed since.
-    """
+    `number` orders requests, so that a late request to suspend nothing cannot lift a new range."""
     assert 0 <= number < 1 << _NUMBER_BITS
     return serial << _NUMBER_BITS | number
 
 
 def sync_serial_of(announced: int) -> int:
-    """Return the serial number of the sync operation that a `SuspendRange.serial` belongs to."""
     return announced >> _NUMBER_BITS
 
 
@@ -55,7 +52,7 @@ def sync_serial_of(announced: int) -> int:
 class _Request:
     writer: Incarnation
     message: SuspendRange
-    complete_sectors: int  # the highest completed position announced for this sync
+    complete_sectors: int  # how far this sync operation has got, according to its writers
     confirmed: bool = False
     inherited: bool = False  # an earlier daemon may have suspended a range, for an unknown sync
     problem: str = ""  # why the range could not be suspended at the last attempt; '' if it was
@@ -73,7 +70,7 @@ class Suspensions:
         serial_suspend: bool = False,
         numbered_turns: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`numbered_turns` is false below feature level 3, where writers reuse request serials."""
+        """`numbered_turns` returns whether writers give every request a new serial (level 3 on)."""
         self._numbered_turns = numbered_turns
         self._env = env
         self._serial_suspend = serial_suspend
@@ -86,7 +83,6 @@ class Suspensions:
         self._activity: defaultdict[ArrayId, WriteActivity] = defaultdict(WriteActivity)
 
     def inherit(self, array: ArrayId) -> None:
-        """Record that an array from an earlier daemon is suspended entirely."""
         whole = SuspendRange(0, array, 0, 0, ALL_SECTORS, 0)
         self._requests[array] = _Request(self._env.me, whole, 0, inherited=True)
 
@@ -98,7 +94,7 @@ class Suspensions:
             return
         present = self._requests.get(msg.array)
         if present is None and over:
-            # While the driver is changing the range, leave the answer to the writer's retry.
+            # While the driver is changing the range, do not answer. The writer will ask again.
             if not self._moves_in_flight.get(msg.array, 0):
                 self._ack(_Request(sender, msg, msg.complete_sectors), "")
         elif present is None:
@@ -143,7 +139,7 @@ class Suspensions:
                 yield array, lo, hi, self._env.now_ms - since_ms
 
     def on_range_suspended(self, event: RangeSuspended) -> None:
-        """Answer the writer once the last `SetSuspendedRange` is done. The driver keeps order."""
+        """Answer the writer once the driver has finished all requested changes of the range."""
         left = max(self._moves_in_flight.get(event.array, 0) - 1, 0)
         self._moves_in_flight[event.array] = left
         self._activity[event.array].sample(event.write_count, self._env.now_ms)
@@ -176,7 +172,7 @@ class Suspensions:
         self._env.send(present.writer.node, ack)
 
     def note_own_progress(self, report: SuspendedRangeReport) -> None:
-        """Keep the progress of this node's own sync after it steps down, for the next writer."""
+        """Remember how far this node's sync got as the writer, to report it to the next writer."""
         present = self._requests.get(report.array)
         if present is None or sync_serial_of(present.message.serial) < report.serial:
             serial = request_serial(report.serial, 0)
@@ -215,11 +211,8 @@ class Suspensions:
         self._activity.pop(array, None)
 
     def lift_if_sync_ended(self, state: ArrayState) -> None:
-        """Lift the suspended range if `state` ends its sync or stops the array on this node.
-
-        All nodes must have applied `state`, so that no node writes before every node has activated
-        a recovered member.
-        """
+        """Lift the suspended range if `state` ends its sync or stops the array here. All nodes must
+        have applied `state`, so that no node writes before all use a newly recovered member."""
         runs_here = state.active and self._env.me in state.running
         running_serial = state.sync.serial if state.sync is not None and runs_here else None
         ended = state.last_sync_serial if running_serial is None else running_serial - 1

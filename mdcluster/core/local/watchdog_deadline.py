@@ -26,7 +26,7 @@ from mdcluster.core.model.ids import ARRAYS_MAX, ZERO_VERSION, ArrayId, CommitVe
 from mdcluster.core.quorum.stable_state import StableState
 
 PREPARED_MAX = 2 * ARRAYS_MAX
-"""How many pending array starts are tracked. Beyond that, the watchdog always needs a lease."""
+"""The most pending array starts to track. After an overflow, feeding always needs an I/O lease."""
 
 
 class WatchdogDeadline:
@@ -61,11 +61,12 @@ class WatchdogDeadline:
 
     @property
     def has_fed(self) -> bool:
-        """Whether an earlier step allowed feeding the watchdog until now, so it has been fed."""
+        """Whether feeding is already allowed at this time, so that the watchdog counts as fed."""
         return not self._env.timing.watchdog_ms or self._env.now_ms < (self._allowed_until_ms or 0)
 
     def update(self, io_lease_until_ms: int, *, writing: bool = False) -> None:
-        """Call this before a step's messages leave. `writing` means metadata or sync I/O runs."""
+        """Emit the feeding deadline if it changed. Call this before a step's messages are sent.
+        `writing` means that a metadata or sync write is in flight."""
         timing = self._env.timing
         if not timing.watchdog_ms:
             return

@@ -114,11 +114,8 @@ class Election:
 
     @property
     def is_voter(self) -> bool:
-        """Whether this node has a vote in the newest voter set that it knows.
-
-        Only a commit removes a vote, even if clusterips now lists the node as a spectator. The
-        node may be needed, as a voter or as the writer, to make that very commit.
-        """
+        """Whether this node has a vote in the newest voter set that it knows. Being listed as a
+        spectator is not enough to lose it, since the commit that removes the vote may need it."""
         cluster, me = self._stable_state.cluster, self._env.me.node
         name = None if self.spectator else self._env.name
         return may_vote(cluster, me, name)
@@ -185,7 +182,7 @@ class Election:
 
     def _send_to_voters(self, message: PreVote | RequestVote) -> None:
         for node in self._peers():
-            # A vote request need not wait for the fsync, and waiting would invite split votes.
+            # A vote request does not wait for this node's fsync, since the delay would split votes.
             self._env.send(node, message, urgent=isinstance(message, RequestVote))
 
     def _peers(self) -> Iterable[NodeId]:
@@ -217,7 +214,6 @@ class Election:
 
     @property
     def sticky(self) -> bool:
-        """Whether this node must refuse candidates because a writer may still have a lease."""
         if self.is_writer:
             return self.has_lease
         if self.writer_heard_ms is None:
@@ -230,7 +226,7 @@ class Election:
         """Adopt `term` if it is higher. A writer then closes its write gate and steps down.
 
         A voter ignores the terms of non-voters, which must not disturb a working cluster, unless
-        `proven` says that the sender is a writer or cannot follow any writer of a lower term.
+        `proven` is set. It means that the sender is a writer, or has rejected this node as writer.
         """
         if term <= self._stable_state.term:
             return
@@ -276,8 +272,8 @@ class Election:
             self._pre_votes.add(sender.node)
             self._check_pre_votes()
         elif self._attempts > SEND_VOTERS_AFTER_ATTEMPTS and self._stable_state.is_bootstrapped:
-            # The voter may not know that this node is a voter, so send it the voter set. A refused
-            # `Vote` in the receiver's term carries the set, because old releases ignore that.
+            # The refusing node may not know that this node is a voter, so send it the voter set.
+            # The set travels in a `Vote` that is not granted, because old releases ignore those.
             entry = self._stable_state.entries[CLUSTER_KEY]
             self._env.send(sender.node, Vote(msg.term, False, "", (entry,), ()))
 
@@ -356,7 +352,7 @@ class Election:
         self._stable_state.enter_term(msg.term, sender.node)
         for part in vote_parts.split(self._build_vote(True, "")):
             self._env.send(sender.node, part)
-        # This message to itself waits for the fsync, and so signals that the real vote is durable.
+        # The node also messages itself. That message waits for the fsync, and so reports its end.
         self._storing_vote = msg.term, self._env.now_ms
         self._env.send(self._env.me.node, Vote(msg.term, False, "", (), ()))
         self._reset_election_timer()
@@ -511,28 +507,25 @@ class Election:
         self._refresh_lease()
 
     def check_lease(self) -> None:
-        """Step down if the lease has expired. This must run before any event is handled.
-
-        Otherwise a writer that was frozen would find all nodes silent, and have them fenced.
-        """
+        """Step down if the lease has expired. This runs before each event, so that a writer that
+        was frozen does not find all nodes silent and have them fenced."""
         until_ms = self._env.timers.at_ms(("lease",))
         if until_ms is not None and self._env.now_ms >= until_ms:
             self.on_lease_timer()
 
     def on_lease_timer(self) -> None:
-        """Step down if no quorum has renewed the lease (Raft's check-quorum)."""
         if self.is_writer and not self.has_lease:
             self.step_down("its lease expired without a quorum")
 
     # --- transfer ------------------------------------------------------------------------
 
     def begin_transfer(self, target: NodeId) -> None:
-        """Close the write gate for the rest of this term, as `complete_transfer` requires."""
+        """Start to transfer the writer role, and close the write gate for the rest of this term."""
         self.transfer_target = target
         self._env.emit(CloseWriteGate())
 
     def complete_transfer(self) -> None:
-        """Tell the successor to campaign, and step down. No metadata or sync write may be left."""
+        """Tell the successor to campaign, and step down. All write-gated I/O must have ended."""
         target = self.transfer_target
         if target is None:
             raise AssertionError("no transfer was started")

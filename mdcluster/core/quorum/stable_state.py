@@ -146,7 +146,6 @@ class StableState:
 
 
 def tombstone_version(cluster: ClusterState, key: str) -> CommitVersion:
-    """Return the commit version of the array's tombstone, or `ZERO_VERSION` if it has none."""
     return next((g.version for g in cluster.tombstones if g.array == key), ZERO_VERSION)
 
 

@@ -10,7 +10,7 @@ from mdcluster.core.messages import Vote
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX
 
 PART_ENTRIES = ARRAYS_PER_MESSAGE_MAX + 8
-"""Entries per `Vote` message. Below feature level 4 a cluster has fewer, so no vote is split."""
+"""The most entries in one `Vote`. Clusters below feature level 4 never have more entries."""
 
 
 def split(vote: Vote) -> list[Vote]:

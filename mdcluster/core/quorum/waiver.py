@@ -56,10 +56,8 @@ class Waiver:
         return sole_peer(cluster, self._env.me.node) == self.peer
 
     def _may_win_term(self, term: int) -> bool:
-        """Return whether this node may win `term` alone. One node gets even terms, the other odd.
-
-        If both nodes continued alone, their terms differ, and the higher wins when they meet.
-        """
+        """Return whether this node may win `term` alone. One node gets even terms, the other odd,
+        so that if both have continued alone, one has the higher term and wins when they meet."""
         assert self.peer is not None
         return term % 2 == (self._env.me.node > self.peer)
 
@@ -96,7 +94,7 @@ class Waiver:
             self._acknowledge(term.commits, peer)
 
     def _acknowledge(self, commits: Commits, peer: NodeId) -> None:
-        """Acknowledge this node's stored entries in the dead peer's name, but record no copy."""
+        """Acknowledge stored entries in the dead peer's name, without listing it as a holder."""
         for pipeline in list(commits.pipelines.values()):
             stored = pipeline.stage is Stage.REPLICATING and self._env.me.node in pipeline.acks
             if stored and pipeline.entry and self._applies_to(commits.previous_voters(pipeline)):

@@ -36,7 +36,7 @@ from mdcluster.core.quorum.stable_state import StableState, is_quorum
 
 TIMER = "witness"
 IDLE_HEARTBEATS = 4
-"""Heartbeats between two accesses to an unneeded witness. See also `IDLE_ETCD_HEARTBEATS`."""
+"""Heartbeats between two accesses to a witness whose vote this node does not need."""
 LONG_LEASE_AFTER_MS = 6000
 IDLE_ETCD_HEARTBEATS = 40
 """Heartbeats between two lease renewals on an etcd witness whose vote the writer does not need."""
@@ -82,7 +82,6 @@ class WitnessVoter:
         term: CurrentTerm,
         is_verified: Callable[[], bool],
     ) -> None:
-        """`is_verified` says whether all live voters see the writer's heartbeats on the witness."""
         self._env = env
         self._stable_state = stable_state
         self._election = election
@@ -117,7 +116,7 @@ class WitnessVoter:
         else:
             link.context, link.began_ms, link.busy = context, self._env.now_ms, True
             link.long_lease = self._needs_long_lease(context)
-            link.long_lease_until_ms *= link.long_lease  # a normal lease cancels an extended one
+            link.long_lease_until_ms *= link.long_lease  # claiming a normal lease ends a long one
             free = context.role is Role.PRE_CANDIDATE and self._lease_holder(link) is None
             record, link.reads_snapshot = (
                 self._record(link, context),
@@ -157,10 +156,9 @@ class WitnessVoter:
         return is_quorum(cluster, hosts, env.names) and self._is_verified()
 
     def _needs_long_lease(self, context: AccessContext) -> bool:
-        """Return whether to claim a witness lease that outlasts a path failover.
-
-        It delays a successor, so it is not claimed in a short outage or while others could elect.
-        """
+        """Return whether to claim a witness lease that outlasts a path failover. Such a lease
+        delays the next writer, so it is claimed only once the other hosts have long been too few
+        for a quorum, with either this node or the witness."""
         env = self._env
         cluster, term = self._stable_state.cluster, self._term()
         others = {*filter(term.detector.alive, term.detector.peers)} if term else set()
@@ -260,9 +258,7 @@ class WitnessVoter:
 
     def _is_outvoted(self, ev: WitnessAccessed) -> bool:
         """Return whether the witness stores a newer voter set in which this node cannot win.
-
-        Without this check, a removed node would raise its term without end.
-        """
+        Without this check, a removed node would raise its term without end."""
         return any(
             isinstance(entry.state, ClusterState)
             and entry.version > self._stable_state.version(entry.key)

@@ -78,7 +78,7 @@ class _ArrayRecord:
 
 
 class ArrayRecords:
-    """Applies commits to local arrays and restarts them. `put` adds work to an array's queue."""
+    """Applies commits to local arrays, and restarts an array after a cancelled stop."""
 
     def __init__(
         self, driver: MdDriver, applier: Applier, enqueue: Callable[[ArrayId, Work], None]
@@ -87,13 +87,10 @@ class ArrayRecords:
         self._applier = applier
         self._enqueue = enqueue
         self._records: dict[ArrayId, _ArrayRecord] = {}
-        self._prepared_stops: dict[
-            int, ArrayId
-        ] = {}  # the array that each round asked to stop, by round ID
+        self._prepared_stops: dict[int, ArrayId] = {}  # the array that each round stops
         self.all_suspended = False
 
     def inherit(self, array: ArrayId) -> None:
-        """Record an array that was taken over from an earlier daemon, with all writes suspended."""
         self._records[array] = _ArrayRecord(suspended_sectors=None, takeover_done=False)
 
     def close(self) -> None:
@@ -112,7 +109,6 @@ class ArrayRecords:
         return array in self._records and not self._records[array].clean
 
     def record_suspended_range(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        """Record the latest suspended range, so that a restart of the array restores it."""
         if one := self._records.get(array):
             one.suspended_sectors = (lo_sectors, hi_sectors)
 
@@ -147,7 +143,7 @@ class ArrayRecords:
         await self._apply_recorded(one)
 
     async def _apply_recorded(self, one: _ArrayRecord) -> None:
-        """Apply the latest state. If that restarts the array, unblock writes as they were."""
+        """Apply the latest state. A restart unblocks writes only if they were unblocked before."""
         state = one.target_state
         assert state is not None
         array, ran = state.uuid, self.is_running(state.uuid)
@@ -175,9 +171,7 @@ class ArrayRecords:
 
     async def leave(self, array: ArrayId, *, force: bool) -> bool:
         """Stop the array for good, and return True if every write completed on every member.
-
-        Without `force`, raise `ArrayBusyError` and change nothing if the array is in use.
-        """
+        Without `force`, raise `ArrayBusyError` and change nothing if the array is in use."""
         one = self._records.get(array)
         clean = await self._applier.leave(array, force=force)
         self._drop(array)
@@ -236,7 +230,7 @@ class ArrayRecords:
             await self._restore(array)
 
     async def discard_stops(self, array: ArrayId) -> None:
-        """Forget the rounds that stopped the array. A new round shows that they have ended."""
+        """Forget the rounds that stopped the array, once a newer round shows that they ended."""
         if one := self._records.get(array):
             self._forget_rounds(one.stop_rounds)
 

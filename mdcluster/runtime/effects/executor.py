@@ -67,7 +67,6 @@ class Executor:
         reservations: MemberReservations | None = None,
         ownership: HeaderPoller | None = None,
     ) -> None:
-        """`inherited` lists the arrays that the driver took over from an earlier daemon process."""
         self._driver = driver
         self._gated_driver = driver if isinstance(driver, ErrorGateDriver) else None
         self._disks = disks
@@ -90,7 +89,7 @@ class Executor:
         for array in self._ownership_unchecked:
             self._arrays.inherit(array)
         self._sync_start_errors: dict[ArrayId, str] = {}  # why the last `StartSync` failed
-        self._sync_stop_counts: dict[ArrayId, int] = {}  # A rise cancels queued `LimitSync`s.
+        self._sync_stop_counts: dict[ArrayId, int] = {}  # each stop cancels queued `LimitSync`s
         self.on_applied: Callable[[ArrayState], Awaitable[None]] | None = None
         self._effect_handlers = self._handler_table()
         driver.listen(self)
@@ -148,7 +147,6 @@ class Executor:
         starter(effect)
 
     def _handler_table(self) -> dict[type[effects.Effect], Callable[[Any], None]]:
-        """Map each type of effect to a function that puts the effect into the right work queue."""
         disks = self._disks
         return {
             effects.Apply: self._begin_apply,
@@ -236,7 +234,7 @@ class Executor:
         effect: E,
         answer: Callable[[str], events.Event],
     ) -> None:
-        """Queue `call`, which returns an error message or ''. The core gets `answer(message)`."""
+        """Queue `call`, and feed the core `answer(text)`, where `text` is its error or ''."""
 
         async def work(effect: E) -> events.Event:
             return answer(await call(effect))
@@ -398,7 +396,7 @@ class Executor:
             )
 
     def _begin_unblock(self, effect: effects.UnblockMembers) -> None:
-        """Unblock error gates outside the array's queue, which may wait for the I/O they pause."""
+        """Unblock members. Error gates get their own queue, as the array's may wait for them."""
 
         async def release_gates(driver: ErrorGateDriver) -> None:
             with self._logging_errors("release an error gate", effect.array):
@@ -431,7 +429,7 @@ class Executor:
         await self._retry_on_timeout("activate", effect.array, activate)
 
     def _begin_fail_early(self, effect: effects.FailEarly) -> None:
-        """Bypass the array's queue, since `FailEarly` must cut short the `Apply` running there."""
+        """Start `FailEarly` in its own queue, since the array's queue may be stuck in `Apply`."""
         self._queue_unless_busy((effect.array, "hasten"), partial(self._fail_early, effect))
 
     async def _fail_early(self, effect: effects.FailEarly) -> None:
@@ -486,11 +484,11 @@ class Executor:
     async def _suspend_range(
         self, effect: effects.SetSuspendedRange, has_ended: Callable[[], bool]
     ) -> None:
-        """Suspend writes to a range. A stopped array succeeds at once, and suspends it at start."""
+        """Suspend writes to a range. For a stopped array, report success: a start restores it."""
         array, clean, problem, hung = effect.array, True, "", False
         count = None
         try:
-            if self._is_running(array) and has_ended():  # The core has forgotten the request.
+            if self._is_running(array) and has_ended():  # The request predates the array's restart.
                 clean, problem = False, "the array was restarted"
             elif self._is_running(array):
                 await self._driver.hold(array, effect.lo_sectors, effect.hi_sectors)
@@ -581,9 +579,8 @@ class Executor:
     async def _stop_sync(self, effect: effects.StopSync) -> None:
         """Stop the sync, and report `SyncStopped` only once all copying has ended.
 
-        The report is queued behind the last `LimitSync`, which may need later work in the array's
-        queue to finish. A hang of md is reported to the core, since all nodes wait for this node.
-        """
+        The report follows the last `LimitSync` in a separate queue, because that copy may need work
+        in the array's queue. If md hangs, the core is told, since all nodes wait for this node."""
         delay_s, hung = STOP_RETRY_MIN_S, False
         while self._is_running(effect.array):
             try:
@@ -619,15 +616,13 @@ class Executor:
         self._queue_unless_busy(("leave records", effect.incarnation), read)
 
     async def _fence(self, effect: effects.Fence) -> None:
-        """Fence a node. Report only after this call ends, or a retry would count as a duplicate."""
+        """Fence a node. The result is fed later, once this queue is free to accept a retry."""
         result = await self._fencing.fence(effect)
         asyncio.get_running_loop().call_soon(self._feed, result)
 
     async def _retry_on_timeout(self, what: str, array: ArrayId, call: Work) -> None:
         """Retry `call` while it times out, since writes wait for it and the core never repeats it.
-
-        Later work in the same queue waits too, so the cluster notices a node whose md hangs.
-        """
+        Later work in the same queue waits too, so the cluster notices a node whose md hangs."""
         pause_s, logged = RETRY_MIN_S, ""
         while True:
             try:
@@ -647,7 +642,6 @@ class Executor:
 
     @contextmanager
     def _logging_errors(self, what: str, array: ArrayId) -> Iterator[None]:
-        """Log and suppress `EXPECTED_ERRORS`, for effects that report no result to the core."""
         try:
             yield
         except EXPECTED_ERRORS as error:
@@ -655,11 +649,8 @@ class Executor:
 
 
 def why_writes_stay_blocked(status: md.ArrayStatus) -> str:
-    """Return the reason why the array's writes must stay blocked, or '' if there is none.
-
-    md's write-pending state is no reason, since setting the array active ends that state. Neither
-    is I/O on members whose failure is committed.
-    """
+    """Return why the array's writes must stay blocked, or ''. This ignores md's write-pending
+    state, which ends on activation, and I/O on members whose failure is committed."""
     for member in status.members:
         if member.blocked or (member.unacknowledged_errors and not member.faulty):
             return f"member {member.device} is blocked until every node has applied its failure"

@@ -59,10 +59,7 @@ class _PolledMember(NamedTuple):
 
 
 class HeaderPoller:
-    """Polls member headers. `writer_arrays` returns all arrays on the writer, and none elsewhere.
-
-    `Executor` sets the callbacks `on_adopted`, `expected_metadata` and `on_overwritten`.
-    """
+    """Polls member headers, and reports adoptions and overwritten members to `Executor`."""
 
     def __init__(
         self,
@@ -90,9 +87,7 @@ class HeaderPoller:
         )
         # Results are kept between polls, because a slow read may complete after its poll.
         self._header_reads: dict[ArrayId, dict[DeviceId, HeaderRead]] = {}
-        self._overwritten_arrays: set[ArrayId] = (
-            set()
-        )  # arrays last reported to have overwritten members
+        self._overwritten_arrays: set[ArrayId] = set()  # as last reported to `on_overwritten`
         self._loop = asyncio.get_running_loop()
         ownership.on_refused = self._report_adopted_soon
 
@@ -124,9 +119,7 @@ class HeaderPoller:
 
     async def find_foreign_write(self, array: ArrayId, sources: Collection[DeviceId] = ()) -> str:
         """Return a description of any write by another program to a member's headers, or ''.
-
-        A timeout on a member in `sources` also counts, since a disk being formatted is slow.
-        """
+        A timeout on a member in `sources` also counts, since a disk being formatted is slow."""
         results = await self._check_open_members(array)
         silent = (
             f"{self._registry.path_of(device) or device} does not answer"
@@ -196,7 +189,7 @@ class HeaderPoller:
             read = HeaderRead("it is gone")
         except MetadataError as error:
             read = HeaderRead(error.what)
-            self._is_adopted(member)  # The cluster area may be readable even so.
+            self._is_adopted(member)  # The cluster area may be readable despite the error.
         member.results.header_reads[member.device] = read
 
     def _examine(self, member: _PolledMember, headers: tuple[bytes, list[bytes]]) -> str:

@@ -95,7 +95,7 @@ class LocalArrays:
         )
         new = difference(state.unreadable, status.unreadable if status else ())
         if self._driver.outlives_daemon and not any(m.bitmap_covered for m in state.writable):
-            new = ()  # Kernel md has already overwritten newly unreadable ranges, unless re-adding.
+            new = ()  # Too late: kernel md has overwritten them, except on a re-added member.
         for device, path in paths.items() if self._sector_backups else ():
             assert self._sector_backups is not None
             spans = new if device in in_use else state.unreadable
@@ -113,7 +113,7 @@ class LocalArrays:
         return slot_offset_sectors(state, slot.index)
 
     async def leave(self, array: ArrayId, *, force: bool) -> bool:
-        """Stop the array, and return once no write to its members can still land."""
+        """Stop the array, wait until no write can still land, and return whether it was clean."""
         if array not in self._driver.arrays():
             return True
         return await self._driver.stop(array, force=force)
