@@ -15,24 +15,22 @@ DEGRADED_WAIT_MS = 3000
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """A node's settings, and the facts about its host that the core needs."""
-
     me: Incarnation
     name: str
     timing: Timing  # applies until the cluster commits timings
-    seed: int
+    seed: int  # for the core's pseudo-random generator
     _: KW_ONLY
     cluster_name: str = ""
-    version: str = ""
-    configured_timing: Timing | None = None  # from the settings file, if they differ from `timing`
+    version: str = ""  # this program's release
+    configured_timing: Timing | None = None  # from the settings file, if not equal to `timing`
     reset_timing: bool = False  # ignore the committed timings until they equal the configured ones
     local_fault: str = "fail"  # if only this node loses a member: 'fail' it, or 'leave' the array
-    serial_suspend: bool = False  # nodes must change suspended ranges in turn, or md can hang
+    serial_suspend: bool = False  # nodes must move suspended ranges in turn, or md can hang
     arrays_outlive_daemon: bool = False
-    inherited: Collection[ArrayId] = ()  # arrays found running, whose writes are all suspended
-    # Whether an incarnation's writes can reach the disks before their write-intent bitmap bits.
+    inherited: Collection[ArrayId] = ()  # arrays taken over running, with all writes suspended
+    # Says whether an incarnation's writes can reach the disks before their write-intent bits.
     may_lose_bits: Callable[[Incarnation], bool] = lambda _: False
-    # Whether a metadata write is in flight, even past its deadline.
+    # Says whether this node has a metadata write in flight, even one past its deadline.
     has_metadata_write: Callable[[], bool] = lambda: False
 
     # Events update the fields from here to `member_sites` while the node runs.
@@ -58,7 +56,7 @@ class StoredState:
 
     hard_state: HardState
     entries: Collection[Entry] = ()
-    on_members: Mapping[str, CommitVersion] = field(default_factory=dict)
+    on_members: Mapping[str, CommitVersion] = field(default_factory=dict)  # as in `PersistEntry`
     start_number: int = 0  # counts the daemon's starts
-    lease_before_ms: int = 0  # the longest lease that an earlier daemon may have acknowledged
+    lease_before_ms: int = 0  # the longest writer lease that an earlier daemon may have granted
     leave_records: Collection[LeaveRecord] = ()

@@ -48,21 +48,21 @@ class PersistHardState:
 @dataclass(frozen=True, slots=True)
 class PersistEntry:
     entry: Entry
-    on_members: CommitVersion
+    on_members: CommitVersion  # the version known to be on all members
 
 
 @dataclass(frozen=True, slots=True)
 class AccessWitness:
     """Write `record` and `snapshot` to the witness, if given, and then read all nodes' records.
 
-    `fetch` also reads the copy of all entries that was stored in the highest term. This effect does
-    not wait for the journal, and ends with `WitnessAccessed`.
+    `fetch` also reads the snapshot with the highest term. This effect does not wait for the
+    journal, and ends with `WitnessAccessed`.
     """
 
     witness: NodeId
     record: WitnessRecord | None
     snapshot: WitnessSnapshot | None
-    fetch: bool
+    fetch: bool  # also read the newest snapshot of all entries
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,45 +125,42 @@ class WriteSuperblocks:
     (`rules/old_copies.py` has the exception for a forced start). A released array gets plain
     superblocks and loses its cluster area. A member that is already plain counts as written.
 
-    `late_writes` means that a former writer may still write, so a disk that it has claimed fails
-    with `Code.BUSY`. A member that someone else has overwritten fails with `Code.INVALID`.
+    `late_writes` means that a former writer may still write. A disk with that writer's nonce then
+    fails with `Code.BUSY`. A member that someone else has overwritten fails with `Code.INVALID`.
     """
 
     entry: Entry
-    on_members: CommitVersion = ZERO_VERSION
-    late_writes: bool = False
+    on_members: CommitVersion = ZERO_VERSION  # the version known to be on all members
+    late_writes: bool = False  # a former writer's metadata writes may still land
 
 
 @dataclass(frozen=True, slots=True)
 class WriteNonces:
-    """Check that the devices are large enough and free (or match `adopt`), and write nonces."""
+    """Write a nonce to each device, if it is large enough and either free or part of `adopt`."""
 
-    op: int
+    op: int  # the ID that pairs a request with its result
     array: ArrayId
     members: tuple[NewMember, ...]
     force: bool
-    adopt: AdoptArray | None = None
+    adopt: AdoptArray | None = None  # set if the devices are an existing array's members
 
 
 @dataclass(frozen=True, slots=True)
 class DropNonces:
     """Restore the data that the nonces of an abandoned round overwrote."""
 
-    op: int
+    op: int  # the ID that pairs a request with its result
 
 
 @dataclass(frozen=True, slots=True)
 class EraseSuperblock:
-    """Erase md's and mdcluster's metadata from a device that is in no array, and report `Erased`.
+    """Erase md's and mdcluster's metadata from a device that is in no array; report `Erased`."""
 
-    `force` also erases a device that belongs to another cluster.
-    """
-
-    op: int
+    op: int  # the ID that pairs a request with its result
     array: ArrayId
     device: DeviceId
     path: str
-    force: bool
+    force: bool  # erase even a device that belongs to another cluster
 
 
 # --- the md driver -----------------------------------------------------------------------
@@ -176,19 +173,19 @@ class PrepareDevices:
     With no devices in `claims` and no flag set, the driver only checks that it can do a `--grow`.
     """
 
-    op: int
+    op: int  # the ID that pairs a request with its result
     array: ArrayId
-    claims: tuple[DeviceClaim, ...]
-    stopping: bool
+    claims: tuple[DeviceClaim, ...]  # the devices to open and verify
+    stopping: bool  # prepare to stop the array
     readonly: bool = False
-    paths_are_local: bool = False
+    paths_are_local: bool = False  # the user typed the paths on this node
     check_unused: bool = False  # only report whether the array is in use
     size_sectors: int = 0  # for a reshape, the size that every member must have on this node
 
 
 @dataclass(frozen=True, slots=True)
 class ForgetPrepared:
-    op: int
+    op: int  # the ID that pairs a request with its result
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,8 +221,6 @@ class UnblockMembers:
 
 @dataclass(frozen=True, slots=True)
 class SampleMemberStates:
-    """Read the states of all members from md. This ends with `MemberStatesSampled`."""
-
     array: ArrayId
 
 
@@ -238,20 +233,20 @@ class ResumeWrites:
 
 @dataclass(frozen=True, slots=True)
 class SetSuspendedRange:
-    """Suspend and drain writes in exactly this range (may be empty); report `RangeSuspended`."""
+    """Suspend and drain writes in exactly this range, and then report `RangeSuspended`."""
 
     array: ArrayId
     lo_sectors: int
-    hi_sectors: int
+    hi_sectors: int  # the range may be empty
 
 
 @dataclass(frozen=True, slots=True)
 class FailEarly:
     """Stop waiting for I/O to these failed members, so that a running `Apply` can finish.
 
-    A hung disk can delay requests for minutes, and all other nodes are dropping it too.
-    `applied_everywhere` means that they have dropped it. Writes that failed only on these members
-    may then complete, which md may need before it can move a suspended range or stop a sync.
+    A hung disk can delay requests for minutes, and all other nodes are dropping these members too.
+    Once they have (`applied_everywhere`), writes that failed only on these members may complete. md
+    may need that before it can move a suspended range or stop a sync.
     """
 
     array: ArrayId
@@ -268,19 +263,16 @@ class SuspendAllWrites:
 
 @dataclass(frozen=True, slots=True)
 class PinReads:
-    """Read only from the first in-sync member (md's `resync_start` = 0), or balance reads again.
-
-    Balanced reads use the members in `avoid` only if no other member has the data.
-    """
+    """Read only from the first in-sync member (md's `resync_start` = 0), or balance reads again."""
 
     array: ArrayId
     on: bool
-    avoid: tuple[DeviceId, ...] = ()
+    avoid: tuple[DeviceId, ...] = ()  # balanced reads use these only if they have the only copy
 
 
 @dataclass(frozen=True, slots=True)
 class ProbeMember:
-    op: int
+    op: int  # the ID that pairs a request with its result
     array: ArrayId
     device: DeviceId
 
@@ -290,7 +282,7 @@ class SetBits:
     """Durably set the bits of this range in this node's bitmap slot. This ends with `BitsSet`."""
 
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
     lo_sectors: int
     hi_sectors: int
 
@@ -300,7 +292,7 @@ class MergeBits:
     """Copy the bits of these slots, from all in-sync members, into this node's bitmap slot."""
 
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
     slots: tuple[int, ...]
 
 
@@ -318,7 +310,7 @@ class StartSync:
     """Start a sync at `position_sectors`. Nothing is copied until `LimitSync` allows it."""
 
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
     kind: SyncKind
     position_sectors: int
 
@@ -332,9 +324,9 @@ class LimitSync:
     """
 
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
     hi_sectors: int
-    lead_sectors: int = 0
+    lead_sectors: int = 0  # if not 0, md may copy ahead to this position
 
 
 @dataclass(frozen=True, slots=True)
@@ -342,7 +334,7 @@ class StopSync:
     """Freeze the sync, and report `SyncStopped` once its last write has returned."""
 
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
 
 
 # --- fencing, clients and shutdown -------------------------------------------------------
@@ -350,32 +342,26 @@ class StopSync:
 
 @dataclass(frozen=True, slots=True)
 class Fence:
-    """Try the configured fencing methods on an incarnation, and report `Fenced` or `FencePending`.
-
-    Times are on this node's clock. The resulting event repeats `last_request_ms`.
-    """
+    """Try the configured fencing methods on an incarnation; report `Fenced` or `FencePending`."""
 
     incarnation: Incarnation
     name: str  # the node's name in clusterips
-    last_request_ms: int  # when the node's last grantable request for an I/O lease arrived
-    successor_seen_ms: int  # when a later incarnation of the node was first seen, or `NEVER`
+    last_request_ms: int  # local time of the node's last I/O lease request that may be granted
+    successor_seen_ms: int  # local time when its next incarnation was first seen, or `NEVER`
     daemon_exited: bool = False  # the node's daemon has exited, but its host kept running
     delay_ms: int = 0  # for this long, fencing methods may observe the node but not act on it
-    deferred: bool = False  # the node is already fenced, except from members that were unreachable
-    restart_ms: int = 0  # how long a daemon restart that the node announced may take, or 0
+    deferred: bool = False  # only members that were unreachable remain to be fenced
+    restart_ms: int = 0  # the duration of an announced daemon restart, or 0
 
 
 @dataclass(frozen=True, slots=True)
 class ClientReply:
-    """Tell a local client that its proposal is 'done', 'refused' or 'waiting' (more will follow).
+    """Tell a local client the status of its proposal."""
 
-    `text` gives the reason, and `plan` is the result of a dry run.
-    """
-
-    proposal: str
-    state: str
-    text: str
-    plan: DryRunPlan | None = None
+    proposal: str  # the proposal's ID
+    state: str  # 'done', 'refused' or 'waiting' (another reply will follow)
+    text: str  # the reason for `state`
+    plan: DryRunPlan | None = None  # the result of a dry run
 
 
 @dataclass(frozen=True, slots=True)
@@ -399,13 +385,10 @@ class ReadLeaveRecords:
 
 @dataclass(frozen=True, slots=True)
 class Notify:
-    """An observation for logs, metrics and the event stream. No decision depends on it.
+    """An observation for logs, metrics and the event stream. No decision depends on it."""
 
-    `kind` is a name such as 'writer_changed', and `facts` has ordered (name, value) pairs.
-    """
-
-    kind: str
-    facts: tuple[tuple[str, str | int], ...]
+    kind: str  # the event's name, such as 'writer_changed'
+    facts: tuple[tuple[str, str | int], ...]  # ordered (name, value) pairs
 
 
 Effect = (

@@ -19,7 +19,7 @@ class NodeSpec:
 
     name: str
     spectator: bool
-    priority: int
+    priority: int  # a voter with a lower priority campaigns later
     site: str = ""
     preferred: bool = False  # the node is at the preferred site
 
@@ -29,11 +29,9 @@ class NodeSpec:
 
 @dataclass(frozen=True, slots=True)
 class PeerUp:
-    """A peer has connected. `start_number` rises with each start of the peer's daemon."""
-
     incarnation: Incarnation
     name: str
-    start_number: int = 0
+    start_number: int = 0  # rises with each start of the peer's daemon
     level: int = LEVEL  # the highest feature level that the peer supports
 
 
@@ -44,7 +42,7 @@ class PeerDown:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A message has arrived. A node's message to itself arrives once earlier state is durable."""
+    """A message has arrived. A message to self arrives only after earlier journal writes."""
 
     sender: Incarnation
     message: Message
@@ -66,7 +64,7 @@ class ClusteripsChanged:
 
 @dataclass(frozen=True, slots=True)
 class KeysRevoked:
-    """The names of all nodes whose keys this node no longer accepts."""
+    """The set of nodes whose authentication keys this node rejects has changed."""
 
     names: frozenset[str]
 
@@ -92,7 +90,7 @@ class SitesFound:
 class ChangeRequested:
     """A local client proposes a change. A repeated `proposal` ID is a retry."""
 
-    proposal: str
+    proposal: str  # the proposal's ID
     change: Change
     force: bool = False
 
@@ -101,7 +99,7 @@ class ChangeRequested:
 class DryRunRequested:
     """A local client requests a dry run of these changes, which all concern the same entry."""
 
-    proposal: str
+    proposal: str  # the proposal's ID
     changes: tuple[Change, ...]
     force: bool = False
 
@@ -120,9 +118,9 @@ class ShutdownRequested:
 
 @dataclass(frozen=True, slots=True)
 class RestartRequested:
-    """The daemon will restart, which may take `window_ms`. A `ShutdownRequested` follows."""
+    """The daemon will restart. A `ShutdownRequested` follows."""
 
-    window_ms: int
+    window_ms: int  # how long the restart may take
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,37 +140,31 @@ class PersistRecovered:
 
 @dataclass(frozen=True, slots=True)
 class SuperblocksWritten:
-    """The result of `WriteSuperblocks`.
-
-    `refused` says why no write was attempted. If the write gate was closed, `written`, `failed`
-    and `refused` are all empty.
-    """
+    """The result of `WriteSuperblocks`. With the write gate closed, it has no results or reason."""
 
     array: ArrayId
     version: CommitVersion
     written: tuple[DeviceId, ...]
     failed: tuple[tuple[DeviceId, str], ...]
-    refused: str = ""
+    refused: str = ""  # why no write was attempted, or ''
 
 
 @dataclass(frozen=True, slots=True)
 class NoncesWritten:
-    """The result of `WriteNonces`. `problem` says why the devices cannot be used, or is ''."""
-
-    op: int
-    problem: str
+    op: int  # the ID that pairs a request with its result
+    problem: str  # why the devices cannot be used, or ''
     nonces: tuple[tuple[DeviceId, bytes], ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Erased:
-    op: int
+    op: int  # the ID that pairs a request with its result
     problem: str
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    op: int
+    op: int  # the ID that pairs a request with its result
     problem: str
     found: tuple[tuple[DeviceId, CommitVersion], ...]
     missing: tuple[tuple[DeviceId, str], ...]
@@ -180,18 +172,16 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """The result of `Apply`. `member_lost` means that md has dropped a member still in use."""
-
-    key: str
+    key: str  # the entry's key: an array's UUID or `CLUSTER_KEY`
     version: CommitVersion
     problem: str
-    member_lost: bool = False
+    member_lost: bool = False  # md has dropped a member that the committed state still uses
     block_bytes: int = 0  # the array's logical block size on this node; 0 if it is not running
 
 
 @dataclass(frozen=True, slots=True)
 class StoppedUncleanly:
-    """While preparing to stop, the driver found that members may differ. The node must leave."""
+    """The driver found that members may differ as it prepared a stop, so the node must stop it."""
 
     array: ArrayId
 
@@ -224,19 +214,17 @@ class RangeSuspended:
     array: ArrayId
     lo_sectors: int
     hi_sectors: int
-    clean: bool
+    clean: bool  # no member failure blocks writes
     problem: str
-    hung: bool = False
+    hung: bool = False  # md will not recover before a reboot
     write_count: int | None = None  # application writes so far on this node; None if unknown
 
 
 @dataclass(frozen=True, slots=True)
 class MemberStatesSampled:
-    """The result of `SampleMemberStates`. `clean` means that no member failure blocks writes."""
-
     array: ArrayId
-    clean: bool
-    what: str
+    clean: bool  # no member failure blocks writes
+    what: str  # describes the failure that blocks writes, or ''
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,9 +237,9 @@ class SyncReached:
     """
 
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
     position_sectors: int
-    planned_sectors: int
+    planned_sectors: int  # how many sectors were due to be copied or compared
     copied_sectors: int
     next_dirty_sectors: int
     problem: str
@@ -262,7 +250,7 @@ class SyncReached:
 
 @dataclass(frozen=True, slots=True)
 class BadSectors:
-    """A member could not read these array sectors, or unreadable sectors were rewritten."""
+    """These array sectors need a repair: a read failed, or a write hit an unreadable range."""
 
     array: ArrayId
     ranges: Ranges
@@ -272,7 +260,7 @@ class BadSectors:
 @dataclass(frozen=True, slots=True)
 class SyncStopped:
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,7 +268,7 @@ class BitsSet:
     """The result of `SetBits` or `MergeBits`. Without a `problem`, the bits are durable."""
 
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
     next_dirty_sectors: int
     problem: str
 
@@ -294,7 +282,7 @@ class SlotZeroed:
 
 @dataclass(frozen=True, slots=True)
 class Probed:
-    op: int
+    op: int  # the ID that pairs a request with its result
     problem: str
 
 
@@ -310,24 +298,19 @@ class MemberFailed:
 
 @dataclass(frozen=True, slots=True)
 class Fenced:
-    """The incarnation has certainly stopped, and none of its writes can still land.
-
-    `last_request_ms` is copied from `Fence`. The result is void if the node has been heard since.
-    """
+    """The incarnation has certainly stopped, and none of its writes can still land."""
 
     incarnation: Incarnation
-    how: str
-    last_request_ms: int
+    how: str  # describes the fencing method that succeeded
+    last_request_ms: int  # copied from `Fence`; the fence is void if the node was heard since
     deferred: bool = False  # this completes the fence on members that were unreachable at first
 
 
 @dataclass(frozen=True, slots=True)
 class FencePending:
-    """The incarnation is not fenced yet. `why` says what each fencing method is waiting for."""
-
     incarnation: Incarnation
-    why: str
-    last_request_ms: int
+    why: str  # the condition that each fencing method is waiting for
+    last_request_ms: int  # copied from `Fence`
     retry_ms: int = 0  # the time until a fencing method's wait ends; 0 if unknown
     stopped: bool = False  # the host is off or reset, but its last writes may still land
     unreachable: tuple[DeviceId, ...] = ()  # members on which preemption met a path error
@@ -340,7 +323,7 @@ class FenceStarted:
     """An irrevocable action to fence the host has begun. `Fenced` or `FencePending` follows."""
 
     incarnation: Incarnation
-    what: str
+    what: str  # describes the action
 
 
 @dataclass(frozen=True, slots=True)
@@ -389,10 +372,10 @@ class WitnessAccessed:
 
 @dataclass(frozen=True, slots=True)
 class PeerWaived:
-    """An administrator declares the only other voter dead, after checking the disks in `term`."""
+    """An administrator declares the only other voter dead (--continue-without)."""
 
     node: NodeId
-    term: int
+    term: int  # the term in which this node checked the disks
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ from mdcluster.core.model.ids import (
 
 @dataclass(frozen=True, slots=True)
 class PreVote:
-    """Ask whether the receiver would vote for the sender in `term`, without changing its state."""
+    """Ask whether the receiver would vote for the sender in `term`. No state changes."""
 
     term: U32
     clusterips_digest: str
@@ -43,11 +43,9 @@ class PreVoteReply:
 
 @dataclass(frozen=True, slots=True)
 class RequestVote:
-    """A vote request. `transfer_term` is the term of a writer transferring its role, or 0."""
-
     term: U32
     clusterips_digest: str
-    transfer_term: int
+    transfer_term: int  # the term of a writer that is transferring its role, or 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +56,8 @@ class Vote:
     granted: bool
     why: Text
     entries: tuple[Entry, ...]
-    on_members: tuple[tuple[str, CommitVersion], ...]
-    total_entries: int = added(0, since=4)  # over all messages, if one vote needs several; else 0
+    on_members: tuple[tuple[str, CommitVersion], ...]  # the members' version, by entry key
+    total_entries: int = added(0, since=4)  # the entry count of a vote sent in parts; else 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,48 +73,40 @@ class Transfer:
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat:
-    """The writer's heartbeat to every node.
-
-    `granted_request` is the number of the receiver's granted I/O lease request, or 0. `behind`
-    means that the receiver's daemon may lack a commit, or that a pending change may list it.
-    """
+    """The writer's heartbeat to every node."""
 
     TAG: ClassVar[str] = "Beat"
     term: U32
-    round: int
-    granted_request: int
-    suspects: tuple[NodeId, ...]
+    round: int  # numbers the writer's heartbeats
+    granted_request: int  # the number of the receiver's I/O lease request that is granted, or 0
+    suspects: tuple[NodeId, ...]  # the nodes that the writer suspects to be dead
+    # The receiver may lack a commit, or may be named in a change that is not committed yet.
     behind: bool = added(False, since=5, optional=True)
 
 
 @dataclass(frozen=True, slots=True)
 class HeartbeatAck:
-    """The reply to a heartbeat. It also requests an I/O lease, under the number `lease_request`.
-
-    `digest` is a hash of the commit versions that the sender has applied. `storage_error` says why
-    the sender cannot write its state directory, which delays all its non-urgent messages.
-    """
+    """The reply to a heartbeat. It also requests an I/O lease."""
 
     TAG: ClassVar[str] = "BeatAck"
     term: U32
-    round: int
-    lease_request: int
-    digest: int
+    round: int  # copied from the heartbeat
+    lease_request: int  # the number of this I/O lease request
+    digest: int  # a hash of the commit versions that the sender has applied
     clusterips_digest: str
-    storage_error: Text = ""
-    # A write that has passed the sender's write gate is still in flight.
+    storage_error: Text = ""  # why the state directory is unwritable; delays non-urgent messages
+    # The sender has a metadata or resync write in flight that passed its write gate.
     writing: bool = added(False, since=6, optional=True)
 
 
 @dataclass(frozen=True, slots=True)
 class WitnessReport:
-    """Tell the writer which witness is configured here (`wanted`) and which one shows its
-    heartbeats (`verified`)."""
+    """Tell the writer which witness the sender is configured with, and which it can use."""
 
     SINCE: ClassVar[int] = 3
     term: U32
-    wanted: Witness | None
-    verified: NodeId | None
+    wanted: Witness | None  # the witness in the sender's settings
+    verified: NodeId | None  # the witness on which the sender sees the writer's heartbeats
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,15 +118,15 @@ class ReportRequest:
 @dataclass(frozen=True, slots=True)
 class SuspendedRangeReport:
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
     lo_sectors: int
     hi_sectors: int
-    complete_sectors: int
+    complete_sectors: int  # the sync is complete and flushed below this position
 
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """A node's arrays, commit versions and suspended ranges, sent once the node copies no data.
+    """A node's report to a new writer. The node sends it only once its own syncs have stopped.
 
     Of the nodes that set `serial_suspend`, only one at a time may move a suspended range. Kernels
     before 6.7 drain writes with the array's `reconfig_mutex` held (`mddev_suspend` in
@@ -145,10 +135,10 @@ class NodeReport:
 
     TAG: ClassVar[str] = "Report"
     term: U32
-    applied: tuple[tuple[str, CommitVersion], ...]
+    applied: tuple[tuple[str, CommitVersion], ...]  # the commit version applied, by entry key
     running: tuple[ArrayId, ...]
     suspended_ranges: tuple[SuspendedRangeReport, ...]
-    serial_suspend: bool
+    serial_suspend: bool  # nodes must move suspended ranges one at a time
     uses_reservations: bool = added(False, optional=True)  # the sender has a key on the members
 
 
@@ -158,19 +148,17 @@ class NodeReport:
 @dataclass(frozen=True, slots=True)
 class Propose:
     term: U32
-    proposal: str
+    proposal: str  # the proposal's ID
     change: Change
     force: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class ProposeReply:
-    """The status of a proposal: 'done', 'refused' or 'waiting'. `text` gives the reason."""
-
     term: U32
-    proposal: str
-    state: str
-    text: Text
+    proposal: str  # the proposal's ID
+    state: str  # 'done', 'refused' or 'waiting'
+    text: Text  # the reason for `state`
     code: str = added("", optional=True)  # the reason code of a refusal (`reasons.py`)
     cures: WireCures = added((), since=6, optional=True)
 
@@ -181,20 +169,18 @@ class DryRun:
 
     TAG: ClassVar[str] = "Consult"
     term: U32
-    proposal: str
+    proposal: str  # the proposal's ID
     changes: tuple[Change, ...]
     force: bool
 
 
 @dataclass(frozen=True, slots=True)
 class DryRunReply:
-    """The result of a dry run. If the changes would be refused, `plan` is None."""
-
     TAG: ClassVar[str] = "Advice"
     term: U32
-    proposal: str
+    proposal: str  # the proposal's ID
     refusal: Text
-    plan: DryRunPlan | None
+    plan: DryRunPlan | None  # None if the changes would be refused
     code: str = added("", optional=True)  # the reason code of a refusal (`reasons.py`)
     cures: WireCures = added((), since=6, optional=True)
 
@@ -210,7 +196,7 @@ class ReplicateAck:
     """Confirmation that the sender has the entry on stable storage."""
 
     term: U32
-    key: str
+    key: str  # the entry's key: an array's UUID or `CLUSTER_KEY`
     version: CommitVersion
 
 
@@ -219,9 +205,9 @@ class Prepare:
     """Ask a node to open and verify the devices in `claims`, or to prepare another change."""
 
     term: U32
-    op: int
+    op: int  # the ID that pairs a request with its result
     array: ArrayId
-    claims: tuple[DeviceClaim, ...]
+    claims: tuple[DeviceClaim, ...]  # the devices to open and verify
     stopping: bool = False  # stop the array, or refuse if it is in use
     readonly: bool = False  # admit no more writes, or refuse if the array is in use
     paths_are_local: bool = False  # the user typed the paths on the receiver, so they must match
@@ -231,12 +217,10 @@ class Prepare:
 
 @dataclass(frozen=True, slots=True)
 class PrepareReply:
-    """The reply to `Prepare`. `found` has each device's commit version (`ZERO_VERSION` if new)."""
-
     term: U32
-    op: int
+    op: int  # the ID that pairs a request with its result
     problem: Text
-    found: tuple[tuple[DeviceId, CommitVersion], ...]
+    found: tuple[tuple[DeviceId, CommitVersion], ...]  # each device's version; zero if new
     missing: tuple[tuple[DeviceId, Text], ...]
     pause_ms: int = added(0, since=4, optional=True)  # how long --split paused the sender's writes
 
@@ -246,11 +230,11 @@ class Abandon:
     """Tell a node to undo a `Prepare`, because the change will not be committed."""
 
     term: U32
-    op: int
+    op: int  # the ID that pairs a request with its result
 
 
 class PeerProgress(StrEnum):
-    """How far the other nodes are in applying an entry. `BEHIND` rules out a `FailEarly` effect."""
+    """How far the other nodes are in applying an entry. `FailEarly` needs more than `BEHIND`."""
 
     BEHIND = ""
     APPLYING = "at it"
@@ -268,34 +252,32 @@ class ApplyEntry:
 
     term: U32
     entry: Entry
-    on_members: CommitVersion
+    on_members: CommitVersion  # the version known to be on all members
     peer_progress: PeerProgress = PeerProgress.BEHIND
 
 
 @dataclass(frozen=True, slots=True)
 class ApplyAck:
-    """The reply to `ApplyEntry`. `problem` says why the sender cannot apply the entry, or is ''."""
-
     term: U32
-    key: str
+    key: str  # the entry's key: an array's UUID or `CLUSTER_KEY`
     version: CommitVersion
-    problem: Text
-    in_progress: CommitVersion = ZERO_VERSION  # still being applied, perhaps delayed by a slow disk
+    problem: Text  # why the sender cannot apply the entry, or ''
+    in_progress: CommitVersion = ZERO_VERSION  # the version that is still being applied
 
 
 @dataclass(frozen=True, slots=True)
 class UnblockWrites:
     """Unblock writes, because every node that runs the array has applied `version` or is fenced.
 
-    `early` means that some node has done neither, but can no longer complete a write. Writes
-    blocked by a member failure continue. Ranges stay suspended, as its sync writes may still land.
+    With `early`, some node has done neither, but can no longer complete a write. Then only writes
+    blocked by a member failure resume. Ranges stay suspended, as that node's copying may land late.
     """
 
     TAG: ClassVar[str] = "Release"
     term: U32
-    key: str
+    key: str  # the entry's key: an array's UUID or `CLUSTER_KEY`
     version: CommitVersion
-    early: bool = added(False, since=5)
+    early: bool = added(False, since=5)  # a node is unfenced, but can complete no write
 
 
 # --- members and resync ------------------------------------------------------------------
@@ -306,7 +288,7 @@ class Probe:
     """Ask a node to test a member by writing and reading the node's own block on it."""
 
     term: U32
-    op: int
+    op: int  # the ID that pairs a request with its result
     array: ArrayId
     device: DeviceId
 
@@ -314,37 +296,32 @@ class Probe:
 @dataclass(frozen=True, slots=True)
 class ProbeReply:
     term: U32
-    op: int
+    op: int  # the ID that pairs a request with its result
     problem: Text
 
 
 @dataclass(frozen=True, slots=True)
 class SuspendRange:
-    """Suspend writes in exactly [`lo_sectors`, `hi_sectors`). An empty range suspends nothing.
-
-    The sync is complete and flushed below `complete_sectors`.
-    """
+    """Suspend writes in exactly [`lo_sectors`, `hi_sectors`). An empty range suspends nothing."""
 
     TAG: ClassVar[str] = "Hold"
     term: U32
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
     lo_sectors: int
     hi_sectors: int
-    complete_sectors: int
+    complete_sectors: int  # the sync is complete and flushed below this position
 
 
 @dataclass(frozen=True, slots=True)
 class SuspendRangeAck:
-    """The reply to `SuspendRange`. `problem` is '', or 'failure pending' if a write has failed."""
-
     TAG: ClassVar[str] = "HoldAck"
     term: U32
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
     lo_sectors: int
     hi_sectors: int
-    problem: Text
+    problem: Text  # '', or 'failure pending' if a write has failed
     idle: bool = added(False, since=4, optional=True)  # the sender has not written recently
 
 
@@ -353,14 +330,11 @@ class SuspendRangeAck:
 
 @dataclass(frozen=True, slots=True)
 class ConfirmFence:
-    """Tell the writer that an administrator has confirmed `incarnation` as dead (--fence-ack).
-
-    Naming the incarnation keeps a late message from ending the node's next incarnation.
-    """
+    """Tell the writer that an administrator has confirmed `incarnation` as dead (--fence-ack)."""
 
     TAG: ClassVar[str] = "Vouch"
     term: U32
-    incarnation: Incarnation
+    incarnation: Incarnation  # named so that a late message cannot end the next incarnation
 
 
 @dataclass(frozen=True, slots=True)

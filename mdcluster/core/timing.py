@@ -38,8 +38,8 @@ WATCHDOG_STEP_MS = 1000
 class Timing:
     """The timings of a cluster, in milliseconds (`drift_ppm` is in parts per million).
 
-    All nodes use the same values, and `joint_timing.py` explains how they change. `violations`
-    checks them instead of the constructor, so that all errors can be reported together.
+    All nodes use the same values, and `joint_timing.py` explains how they change. The constructor
+    checks nothing, so that `violations` can report all errors together.
     """
 
     heartbeat_ms: int = 250
@@ -48,21 +48,21 @@ class Timing:
     election_max_ms: int = 2500
     drift_ppm: int = 2000
     io_lease_ms: int = 3000
-    grace_ms: int = 300
-    suspect_ms: int = 1500
-    evict_ms: int = 3200
+    grace_ms: int = 300  # time to suspend writes after the I/O lease expires
+    suspect_ms: int = 1500  # silence after which a node is suspected to be dead
+    evict_ms: int = 3200  # silence after which a node is marked for fencing
     apply_deadline_ms: int = 10000
     prepare_deadline_ms: int = 10000
     probe_deadline_ms: int = 4000
-    hold_deadline_ms: int = 5000
+    hold_deadline_ms: int = 5000  # time for a node to confirm a suspended range
     write_deadline_ms: int = 10000
-    device_timeout_ms: int = 30000
+    device_timeout_ms: int = 30000  # how long a stopped host's write may still reach a disk
     watchdog_ms: int = 0
     retry_min_ms: int = 50
     retry_max_ms: int = 2000
-    checkpoint_ms: int = 1000
-    hold_target_ms: int = 100
-    fence_delay_ms: int = 6500
+    checkpoint_ms: int = 1000  # the interval between sync checkpoints
+    hold_target_ms: int = 100  # how long a sync window should delay a write
+    fence_delay_ms: int = 6500  # silence after which fencing may act on a node
 
     def shorten_for_drift(self, span_ms: int) -> int:
         """Return how long a clock may count so that at most `span_ms` of true time passes."""
@@ -97,7 +97,7 @@ class Timing:
 
     @property
     def witness_lease_ms(self) -> int:
-        """The length of an extended writer lease on the witness. It outlasts a path failover."""
+        """How long an extended writer lease lasts on the witness: longer than a path failover."""
         return self.write_deadline_ms + 2 * self.lease_ms
 
     @property

@@ -19,23 +19,23 @@ class NodeView:
     role: str  # 'follower', 'pre-candidate', 'candidate', 'writer' or 'spectator'
     term: int
     writer: NodeId | None
-    ready: bool
+    ready: bool  # this node is the writer, and has every commit
     lease_until_ms: int
     io_lease_until_ms: int
-    all_suspended: bool
+    all_suspended: bool  # all writes are suspended, for lack of an I/O lease
     cluster: ClusterState
     entries: tuple[Entry, ...]  # the stored entries, which may not be committed yet
-    applied: tuple[tuple[str, CommitVersion], ...]
-    unblocked: tuple[tuple[str, CommitVersion], ...]
-    states: tuple[ArrayState, ...]  # the applied states, except of arrays that the node is leaving
-    suspects: frozenset[NodeId]
+    applied: tuple[tuple[str, CommitVersion], ...]  # the commit version applied, by entry key
+    unblocked: tuple[tuple[str, CommitVersion], ...]  # the version up to which writes may run
+    states: tuple[ArrayState, ...]  # the applied states, without arrays being stopped locally
+    suspects: frozenset[NodeId]  # the nodes that the writer suspects to be dead
     fenced: tuple[Incarnation, ...]
     syncs: tuple[tuple[ArrayId, int, int], ...]  # each sync's array, position and end; writer only
     waiting: tuple[Wait, ...]
     names: tuple[tuple[NodeId, str], ...]
-    up: frozenset[NodeId]
+    up: frozenset[NodeId]  # the connected peers
     levels: tuple[tuple[NodeId, int], ...] = ()  # the highest feature level that each node supports
-    versions: tuple[tuple[NodeId, str], ...] = ()
+    versions: tuple[tuple[NodeId, str], ...] = ()  # each node's program version
     to_upgrade: tuple[str, ...] = ()  # the nodes that keep the feature level from rising
     witness_usable: bool = False  # this node sees the writer's heartbeats on the witness
     witness_warning: str = ""
@@ -48,7 +48,7 @@ class ViewedParts(Parts, Protocol):
 
 
 def view_of(node: ViewedParts, *, with_waits: bool = True) -> NodeView:
-    """Take a snapshot between two steps. Collecting the waits costs O(arrays * nodes)."""
+    """Copy the node's state between two steps. `with_waits` costs O(arrays * nodes)."""
     stable_state, replica, election = node.stable_state, node.replica, node.election
     jobs = node.term.syncs.jobs if node.term else {}
     others = stable_state.running_incarnations - {node.env.me}

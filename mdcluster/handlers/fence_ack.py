@@ -21,7 +21,7 @@ RESEND_INTERVAL_S = 0.1
 async def confirm_fencing(
     node_name: str, get_view: Callable[[], NodeView], feed: Callable[[FenceAcked], None]
 ) -> str:
-    """Send `FenceAcked` repeatedly: the writer ignores it until it wants the node fenced."""
+    """Send `FenceAcked` until the node is dropped. The writer ignores it before the eviction."""
     view = get_view()
     nodes, name = nodes_to_confirm(node_name, view)
     known, end_s = _listed_incarnations(view, nodes), time.monotonic() + CONFIRM_TIMEOUT_S
@@ -42,16 +42,16 @@ async def confirm_fencing(
 
 
 def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]:
-    """Return the IDs seen under this name (several if the host was replaced), and the name."""
+    """Return the node UUIDs seen under this name (several for a replaced host), and the name."""
     names = views.names_of(view)
     found = find_nodes(names, node_name)
     nodes, name = [node for node in found if node != view.me.node], names[found[0]]
     if not nodes:
         raise RequestError("a node cannot declare itself fenced; run --fence-ack on another node")
-    # A node may answer while its earlier incarnation awaits fencing. Only the writer knows that.
+    # A node may answer while an earlier incarnation awaits fencing, as the writer's waits show.
     awaited = any(w.cause is WaitCause.FENCING and name in w.blocked_by for w in view.waiting)
     answers = any(node in view.up and node not in view.suspects for node in nodes)
-    # A follower can also tell that the node is alive: `suspects` has each node awaiting fencing.
+    # Refuse a live node. On a follower, `suspects` includes every node that awaits fencing.
     if (view.role == views.WRITER_ROLE or view.writer is not None) and answers and not awaited:
         drill = mdcadm("--fence-drill", name, risky=True)
         hint = Hint("stop it first; to have the cluster fence it as a test, run ", drill)

@@ -20,14 +20,14 @@ RESCAN_MAX_S: Final = 60
 
 
 class ForkMonitor:
-    """Reports members that diverged in a split brain. Keeping them out does not rely on this."""
+    """Reports members that diverged in a split brain. Other checks keep them out of the array."""
 
     def __init__(self, detector: ForkDetector) -> None:
         self._detector = detector
         self._forked: tuple[ForkedMember, ...] = ()
 
     async def run(self) -> None:
-        """Scan for diverged members at start-up, then with backoff while an array lacks one."""
+        """Scan for diverged members at start-up, then with backoff while a member is absent."""
         before, pause_s, left_s = None, TICK_S, 0
         while True:
             await asyncio.sleep(TICK_S)

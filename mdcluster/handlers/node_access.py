@@ -26,8 +26,8 @@ PROGRESS_INTERVAL_S: Final = 0.25
 
 
 class NodeAccess:
-    """`view` returns the core's state, and `brief_view` the same without the costly waits.
-    `scope` is the default for starts and stops: this node or the whole cluster."""
+    """Gives handlers the core's state (`view`; `brief_view` omits the costly waits) and the driver.
+    `scope` says whether starts and stops default to this node or the whole cluster."""
 
     def __init__(
         self,

@@ -113,8 +113,7 @@ class Proposals:
         return self._snapshots and await self._snapshots.after_commit(verb, args, is_committed)
 
     async def _wait_for_follow_up(self, request: ChangeRequest, was_stopped: set[ArrayId]) -> None:
-        """Wait until the writer's next commits have completed the change: this node runs the
-        array, or every node uses its new bitmap or size."""
+        """Wait until this node runs the array, or every node uses its new bitmap or size."""
         change, me = request.change, self._node.brief_view().me
         if isinstance(change, SetBitmap):
             if not await self._wait_for_state(change.array, lambda x: x.trusts_bitmap == change.on):
@@ -133,7 +132,7 @@ class Proposals:
                 raise _unfinished(f"{name} does not run on this node yet", hint)
 
     def _is_resized(self, change: SetSize, state: ArrayState) -> bool:
-        """Return whether the resize is done and `UnblockWrites` shows that all nodes applied it."""
+        """Return whether the resize is complete and every node has applied it."""
         view = self._node.brief_view()
         unblocked, applied = dict(view.unblocked).get(state.uuid, ZERO_VERSION), dict(view.applied)
         is_everywhere = not state.running or unblocked >= applied.get(state.uuid, ZERO_VERSION)
@@ -227,8 +226,7 @@ class Proposals:
         return args._replace(steps=args.steps[-left:])
 
     def _reply_data(self, args: Args, requests: Changes | None = None) -> Any:
-        """Return the completed steps or the started array's status. `requests` is None if the
-        request's changes are no longer cached."""
+        """Return the completed steps or the array's status. `requests` is None once uncached."""
         if isinstance(args, ManageArgs):
             if requests is None:
                 return ManageResult(args.steps)

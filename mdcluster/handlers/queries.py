@@ -146,7 +146,6 @@ class Queries:
         sink.done("", await with_write_caches(detail._replace(waiting=waiting)))
 
     async def wait(self, args: ArrayArgs, sink: ReplySink) -> None:
-        """Wait until no sync of the array is running or pending."""
         state, waited = self._node.array(args.array), False
         while sync := await self._awaited_sync(state.uuid, sink):
             waited = True
@@ -192,7 +191,7 @@ class Queries:
         return newest
 
     def _observe(self, kind: str, facts: observe.EventFields) -> None:
-        if kind == "health_changed":  # `_refresh_status` itself emits this event.
+        if kind == "health_changed":  # `_refresh_status` emits this, and must not trigger itself.
             return
         if kind == "node_down":
             node = NodeId(str(facts["node"]))

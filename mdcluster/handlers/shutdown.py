@@ -42,7 +42,7 @@ class Shutdown:
         view, found = self._view(), []
         names = {state.uuid: state.name for state in views.states_of(view)}
         for array in self._driver.arrays():
-            with suppress(DriverError):  # The array has just stopped.
+            with suppress(DriverError):  # An error means that the array has just stopped.
                 if why := await self._driver.why_in_use(array):
                     found.append(WaitInfo(view.name, f"{names.get(array, array)}: {why}"))
         return tuple(found)
@@ -64,7 +64,7 @@ class Shutdown:
         return DryRunData(view.name, (ChangePlan("Shutdown", nodes),), risks=risks)
 
     async def stop_peers(self) -> None:
-        """Stop the other daemons. Call `stop_here` next, or the watchdog resets this host."""
+        """Stop the other daemons. The caller must then stop this one, or its watchdog resets it."""
         if found := await self._ask_peers(confirmed=True):
             names = ", ".join(wait.subject for wait in found)
             cause = f"the shutdown was not confirmed by {names}"

@@ -172,7 +172,6 @@ def stop(args: verbs.StopArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
 
 
 def forget(args: verbs.StopArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
-    """Build the change that removes a stopped array whose members are lost."""
     return ChangeRequest(changes.ForgetArray(find_array(arrays, args.array).uuid, lost=True))
 
 
@@ -305,8 +304,7 @@ def wants_bitmap(kind: str) -> bool:
 
 
 def _was_added(args: GrowArgs, state: ArrayState, seen: DeviceScan | None) -> bool:
-    """Return whether an earlier attempt at this request has added the device: the device is a
-    spare, or it is in use and the array already has the requested device count."""
+    """Return whether an earlier attempt at this `--grow` has already added the device."""
     member = state.member(seen.device) if seen is not None and seen.device is not None else None
     if member is None or member.state is MemberState.FAULTY:
         return False
@@ -483,7 +481,7 @@ def admit(
         raise RequestError(
             f"node {printable(name)} is not a voter of this cluster; check clusterips"
         )
-    if node not in connected:  # The vote could otherwise go to a replaced host's old identity.
+    if node not in connected:  # An offline UUID may be that of the host that was replaced.
         cause = f"node {printable(name)} does not answer: start its daemon, then admit it"
         raise RequestError(Reason(Code.CONFLICT, cause))
     return ChangeRequest(changes.BindVoter(name, node, replace=True))

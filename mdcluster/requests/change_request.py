@@ -12,13 +12,10 @@ DeviceScans = Mapping[str, DeviceScan]
 
 @dataclass(frozen=True, slots=True)
 class ChangeRequest:
-    """One change to propose. `force` overrides the writer's safety checks. `step` is the `--fail`,
-    `--add` or similar option to report as done. `warning` describes any data that will be lost."""
-
     change: Change
-    force: bool = False
-    step: MemberStep | None = None
-    warning: str = ""
+    force: bool = False  # overrides the writer's safety checks
+    step: MemberStep | None = None  # the `--fail`, `--add` or similar option to report as done
+    warning: str = ""  # describes any data that will be lost
 
 
 Changes = tuple[ChangeRequest, ...]

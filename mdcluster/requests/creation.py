@@ -221,7 +221,7 @@ def _disk_layout(
         plan = _with_offset(plan, args, min(former), "cannot keep the members' data offset")
 
     def room_on(seen: DeviceScan) -> int:
-        # Keep data off an old signature at the disk's end, which a delayed wipe may still zero.
+        # Keep data off an old signature at the disk's end, as a delayed wipe may still zero it.
         exact = args.assume_clean or args.size_sectors is not None
         end_bytes = seen.size_bytes if exact else seen.tail_signature_offset or seen.size_bytes
         return component_sectors(end_bytes // SECTOR - _data_offset_on(seen, args, plan), chunk)

@@ -29,7 +29,8 @@ from mdcluster.requests.errors import RequestError
 def changes_before_start(
     args: AssembleArgs, state: ArrayState, named: DeviceScans, visible: DeviceScans
 ) -> Changes:
-    """`named` has scans of the devices on the command line, and `visible` of all members found."""
+    """Return the changes that must precede a forced start. `named` has scans of the devices on the
+    command line, and `visible` has scans of all members found."""
     given = _by_device(state, named)
     scans = _by_device(state, visible) | given
     listed = (m for m in state.writable if m.device in given)
@@ -68,7 +69,7 @@ def _as_new(member: Member, device: DeviceId, seen: DeviceScan) -> NewMember:
 
 
 def _freshness(seen: DeviceScan) -> tuple[bool, CommitVersion, bool, bool]:
-    """Rank a member's data: current, least outdated, not overwritten, no foreign signature."""
+    """Return a sort key that is higher for a member whose data is more trustworthy."""
     age = seen.last_commit.version if seen.is_old_copy and seen.last_commit else ZERO_VERSION
     return (
         not seen.is_old_copy,

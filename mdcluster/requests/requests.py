@@ -80,15 +80,14 @@ class RequestBuilder:
         self._now_s = now_s
 
     async def build_changes(self, verb: Verb, args: Args) -> Changes:
-        """Return the changes to propose, in order, if any. Raise RequestError if the arguments are
-        invalid, or if `verb` is not a change."""
+        """Return the changes to propose, in order. Raise RequestError for an invalid request."""
         if verb not in BUILDERS:
             raise RequestError(f"{verb} is not a change")
         starts_or_stops = isinstance(args, verbs.AssembleArgs | verbs.StopArgs)
         if starts_or_stops and (requests := self._snapshot_changes(verb, args)):
             return requests
         requests = await BUILDERS[verb](self, verb, args)
-        if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # These warn of data loss themselves.
+        if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # Those two add their own warnings.
             requests = tuple(map(self._with_warning, requests))
         if isinstance(args, _PlacingArgs):
             return await self._with_placement(requests, args)
@@ -303,7 +302,7 @@ class RequestBuilder:
         return tuple(requests)
 
     def _reported_step(self, step: MemberStep, request: ChangeRequest) -> MemberStep:
-        """Return `step` as executed: `ATTACH` as add or re-add, and `faulty` etc. as a device."""
+        """Return `step` as executed: with its actual action, and a device in place of a keyword."""
         if step.verb is Verb.ATTACH:
             verb = Verb.READD if isinstance(request.change, ReAddMember) else Verb.ADD
             step = step._replace(verb=verb)
@@ -338,7 +337,7 @@ class RequestBuilder:
         return requests
 
     async def _refuse_forked(self, requests: Sequence[ChangeRequest]) -> None:
-        """Refuse to re-add a split brain's other half, before the writer advises overwriting it."""
+        """Refuse to re-add a forked member here, as the writer would advise overwriting it."""
         paths = [x.change.path for x in requests if isinstance(x.change, ReAddMember)]
         if self._detector is not None and paths:
             for seen in (await self._devices.look(paths)).values():

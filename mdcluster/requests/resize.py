@@ -16,14 +16,14 @@ from mdcluster.metadata.superblock import SECTOR
 def resize(
     args: GrowArgs, state: ArrayState, scans: Iterable[DeviceScan]
 ) -> tuple[SetBitmap | SetSize, ...]:
-    """Bitmap slots cannot grow, so a change to larger bitmap chunks may precede the new size."""
+    """Build the resize. If the bitmap slots are too small, first switch to larger bitmap chunks."""
     disks = {seen.device: seen.size_bytes // SECTOR for seen in scans}
     rooms = {
         m.device: max(m.data_size_sectors, disks.get(m.device, 0) - m.data_offset_sectors)
         for m in state.members
     }
     size = _new_size(args, state, min(rooms.values()))
-    # If only a spare or faulty member is too small, request growth, so the refusal names that disk.
+    # If a small spare or faulty member alone prevents growth, let the writer's refusal name it.
     if size == state.size_sectors:
         size = _new_size(args, state, min(rooms[m.device] for m in state.members if m.role >= 0))
     small = (m for m in state.members if m.data_size_sectors < size <= rooms[m.device])
@@ -33,7 +33,7 @@ def resize(
     while size > state.size_sectors and bitmap_pages_needed(wanted) > state.slot_pages:
         wanted = replace(wanted, bitmap_chunk_sectors=2 * wanted.bitmap_chunk_sectors)
     chunk = wanted.bitmap_chunk_sectors
-    # An interrupted `--grow` may have left no bitmap. The writer then refuses, and names a cure.
+    # With no bitmap (after an interrupted `--grow`) or no fitting chunk size, the writer decides.
     if not (state.writes_bitmap and state.bitmap_chunk_sectors < chunk <= CHUNK_MAX_SECTORS):
         return (change,)
     return SetBitmap(state.uuid, False), SetBitmap(state.uuid, True, chunk), change

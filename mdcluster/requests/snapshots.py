@@ -22,7 +22,7 @@ Paths = Mapping[DeviceId, str]
 def split(
     args: SplitArgs, view: NodeView, scans: DeviceScans, paths: Paths, now_s: int
 ) -> ChangeRequest:
-    """Make a member a snapshot. Default to the last role, as single-copy reads use the first."""
+    """Split off a member, by default the last one, since pinned reads use the first member."""
     state = find_array(states_of(view), args.array)
     member = max(state.in_sync, key=lambda m: m.role)
     if args.device:

@@ -20,7 +20,7 @@ from mdcluster.status.views import names_of
 from mdcluster.status.wait_ages import with_cures
 
 PROBLEMS_MAX: Final = 64
-"""The most health problems in one reply. The least severe are dropped."""
+"""The limit on health problems in one reply. The least severe are dropped."""
 ANNOUNCE_AFTER_MS: Final = 500
 """A wait is sent to other nodes only after this time, since brief waits are normal."""
 SLOW_WAIT_MS: Final = 5000
@@ -83,7 +83,7 @@ def waits_for_peers(waits: Iterable[WaitInfo]) -> tuple[WaitInfo, ...]:
 class Assessment:
     """Rates health from this node's waits (`local`) and its peers' waits (`shared`, by node name).
 
-    `absent` has the disks that this node no longer finds, which no recommended command may use.
+    No recommended command uses the `missing_disks`, which this node no longer finds.
     """
 
     def __init__(
@@ -299,7 +299,7 @@ def detail_with_health(detail: ArrayDetail, report: HealthReport) -> ArrayDetail
 
 
 def mdstat_with_health(array: MdstatArray, report: HealthReport | None) -> MdstatArray:
-    """Add `report` to `array`. Return the same object if nothing changes, for the text cache."""
+    """Add `report` to `array`. Without a change, return `array` itself so its text stays cached."""
     report = report or HealthReport(Health.HEALTHY)
     causes = tuple(dict.fromkeys(str(wait.cause) for wait in report.problems))
     if (array.health, array.causes) == (report.health, causes):

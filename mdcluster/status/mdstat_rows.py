@@ -27,7 +27,7 @@ class MdstatRows:
         scope: Scope,
         health_reports: Mapping[ArrayId, HealthReport] | None = None,
     ) -> MdstatData:
-        """Return all arrays' mdstat data. Only `local_state`'s time and device facts are used."""
+        """Return all arrays' mdstat data. `local_state` supplies only the time and device facts."""
         self._drop_outdated(view, local_state)
         states, rows = views.states_of(view), {}
         if any(state.sync for state in states):

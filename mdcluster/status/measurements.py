@@ -99,7 +99,7 @@ class ArrayMeasurements:
         probes: Mapping[DeviceId, HeaderRead],
         counters: Mapping[DeviceId, IoCounters],
     ) -> None:
-        """Record each member's mean latency. The reads in `probes` give idle nodes some data."""
+        """Record each member's mean latency. On an idle node, only `probes` supplies samples."""
         before, self._counters, latencies_ms = self._counters, counters, {}
         for device in (m.device for m in state.in_sync if m.device in counters):
             now, old = counters[device], before.get(device, counters[device])

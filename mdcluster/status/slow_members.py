@@ -10,12 +10,12 @@ from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
 
-SLOW_MIN_MS: Final = 20.0
-SLOWDOWN_FACTOR: Final = 4.0
+SLOW_MIN_MS: Final = 20.0  # a member with a lower latency never counts as slow
+SLOWDOWN_FACTOR: Final = 4.0  # how much more than its mirrors a slow member's latency has grown
 USUAL_MIN_MS: Final = 1.0
 """The floor for a member's long-term mean latency. Lower values are mostly noise from the host."""
-CONFIRM_SAMPLES: Final = 5
-HISTORY_SAMPLES: Final = 600
+CONFIRM_SAMPLES: Final = 5  # this many more slow than normal samples make a member slow
+HISTORY_SAMPLES: Final = 600  # the usual latency averages about this many samples
 
 
 @dataclass(slots=True)

@@ -7,7 +7,7 @@ from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId
 
 AVERAGING_WINDOW_MS = 10_000
 SAMPLES_MAX = 64
-SAMPLE_MIN_MS = 200
+SAMPLE_MIN_MS = 200  # the shortest interval between two samples
 
 
 @dataclass(slots=True)

@@ -74,23 +74,18 @@ WRITER_ROLE = "writer"
 
 @dataclass(frozen=True, slots=True)
 class LocalState:
-    """The facts for reports that only this host knows, and that the core does not have.
+    """The facts for reports that only this host knows, and that the core does not have."""
 
-    `now_ms` is on the core's clock. `former_paths` has the last paths of missing members. `links`
-    and `spectators` use node names. `connected_since_s` and `updated_s` (each entry's last commit)
-    are Unix times. `idle_at_disconnect` has the nodes that ran no array when they disconnected.
-    """
-
-    now_ms: int
+    now_ms: int  # on the core's clock
     paths: Mapping[DeviceId, str] = field(default_factory=dict)
     device_numbers: Mapping[DeviceId, tuple[int, int]] = field(default_factory=dict)
-    former_paths: Mapping[DeviceId, str] = field(default_factory=dict)
+    former_paths: Mapping[DeviceId, str] = field(default_factory=dict)  # of missing members
     statuses: Mapping[ArrayId, ArrayStatus] = field(default_factory=dict)
-    links: Mapping[str, tuple[LinkInfo, ...]] = field(default_factory=dict)
-    spectators: frozenset[str] = frozenset()
-    connected_since_s: Mapping[NodeId, int] = field(default_factory=dict)
-    updated_s: Mapping[str, int] = field(default_factory=dict)
-    idle_at_disconnect: frozenset[NodeId] = frozenset()
+    links: Mapping[str, tuple[LinkInfo, ...]] = field(default_factory=dict)  # by node name
+    spectators: frozenset[str] = frozenset()  # node names
+    connected_since_s: Mapping[NodeId, int] = field(default_factory=dict)  # Unix times
+    updated_s: Mapping[str, int] = field(default_factory=dict)  # Unix time of each last commit
+    idle_at_disconnect: frozenset[NodeId] = frozenset()  # nodes that ran no array when they left
 
 
 def states_of(view: NodeView) -> tuple[ArrayState, ...]:

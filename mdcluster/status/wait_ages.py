@@ -17,7 +17,7 @@ class WaitAges:
         self._since_ms: dict[tuple[str, str, tuple[str, ...]], int] = {}
 
     def with_ages(self, waiting: Iterable[WaitInfo], now_ms: int) -> tuple[WaitInfo, ...]:
-        """Set each `since_ms` of 0 to the wait's age. Pass all waits: others count as ended."""
+        """Fill in each unknown `since_ms` with the wait's age. A wait not passed in has ended."""
         found = tuple(map(with_cures, waiting))
         self._since_ms = {one.key: self._since_ms.get(one.key, now_ms) for one in found}
         return tuple(

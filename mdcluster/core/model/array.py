@@ -33,8 +33,6 @@ class MemberState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One device of an array, named by its device UUID."""
-
     device: DeviceId
     number: int  # the superblock's `dev_number`; unique in the array and never reused
     role: int  # 0 to `raid_disks` - 1; -1 for a spare or a faulty member
@@ -45,17 +43,17 @@ class Member:
     # The bitmaps cover all writes that the member has missed, so a re-add copies only dirty chunks.
     bitmap_covered: bool = False
     replacement: bool = False  # the member is recovering to replace a member that is still in sync
-    version_at_failure: CommitVersion = ZERO_VERSION  # the disk had at least this when it failed
+    version_at_failure: CommitVersion = ZERO_VERSION  # the disk's least version when it failed
     io_error: bool = added(False, since=4)  # the member failed by an error, not by a command
     full_recovery: bool = added(False, since=5)  # a re-add cannot rely on the bitmaps alone
     resume_sectors: int = added(0, since=5)  # an interrupted full recovery had got this far
     # After a crash, the member may differ from its mirrors in chunks that no bitmap marks.
     unverified: bool = added(False, since=5)
     last_role: int = added(-1, since=5)  # the role to which a failed raid10 member must return
-    site_loss: bool = added(False, since=5)  # the member failed with a node or an inter-site link
+    site_loss: bool = added(False, since=5)  # lost together with a node or an inter-site link
     site: str = added("", since=5)
     write_mostly: bool = added(False, since=5)
-    version_at_re_add: CommitVersion = added(ZERO_VERSION, since=5)  # of the array's superblocks
+    version_at_re_add: CommitVersion = added(ZERO_VERSION, since=5)  # members' version at re-add
     bad_sectors: Ranges = added((), since=5)  # array sectors whose read errors failed the member
 
 
@@ -115,7 +113,7 @@ class BitmapSlot:
     index: int
     incarnation: Incarnation
     dirty: bool = False
-    join_epoch: int = 0
+    join_epoch: int = 0  # distinguishes repeated starts of the array by one incarnation
 
 
 class BitmapMode(StrEnum):
@@ -160,9 +158,9 @@ class ArrayState:
     next_dev_number: int
     paused_since_s: int = 0  # Unix time since which syncs and spare activation are paused; 0 if not
     released: bool = False  # the array is being converted to plain md, or has been (--release)
-    released_at: CommitVersion = ZERO_VERSION  # the --release commit; the plain superblocks get it
+    released_at: CommitVersion = ZERO_VERSION  # the version that the plain superblocks get
     slot_count: int = 64  # the number of bitmap slots, which determines the cluster area's layout
-    slot_pages: int = 1  # the 4 KiB pages in each bitmap slot, fixed when the array is set up
+    slot_pages: int = 1  # 4 KiB pages per bitmap slot, fixed when the array is set up
     mismatched_sectors: int = 0  # md's `mismatch_cnt` for the latest check or repair, so far
     old_size_sectors: int | None = None  # the old component size, until all nodes have the new size
     last_join_epoch: int = 0  # how many times an incarnation has joined the array
@@ -189,7 +187,7 @@ class ArrayState:
     suspect_ranges: Ranges = added((), since=5)  # array sectors to repair after a read error
     unreadable: Ranges = added((), since=5)  # array sectors that no in-sync member can supply
     sync_only: bool = added(False, since=5)  # the writer runs the array only to sync it
-    kept_stopped: bool = added(False, since=5)  # after --stop, the array is not even run to sync it
+    kept_stopped: bool = added(False, since=5)  # --stop also forbids starting it just to sync
 
     def is_split(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device
@@ -262,16 +260,16 @@ class ArrayState:
 
 @dataclass(frozen=True, slots=True)
 class LeaveRecord:
-    """A daemon's note on disk that it stopped an array, but exited before that was committed."""
+    """A daemon's note on disk that it stopped an array and exited before the stop was committed."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
     incarnation: Incarnation
-    join_epoch: int
+    join_epoch: int  # identifies the start of the array, as in `BitmapSlot`
     clean: bool  # the daemon left no dirty bits in its bitmap slot
 
     def applies_to(self, state: ArrayState) -> bool:
-        """Return whether `state` still shows the run of the array that this record ended."""
+        """Return whether `state` still lists the incarnation as running, from the same start."""
         slot = state.slot_of(self.incarnation)
         listed = state.uuid == self.array and self.incarnation in state.running
         return listed and slot is not None and slot.join_epoch == self.join_epoch

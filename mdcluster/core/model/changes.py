@@ -25,7 +25,7 @@ from mdcluster.core.model.ranges import Ranges
 
 @dataclass(frozen=True, slots=True)
 class NewMember:
-    """A device that a user wants to make a member, with its new UUID and the user's path to it."""
+    """A device that is to become a member. `device` is its new UUID, and `path` is the user's."""
 
     device: DeviceId
     path: str
@@ -68,8 +68,9 @@ class AdoptArray:
     array: ArrayId
     state: ArrayState
     paths: tuple[str, ...]
-    events: int
-    clustered: bool = added(False)  # made by the kernel's md-cluster; old releases lose its bitmaps
+    events: int  # the members' highest md event count
+    # Older releases would lose the bitmaps of an md-cluster array.
+    clustered: bool = added(False)  # the array was made by the kernel's md-cluster
 
     @property
     def members(self) -> tuple[NewMember, ...]:
@@ -95,7 +96,7 @@ class StartArray:
     force: bool = False
     run: bool = False  # start even if the array would be degraded
     readonly: bool = False
-    omit: tuple[DeviceId, ...] = added(())  # members that the user did not list count as missing
+    omit: tuple[DeviceId, ...] = added(())  # unlisted by the user, so treated as missing
     node: NodeId | None = added(None)  # the only node to start on; None means all nodes
     exclusive: bool = added(False, since=4)  # refuse the change unless the array is exclusive
     migrate: bool = added(False, since=4)  # let an exclusive array run on two nodes, to move a VM
@@ -121,7 +122,7 @@ class SetExclusive:
 
 
 class FailureKind(StrEnum):
-    """How a member failed on this node. A node that alone sees a failure may have to leave."""
+    """How a member failed on this node. If only this node is affected, it may stop the array."""
 
     NONE = ""
     MISSED_WRITES = "missed"
@@ -129,9 +130,9 @@ class FailureKind(StrEnum):
     REWRITTEN = "rewritten"
     """md copied data to the member without passing the write gate, so it needs a full recovery."""
     UNREACHABLE = "unreachable"
-    """The member's error gate has paused I/O. If it has the only copy, the node waits for it."""
+    """The error gate has paused I/O. If the member has the only copy, the node waits for it."""
     REFUSED = "refused"
-    """The member answers, but refused a request. If it has the only copy, the request fails."""
+    """The member answers, but rejected an I/O request. With no other copy, the request fails."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +161,7 @@ class FailMember:
     rewritten: bool = False  # the member needs a full recovery (`FailureKind.REWRITTEN`)
     io_error: bool = added(False, since=4, optional=True)  # an I/O error allows an automatic re-add
     unreachable: bool = added(False, since=5, optional=True)  # the member's error gate pauses I/O
-    site_loss: bool = added(False, since=5)  # the member failed with a node or an inter-site link
+    site_loss: bool = added(False, since=5)  # lost together with a node or an inter-site link
     bad_sectors: Ranges = added((), since=5, optional=True)  # array sectors whose reads failed
 
 
@@ -192,8 +193,6 @@ class ReAddMember:
 
 @dataclass(frozen=True, slots=True)
 class SplitMember:
-    """Stop writing to a member and turn it into a snapshot (--split)."""
-
     SINCE: ClassVar[int] = 4
     array: ArrayId
     device: DeviceId
@@ -210,7 +209,7 @@ class CompleteSplit:
     SINCE: ClassVar[int] = 4
     array: ArrayId
     snapshot: ArrayId
-    pause_ms: int = 0
+    pause_ms: int = 0  # the longest time for which a node suspended writes for the split
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,11 +234,11 @@ class ForgetSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class ReplaceMember:
-    """Replace an in-sync member with the spare `by`, or with any spare if `by` is None."""
+    """Replace an in-sync member with a spare (--replace)."""
 
     array: ArrayId
     device: DeviceId
-    by: DeviceId | None = None
+    by: DeviceId | None = None  # the spare to use; None means any spare
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,15 +252,12 @@ class AddRunningNode:
 
 @dataclass(frozen=True, slots=True)
 class RemoveRunningNode:
-    """Remove an incarnation that has stopped the array cleanly, leaving no dirty bits.
-
-    A late proposal is ignored unless `join_epoch` is 0 or matches the incarnation's bitmap slot.
-    """
+    """Remove an incarnation that has stopped the array cleanly, leaving no dirty bits."""
 
     TAG: ClassVar[str] = "LeaveRunner"
     array: ArrayId
     incarnation: Incarnation
-    join_epoch: int = 0
+    join_epoch: int = 0  # unless 0, must match the bitmap slot, so a late proposal is ignored
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,7 +269,7 @@ class EndIncarnation:
     incarnation: Incarnation
     join_epoch: int = 0  # must match the incarnation's bitmap slot; 0 matches any
     lost_bits: bool = added(False, since=5)  # data may have reached disk before its bitmap bits
-    # The failed members of whose failure the incarnation was never told.
+    # The members whose failure was committed without this incarnation ever being told.
     unsent_failures: tuple[DeviceId, ...] = added((), since=5)
 
 
@@ -299,7 +295,7 @@ class CompleteFence:
 
 @dataclass(frozen=True, slots=True)
 class CompactRoles:
-    """Move a raid1's members into its lowest roles, so that a re-added member gets a later role."""
+    """Renumber a raid1's members from role 0, so that reads prefer them to a re-added member."""
 
     TAG: ClassVar[str] = "CloseRanks"
     SINCE: ClassVar[int] = 5
@@ -325,30 +321,28 @@ class BeginSync:
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
     array: ArrayId
-    serial: int
+    serial: int  # the number of the sync operation
     position_sectors: int
     mismatched_sectors: int = 0  # the differences that a check or repair has found so far
 
 
 @dataclass(frozen=True, slots=True)
 class EndSync:
-    """End a complete and flushed sync. `slots` names dead incarnations whose slots were zeroed."""
+    """End a complete and flushed sync."""
 
     array: ArrayId
-    serial: int
-    slots: tuple[Incarnation, ...] = ()
+    serial: int  # the number of the sync operation
+    slots: tuple[Incarnation, ...] = ()  # the dead incarnations whose bitmap slots were zeroed
     mismatched_sectors: int = 0
     unreadable: Ranges = added((), since=5)  # bad sectors that the repair could read on no member
 
 
 @dataclass(frozen=True, slots=True)
 class NoteBadSectors:
-    """Record array sectors that need a repair. `unreadable` means that no member can read them."""
-
     SINCE: ClassVar[int] = 5
     array: ArrayId
-    ranges: Ranges
-    unreadable: bool = False
+    ranges: Ranges  # array sectors that need a repair
+    unreadable: bool = False  # no member can read them
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,7 +370,7 @@ class RaiseBlockSize:
 
 @dataclass(frozen=True, slots=True)
 class BumpEventCount:
-    """Commit an unchanged state, so that an older image of a member can be recognised."""
+    """Commit an unchanged state, so that disk images from before now are detected as outdated."""
 
     TAG: ClassVar[str] = "MarkMembers"
     array: ArrayId
@@ -408,7 +402,7 @@ class SetSize:
 
     array: ArrayId
     size_sectors: int
-    data_sizes: tuple[tuple[DeviceId, int], ...] = added((), since=5)  # grown disks, in sectors
+    data_sizes: tuple[tuple[DeviceId, int], ...] = added((), since=5)  # sectors of each grown disk
 
 
 @dataclass(frozen=True, slots=True)
@@ -442,7 +436,7 @@ class BindVoter:
 
     name: str
     node: NodeId
-    replace: bool = False
+    replace: bool = False  # allow replacing a UUID that is already recorded
 
 
 @dataclass(frozen=True, slots=True)
@@ -474,8 +468,8 @@ class ForgetArray:
 
     array: ArrayId
     version: CommitVersion = ZERO_VERSION
-    serial: int = 0
-    lost: bool = False
+    serial: int = 0  # the number of the array's last sync
+    lost: bool = False  # no node finds any member
 
 
 @dataclass(frozen=True, slots=True)
@@ -583,34 +577,25 @@ Change = ArrayChange | ClusterChange
 
 @dataclass(frozen=True, slots=True)
 class PlannedChange:
-    """The dry-run result of one change: the states before and after it, and the nodes involved.
-
-    `round_kind` is the `RoundKind` of the round before the commit, or ''. `participants` take part
-    in that round. The incarnations in `must_apply` have to apply the change or be fenced.
-    """
+    """The dry-run result of one change: the states before and after it, and the nodes involved."""
 
     before: ArrayState | ClusterState | None
     after: ArrayState | ClusterState
-    round_kind: str
-    participants: tuple[Incarnation, ...]
-    must_apply: tuple[Incarnation, ...]
+    round_kind: str  # the `RoundKind` of the round before the commit, or ''
+    participants: tuple[Incarnation, ...]  # the incarnations that take part in that round
+    must_apply: tuple[Incarnation, ...]  # these have to apply the change or be fenced
 
 
 @dataclass(frozen=True, slots=True)
 class DryRunPlan:
-    """The result of a dry run: each change in order, and the waits that would delay them."""
-
     changes: tuple[PlannedChange, ...]
-    waits: tuple[Text, ...] = ()
+    waits: tuple[Text, ...] = ()  # the waits that would delay the changes
 
 
 @dataclass(frozen=True, slots=True)
 class DeviceClaim:
-    """A device that nodes must open, identified by the nonce that the writer wrote to it.
-
-    An empty `nonce` means a known member, which nodes find by the UUID in its superblock.
-    """
+    """A device that nodes must open, identified by the nonce that the writer wrote to it."""
 
     device: DeviceId
     path: str
-    nonce: bytes
+    nonce: bytes  # empty for a known member, which nodes find by the UUID in its superblock

@@ -18,7 +18,7 @@ class Voter:
 
     name: str
     node: NodeId | None
-    priority: int = 100
+    priority: int = 100  # a voter with a lower priority campaigns later
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +28,7 @@ class Witness:
     id: NodeId
     kind: str
     votes: int
-    last_man_standing: bool
+    last_man_standing: bool  # the witness has enough votes to keep a single node running
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,18 +41,18 @@ class Tombstone:
 
     array: ArrayId
     version: CommitVersion
-    serial: int
+    serial: int  # the number of the array's last sync
 
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """A daemon's announcement that it will restart, which may take up to `window_ms`."""
+    """A daemon's announcement that it will restart."""
 
     SINCE: ClassVar[int] = 6
 
     incarnation: Incarnation
-    start_number: int
-    window_ms: int
+    start_number: int  # counts the daemon's starts
+    window_ms: int  # how long the restart may take
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,8 @@ class ClusterState:
     timing: TimingValues = added(())  # the timings in force on every node, from level 3 on
     next_timing: TimingValues = added(())  # the new timings while a change is in progress
     witness: Witness | None = added(None)
-    writers: tuple[Incarnation, ...] = added((), since=6)  # their metadata writes may still land
+    # A current or former writer is listed while its metadata writes may still land.
+    writers: tuple[Incarnation, ...] = added((), since=6)  # writers with unsettled writes
     restarts: tuple[Restart, ...] = added((), since=6, optional=True)
 
     def restart_of(self, incarnation: Incarnation) -> Restart | None:
@@ -82,15 +83,12 @@ class ClusterState:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """The unit of replication: one version of the whole state of an array or of the cluster.
-
-    `recent_proposals` has the IDs of the latest committed proposals, oldest first, to spot retries.
-    """
+    """The unit of replication: one version of the whole state of an array or of the cluster."""
 
     key: str  # `CLUSTER_KEY` or an array's UUID
     version: CommitVersion
     state: ArrayState | ClusterState
-    recent_proposals: tuple[str, ...] = ()
+    recent_proposals: tuple[str, ...] = ()  # the latest committed IDs, oldest first; spots retries
 
 
 @dataclass(frozen=True, slots=True)

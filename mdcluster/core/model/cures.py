@@ -11,14 +11,11 @@ WireCures = tuple[tuple[tuple[tuple[Annotated[str, "cut"], ...], ...], str, bool
 
 
 class Cure(NamedTuple):
-    """Recommended commands, to be run in order on `node`, or on any voter if `node` is ''.
-
-    `risky` marks commands that can lose data. The accompanying message says when they are safe.
-    """
+    """Commands that a message recommends, to be run in order."""
 
     commands: tuple[tuple[str, ...], ...]
-    node: str = ""
-    risky: bool = False
+    node: str = ""  # where to run the commands; '' means any voter
+    risky: bool = False  # the commands can lose data; the message says when they are safe
 
     def then(self, *arguments: str) -> "Cure":
         return self._replace(commands=(*self.commands, ("mdcadm", *arguments)))
@@ -34,7 +31,7 @@ def mdcadm(*arguments: str, node: str = "", risky: bool = False) -> Cure:
 
 
 class Hint(str):
-    """A message built from text and `Cure` objects, which it keeps as alternatives, best first.
+    """A message built from text and `Cure` objects. `cures` lists the alternatives, best first.
 
     String operations return a plain `str`. To keep the cures, nest a `Hint` in another `Hint`.
     """

@@ -28,7 +28,7 @@ class Code(StrEnum):
     NO_WRITER = "no_writer"
     UNAVAILABLE = "unavailable"
     OUTCOME_UNKNOWN = "outcome_unknown"
-    LEAVE_ARRAY = "leave_array"
+    LEAVE_ARRAY = "leave_array"  # the node that reported a failure must stop the array locally
     INTERNAL = "internal"
     FAILED = "failed"
 

@@ -47,7 +47,7 @@ class WaitCause(StrEnum):
     # The remaining causes appear only in health reports, never as waits.
     DEGRADED = "degraded"
     UNREADABLE = "unreadable"
-    LINK = "link"
+    LINK = "link"  # a network link to a node is down
     WITNESS = "witness"
 
 

@@ -12,7 +12,7 @@ class WitnessRecord:
     node: NodeId
     name: str
     term: U32  # the highest term that the node has written here; it never decreases
-    lease_ms: int  # a candidate must see no renewal for this long; 0 after stepping down
+    lease_ms: int  # a candidate must see no renewal for this long; 0 once the writer resigns
     sent_ms: int  # the node's clock, which only makes each renewal differ from the last
 
 
@@ -23,4 +23,4 @@ class WitnessSnapshot:
     TAG: ClassVar[str] = "Snapshot"
     term: U32
     entries: tuple[Entry, ...]
-    on_members: tuple[tuple[str, CommitVersion], ...]
+    on_members: tuple[tuple[str, CommitVersion], ...]  # the members' version, by entry key

@@ -23,7 +23,7 @@ EVENTS_MAX = 1 << 63
 """Limit on an adopted array's event count, which leaves enough terms for future elections."""
 
 MD_CLUSTER_BITS_SLOT = BitmapSlot(0, Incarnation(NodeId("md-cluster"), "adopted"), dirty=True)
-"""This slot gets the dirty bits of an adopted md-cluster array, and is resynced like any other."""
+"""The slot that receives the dirty bits of an adopted md-cluster array, until their resync."""
 
 
 def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:

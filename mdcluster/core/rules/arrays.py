@@ -118,15 +118,15 @@ class Refused:
 INVALID_STATE_MESSAGE = (
     "internal error: the change would produce an invalid state (please report this)"
 )
-"""A bug here is reported as a refusal. An exception would crash every writer that is retried."""
+"""An invalid state is refused with this text. An exception would crash each writer in turn."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Context:
-    others: tuple[ArrayState, ...]
-    prepared: tuple[Incarnation, ...]
+    others: tuple[ArrayState, ...]  # the cluster's other arrays
+    prepared: tuple[Incarnation, ...]  # the incarnations that are ready to run the array
     force: bool
-    on_members: CommitVersion
+    on_members: CommitVersion  # the version known to be on all members
     level: int = LEVEL
 
 
@@ -164,7 +164,7 @@ def apply_change(
         result = Reason(Code.BUSY, f"{state.name} is being synced without an owner; try again")
     else:
         refusal = snapshots.snapshot_refusal(state, change, force)
-        # Some changes interrupt an automatic repair. Only in a dry run is it still running here.
+        # Some changes interrupt an automatic repair. Outside a dry run, it has already stopped.
         interrupts = Policy.NEEDS_NO_SYNC in policy_of(change)
         idle = crash_repair.interrupt_repair(state) if interrupts else state
         result = refusal or _HANDLERS[type(change)](idle, change, context)
@@ -296,7 +296,7 @@ def _set_paused(state: ArrayState, change: SetPaused, context: _Context) -> Arra
 
 
 def _with_running_nodes(state: ArrayState, incarnations: Iterable[Incarnation]) -> ArrayState | str:
-    """Add `incarnations` to `running` while bitmap slots last. Refuse only if none is added."""
+    """Add `incarnations` to `running` until bitmap slots run out. Refuse only if none is added."""
     new = [incarnation for incarnation in incarnations if incarnation not in state.running]
     if new and state.active and not free_slots(state):
         state = _without_reserved_slots(state)
@@ -633,7 +633,6 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
 
 
 def _failed_by_error(state: ArrayState, device: DeviceId) -> bool:
-    """Return whether the member is out because of an I/O error, and no command has removed it."""
     member = state.member(device)
     return member is not None and member.io_error
 
@@ -666,7 +665,7 @@ def _in_bitmap_resync(state: ArrayState) -> bool:
 
 
 def is_resyncing_dead_nodes(state: ArrayState) -> bool:
-    """Return whether dead nodes' dirty bits may exist only as copies in a live node's bitmap."""
+    """Return whether a bitmap resync runs, so dead nodes' bits may be only in the writer's slot."""
     return bool(state.running) and _in_bitmap_resync(state)
 
 

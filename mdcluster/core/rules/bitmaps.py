@@ -18,7 +18,7 @@ from mdcluster.core.rules.hints import wait_for_sync_hint
 from mdcluster.core.rules.statecheck import bitmap_problem
 
 CHUNK_MAX_SECTORS = 1 << 22
-"""2 GiB, because md stores the bitmap chunk size in bytes in a 32-bit field."""
+"""The largest bitmap chunk is 2 GiB, because md stores its size in bytes in a 32-bit field."""
 
 
 def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:

@@ -19,8 +19,7 @@ from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, validate
 
 
 def is_forked(other: Entry, current: Entry) -> bool:
-    """Return whether the commits diverged: neither descends from the other, so `other`'s members
-    may have writes that `current` has never seen."""
+    """Return whether neither commit descends from the other, so each may have unique writes."""
     theirs, ours = other.state, current.state
     if not (isinstance(theirs, ArrayState) and isinstance(ours, ArrayState)):
         return False
@@ -51,9 +50,10 @@ def _diverged(one: Entry, other: Entry) -> bool:
 
 
 def _descends_from(later: Entry, earlier: Entry) -> bool:
-    """Return whether `later` records `earlier`'s last proposal, or a failure in its term or after.
+    """Return whether `later` comes after `earlier`, for when `version_at_failure` cannot tell.
 
-    This orders two commits if a failure right after `--create` left `version_at_failure` at zero.
+    That field stays zero after a failure right after `--create`. The evidence is then that `later`
+    lists `earlier`'s last proposal, or has a failure from `earlier`'s term or a higher one.
     """
     assert isinstance(later.state, ArrayState) and isinstance(earlier.state, ArrayState)
     knows = any(proposal in later.recent_proposals for proposal in earlier.recent_proposals[-1:])
@@ -90,7 +90,7 @@ def fork_half(state: ArrayState, members: Iterable[Member]) -> ArrayState:
 
 
 def resolves_fork(change: AdoptArray) -> bool:
-    """Return whether this adoption resolves a split brain, which a stopped `state` signals."""
+    """Return whether this adoption resolves a split brain. Only then is `change.state` stopped."""
     return not change.state.active
 
 

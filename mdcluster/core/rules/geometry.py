@@ -121,7 +121,6 @@ def resync_sources(state: ArrayState) -> frozenset[DeviceId]:
 
 
 def _layout_period_chunks(copies: int, raid_disks: int) -> int:
-    """Return the number of chunks after which the raid10 layout repeats."""
     return raid_disks // gcd(copies, raid_disks)
 
 
@@ -177,7 +176,7 @@ def bitmap_chunk_start(state: ArrayState, position_sectors: int) -> int:
 
 
 def bitmap_chunk_stride(state: ArrayState) -> int:
-    """Return the distance between the sync positions at which a bitmap chunk ends exactly."""
+    """Return the distance between consecutive sync positions that lie on a bitmap chunk border."""
     if state.level == 1:
         return state.bitmap_chunk_sectors
     copies = copies_of(state.layout)
@@ -203,7 +202,7 @@ def needs_sync(state: ArrayState) -> SyncKind | None:
 def bitmap_resync_end(state: ArrayState) -> int:
     """Return the position up to which dead nodes' writes may have left copies different.
 
-    With one in-sync copy, this is how far a recovery has got, since the rest is copied anyway.
+    With one in-sync copy, this is the recovery's position, as the recovery copies the rest anyway.
     """
     if redundant(state):
         return sync_end_sectors(state)

@@ -78,7 +78,7 @@ def end_snapshot_hint(snapshot: Snapshot) -> Hint:
 def restore_mirror_hint(state: ArrayState, absent: Container[DeviceId] | None = None) -> Hint:
     """Recommend a re-add or a new disk. `absent` lists the disks that are known to be gone.
 
-    Without `absent`, the advice names one member, as `--re-add missing` succeeds without any disk.
+    If `absent` is None, name one member: `--re-add missing` succeeds even if it finds no disk.
     """
     former = (m for m in (*state.members, *state.removed) if m.bitmap_covered)
     device = next(

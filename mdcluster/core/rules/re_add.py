@@ -29,7 +29,7 @@ SITES_FEATURE_LEVEL = 5
 def with_re_add_fields(state: ArrayState, member: Member, change: FailMember, level: int) -> Member:
     resyncs, dirty = state.resync_sectors is not None, any(slot.dirty for slot in state.slots)
     if level < SITES_FEATURE_LEVEL:
-        # If no node runs the array, dirty slots count as one crash of all nodes at the same time.
+        # Dirty slots forbid a bitmap re-add, unless no node runs the array: all crashed together.
         equal = member.state is MemberState.IN_SYNC and not (resyncs or (dirty and state.running))
         return replace(member, bitmap_covered=equal and not change.rewritten)
     site_loss = member.site_loss or change.site_loss or (change.io_error and dirty)
@@ -65,7 +65,6 @@ def version_at_failure(member: Member, on_members: CommitVersion) -> CommitVersi
 
 
 def is_covered_by_bitmaps(state: ArrayState, member: Member) -> bool:
-    """Return whether the bitmaps still record the writes that this faulty member misses."""
     vacant = vacant_roles(state)
     if not (state.trusts_bitmap and vacant):
         return False
@@ -117,7 +116,7 @@ def _has_earlier_copy(state: ArrayState, role: int) -> bool:
 
 
 def must_compact_roles(state: ArrayState) -> bool:
-    """Return whether a raid1 must fill role 0, or else reads would use a doubtful re-added disk."""
+    """Return whether a raid1's role 0 is vacant, so md would read an `unverified` member there."""
     if state.level != 1 or state.snapshot is not None or 0 not in vacant_roles(state):
         return False
     if any(m.state is MemberState.RECOVERING for m in state.members):

@@ -101,7 +101,7 @@ def _snapshot_end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> str:
 
 
 def free_roles(state: ArrayState) -> tuple[int, ...]:
-    """Return the vacant roles, except a snapshot's: once it is filled, md would clear bits."""
+    """Return the vacant roles except a snapshot's. If that were filled, md would clear bits."""
     reserved = state.snapshot.role if state.snapshot else None
     return tuple(role for role in vacant_roles(state) if role != reserved)
 

@@ -48,7 +48,6 @@ def bootstrap_entry(proposal: ClusterState, names: dict[NodeId, str], seed: str)
 
 
 def change_voters(state: ClusterState, change: VoterChange) -> ClusterState | Refused:
-    """Return the new cluster state, the same object if nothing changes, or a refusal."""
     if isinstance(change, AddVoter):
         return _add(state, change)
     if isinstance(change, RemoveVoter):

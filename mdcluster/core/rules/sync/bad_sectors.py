@@ -40,7 +40,7 @@ def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | 
             return Reason(Code.LIMIT, f"{state.name}: {why}")
         return state if listed == state.unreadable else replace(state, unreadable=listed)
     if ranges.intersection(ranges.intersection(found, range_in_repair(state)), state.unreadable):
-        state = replace(state, sync=None)  # the running repair may have missed this new write
+        state = replace(state, sync=None)  # restart the repair, which may have missed this write
     return _with_suspect_ranges(state, found)
 
 
@@ -96,7 +96,6 @@ def _with_suspect_ranges(state: ArrayState, more: Ranges) -> ArrayState:
 
 
 def retry_unreadable(state: ArrayState) -> ArrayState:
-    """Schedule a repair of the unreadable ranges, which tries to read them again."""
     return _with_suspect_ranges(state, state.unreadable)
 
 
@@ -119,7 +118,7 @@ def next_repair_range(state: ArrayState) -> Range:
 
 
 def range_repaired(state: ArrayState, span: Ranges, unreadable: Ranges) -> ArrayState:
-    """Record that the repair of `span` has ended. No member could read `unreadable`."""
+    """Record the end of the repair of `span`, in which no member could supply `unreadable`."""
     suspect = ranges.merged_to_count(
         ranges.difference(state.suspect_ranges, span), SUSPECT_RANGES_MAX
     )

@@ -22,7 +22,7 @@ from mdcluster.core.rules.geometry import may_scrub, redundant, sync_end_sectors
 def after_bitmap_loss(state: ArrayState, unsent_failures: Container[DeviceId] = ()) -> ArrayState:
     """Return the state after a crash that may have lost bitmap bits.
 
-    `unsent_failures` lists the failed members that got every write the crashed host acknowledged.
+    The crashed host never dropped the members in `unsent_failures`, so they have its acked writes.
     """
     return replace(
         state,
