@@ -76,7 +76,7 @@ def _run(words: list[str], output: Output) -> int:
     try:
         code = mdadm_code
         for part in command.split_by_action():
-            code |= _run_action(part, output)  # As in mdadm, the exit codes are ORed.
+            code |= _run_action(part, output)  # mdadm also combines exit codes by bitwise OR.
         return code
     except UsageError:
         raise

@@ -34,19 +34,19 @@ EXIT_DAMAGED: Final = 1
 EXIT_UNUSABLE: Final = 2
 EXIT_INTERRUPTED: Final = 130
 RING_MEMBERS_MAX: Final = 64
-"""Most members per command. Each one's commit rings take up to 4 MiB, and far more once decoded."""
+"""The most members per command. Each one's commit rings take up to 4 MiB, and more once decoded."""
 SCANS_MAX: Final = 5
 SCAN_PAUSE_S: Final = 0.1
 """Pause between scans, long enough for a commit in flight to reach all members."""
 
 
 class View(NamedTuple):
-    """A subcommand of `mdcinspect`. With `needs_rings`, the scan also reads the commit rings."""
+    """A subcommand of `mdcinspect`."""
 
     make_report: Callable[[ScanResult], Report]
     description: str
     example: str
-    needs_rings: bool = False
+    needs_rings: bool = False  # The scan must also read the commit rings.
 
 
 VIEWS: Final = {
@@ -183,11 +183,8 @@ def _run(argv: Sequence[str] | None) -> int:
 
 
 def _scan_until_stable(view: View, paths: Sequence[str]) -> tuple[Report, list[MetadataError]]:
-    """Scan until no new problem appears. Return the last report and its distinct problems.
-
-    Members are read one after another, so a commit in flight can look like an inconsistency until
-    the next scan. There are at most `SCANS_MAX` scans.
-    """
+    """Scan until no new problem appears, at most `SCANS_MAX` times, and return the last result.
+    Members are read in turn, so a commit in flight can look inconsistent in a single scan."""
     known_versions: Mapping[UUID, tuple[int, int]] = {}
     before: set[tuple[str, str]] = set()
     for _ in range(SCANS_MAX):
@@ -249,7 +246,7 @@ def _print_rich(table: Sequence[Sequence[str]]) -> None:
         shown.add_row(*row)
     console = Console()
     wanted = console.measure(shown, options=console.options.update(max_width=1000)).maximum
-    Console(width=max(console.width, wanted)).print(shown)  # Let long rows wrap, not truncate.
+    Console(width=max(console.width, wanted)).print(shown)  # A narrower console would cut rows.
 
 
 if __name__ == "__main__":

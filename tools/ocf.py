@@ -51,21 +51,21 @@ class ResourceAgent:
             if not unknown or _runs_in_kernel(self._name):
                 raise
             return NOT_RUNNING
-        # Only warn. On a failure, Pacemaker would stop the array, hang on I/O and fence this node.
+        # Only warn. If `monitor` failed, Pacemaker would try a stop, hang, and fence this node.
         for problem in array.problems:
             print(f"WARNING: {array.health}: {one_line(describe(problem))}", file=sys.stderr)
         return SUCCESS if array.nbd_uri or _runs_in_kernel(array.name) else NOT_RUNNING
 
     def start(self) -> int:
         known = queries.detail(self._client, self._name).name
-        if known != self._name:  # An alias could not be found in sysfs while the daemon is down.
+        if known != self._name:  # Refuse an alias: without a daemon, only the real name is found.
             return _fail(ERR_CONFIGURED, f"{self._name} is an alias; set array={known}")
         args = AssembleArgs(
             new_proposal_id(), self._name, run=self._start_degraded, scope=Scope.NODE
         )
         try:
             self._client.call(Verb.ASSEMBLE, args)
-        except RefusedError as error:  # Only the retry has `run_after_wait`: old daemons reject it.
+        except RefusedError as error:  # Send `run_after_wait` only if needed: old daemons lack it.
             if error.code != Code.PREPARE_FAILED or args.run:
                 raise
             waiting = args._replace(proposal=new_proposal_id(), run_after_wait=True)
@@ -86,21 +86,22 @@ class ResourceAgent:
                 with Client(self._client.path, reconnect_timeout_s=0) as client:
                     client.call(Verb.STOP, args, self._on_waiting)
         except ControlError:
-            if not self._is_stopped():  # Pacemaker fences a host whose stop action fails.
+            if not self._is_stopped():  # Ignore the error if possible: a failed stop means fencing.
                 raise
         if self.monitor() == SUCCESS:
             raise ControlError(f"{self._name} still runs on this node; see mdcadm --why")
         return SUCCESS
 
     def _on_waiting(self, reply: Reply) -> None:
-        """Stop waiting for the daemon once the array has stopped here or time is up. Committing the
-        stop may need a quorum or fencing and outlast Pacemaker's timeout; the daemon carries on."""
+        """Handle the daemon's progress reply to a stop: give up once the array has stopped here or
+        time is up. Committing the stop may need a quorum or fencing, and so outlast Pacemaker's
+        timeout. The daemon then finishes the stop alone."""
         waited_s = time.monotonic() - self._began_s
         if waited_s >= STOP_COMMIT_WAIT_S and (waited_s >= self._limit_s or self._is_stopped()):
             raise ControlError(f"cannot stop {self._name}: {reply.text}")
 
     def _is_stopped(self) -> bool:
-        """Return whether the array is stopped for good. An uncommitted stop can be undone."""
+        """Return whether the array is stopped for good. A stop can be undone until committed."""
         if self.monitor() == SUCCESS:
             return False
         with suppress(NoDaemonError):

@@ -1,4 +1,4 @@
-"""The function and request of each `mdcadm` action, given by name to avoid needless imports."""
+"""A table of how each `mdcadm` action runs. Functions are imported only when they are needed."""
 
 from collections.abc import Callable
 from enum import Enum
@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 class CallStyle(Enum):
     """The parameters of the function that implements an `mdcadm` action."""
 
-    NOTHING = "command, output"
+    NOTHING = "command, output"  # The function gets no connection to the daemon.
     SOCKET = "command, path, output"  # The function opens its own connections to the daemon.
     CLIENT = "command, client, output"
     RUNNER = "runner"  # The function gets a `ChangeRunner`, once for the whole command.
@@ -24,8 +24,8 @@ class Action(NamedTuple):
     verb: str = ""  # the type of request that is sent to the daemon, a value of `Verb`
     subject: str = ""  # the kind of operand: "array", "node", "device", or "" for none
     flags: tuple[str, ...] = ()  # options that become boolean arguments of the request
-    done_text: str = ""  # success message; `{array}` is a /dev path, `{name}` the plain argument
-    plan_text: str = ""  # `--dry-run` prints "Would <plan_text>"; "" means verb and argument
+    done_text: str = ""  # success message; `{array}` becomes a /dev path, `{name}` the operand
+    plan_text: str = ""  # what `--dry-run` prints after "Would"; by default, verb and operand
 
     def load(self) -> Callable[..., Any]:
         module, _, name = self.function.partition(":")

@@ -61,7 +61,7 @@ def _check_supported(command: Command) -> None:
 
 
 def _check_scope(command: Command) -> None:
-    """Refuse a misplaced `--local`. Ignoring it would change all nodes when one was meant."""
+    """Refuse `--local` or `--all-nodes` with an action that has no choice of nodes."""
     given = [name for name in ("local", "all-nodes") if command.has(name)]
     if len(given) > 1:
         raise UsageError("--local and --all-nodes contradict each other: give one of them")
@@ -163,7 +163,7 @@ def _check_misc_options(command: Command, action: str) -> None:
             fitting = " or ".join(f"--{one}" for one in actions)
             raise UsageError(f"--{name} is only meaningful with {fitting}")
     for name, check_value in (("metadata", values.metadata), ("action", values.action)):
-        # `--examine` passes other metadata versions on to mdadm, except with `--json`.
+        # `--examine` accepts any `--metadata`, as it can run the real mdadm, except with `--json`.
         if command.has(name) and (action != "examine" or command.has("json")):
             check_value(command.options[name])
 

@@ -31,16 +31,12 @@ _MEMBER_ID_ACTIONS: Final = (*_KERNEL_NAME_ACTIONS, "re-add", "replace", "with",
 
 
 class Step(NamedTuple):
-    """One action on one device. `device` is '' if the action takes none.
-
-    `typed_name` is an array's name as typed. `write_mostly` is True after `--write-mostly`,
-    False after `--readwrite`, and otherwise None.
-    """
+    """One action of the command line, applied to one device."""
 
     action: str
-    device: str
-    typed_name: str = ""
-    write_mostly: bool | None = None
+    device: str  # '' if the action takes none
+    typed_name: str = ""  # an array's name as the user typed it
+    write_mostly: bool | None = None  # True after `--write-mostly`, False after `--readwrite`
 
     @property
     def daemon_path(self) -> str:
@@ -58,11 +54,8 @@ class Step(NamedTuple):
 
 
 class Command:
-    """A parsed command line. `options` maps the long name of each given option to its value.
-
-    In modes that act on one array, `array` names the array and `steps` lists its members, whose
-    default action is "member". In other modes, `steps` lists all devices.
-    """
+    """A parsed command line. In modes that act on one array, `array` names the array and `steps`
+    lists its members. In other modes, `steps` lists all devices."""
 
     def __init__(
         self, mode: Mode, steps: tuple[Step, ...], options: dict[str, str], verbosity: int
@@ -70,7 +63,7 @@ class Command:
         self.mode = mode
         self.array = ""
         self.steps = steps
-        self.options = options
+        self.options = options  # values by long option name
         self.verbosity = verbosity
         self.fence_ack_abbreviated = False  # `--fence-ack` was typed as the misleading `--fence`.
 
@@ -124,7 +117,5 @@ class Command:
 
 
 class HelpRequest(NamedTuple):
-    """A request for help or the version. `mode` selects the help, as in `--create --help`."""
-
-    option: str
-    mode: Mode | None = None
+    option: str  # "help", "help-options", "help-config" or "version"
+    mode: Mode | None = None  # the mode to describe, as in `--create --help`

@@ -90,7 +90,7 @@ class _Parser:
     def __init__(self, words: list[str]) -> None:
         self.words = words
         self.mode: Mode | None = None
-        self.action = ""
+        self.action = ""  # the action option that applies to the next devices
         self.steps: list[Step] = []
         self.options: dict[str, str] = {}
         self.verbosity = 0
@@ -183,7 +183,7 @@ class _Parser:
             raise UsageError(f"option {shown} not valid in {self.mode} mode, only in {modes} mode")
 
     def _misc_action(self, option: Option, value: str) -> None:
-        """Set the action for the next devices, overriding a `--query` that got no device."""
+        """Set the action for the devices that follow, replacing a `--query` that has no device."""
         before, pending = self.action, self.pending_action
         if pending == "query" or {pending, option.name} <= _DROPPABLE_ACTIONS:
             before = pending = ""

@@ -34,36 +34,27 @@ class OptionKind(StrEnum):
 
 
 class OptionSupport(StrEnum):
-    SAME = "same"
+    SAME = "same"  # The option works as in mdadm.
     CLUSTER = "cluster-wide"  # The option works as in mdadm, and takes effect on every node.
-    DIFFERS = "differs"
+    DIFFERS = "differs"  # The option works, but not exactly as in mdadm.
     IGNORED = "ignored"
     REFUSED = "refused"
     MDCADM_ONLY = "own"  # mdadm has no such option.
 
 
 class Option(NamedTuple):
-    """A long option, which is valid in `modes`.
-
-    `metavar` is the placeholder in the help: '' for no value, or in brackets for an optional value.
-    The option sets and requires `required_mode`. It sets `default_mode` only if no mode is set yet.
-    `letter` is the short form. Where options share a letter in a mode, the first in the table wins.
-    `refused_in` maps each mode in which cluster arrays do not support the option to the reason.
-    `note` is the reason if the option is refused in all modes, and otherwise a note for the manual.
-    """
-
-    name: str
+    name: str  # the long form, without dashes
     help_text: str
-    metavar: str = ""
+    metavar: str = ""  # the value's placeholder; '' for no value, in brackets if optional
     kind: OptionKind = OptionKind.PLAIN
-    required_mode: Mode | None = None
-    default_mode: Mode | None = None
-    modes: tuple[Mode, ...] = tuple(Mode)
-    letter: str = ""
+    required_mode: Mode | None = None  # The option sets this mode and allows no other.
+    default_mode: Mode | None = None  # The option sets this mode if none is set yet.
+    modes: tuple[Mode, ...] = tuple(Mode)  # the modes in which the option is valid
+    letter: str = ""  # the short form; if options share one, the first in the table wins
     synonyms: tuple[str, ...] = ()
     support: OptionSupport = OptionSupport.SAME
-    note: str = ""
-    refused_in: Mapping[Mode, str] = {}
+    note: str = ""  # a remark for the manual, or the reason if `support` is REFUSED
+    refused_in: Mapping[Mode, str] = {}  # by mode, why cluster arrays refuse the option
 
     @property
     def needs_value(self) -> bool:

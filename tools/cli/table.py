@@ -36,7 +36,7 @@ _mode = partial(Option, kind=OptionKind.MODE)
 _anywhere = partial(Option, kind=OptionKind.ANY)
 _action = partial(Option, kind=OptionKind.ACTION, required_mode=Mode.MISC)
 _default_misc = partial(Option, kind=OptionKind.ACTION, default_mode=Mode.MISC, modes=_MISC)
-"""An action that selects misc mode only if no mode is set yet."""
+"""Makes an action option that selects misc mode only if no mode is set yet."""
 _member_action = partial(Option, kind=OptionKind.MEMBER, default_mode=Mode.MANAGE, modes=_MANAGE)
 _own_action = partial(_action, support=_OWN)
 _own_deviceless = partial(_own_action, kind=OptionKind.DEVICELESS)
@@ -451,11 +451,9 @@ def names_of(*kinds: OptionKind) -> tuple[str, ...]:
 
 
 def by_letter(letter: str, mode: Mode | None) -> Option | None:
-    """Return the option that a letter stands for in `mode`, or None if no option has the letter.
-
+    """Return the option that the short option `letter` stands for in `mode`, or None if unknown.
     Without a mode, prefer an option that sets a mode or needs none. If no option with this letter
-    is valid, return the first, so that the caller can report the wrong mode.
-    """
+    is valid, return the first, so that the caller can report the wrong mode."""
     options = [option for option in OPTIONS.values() if option.letter == letter]
     for option in options:
         if mode in option.modes if mode else option.kind is OptionKind.ANY or _sets_mode(option):

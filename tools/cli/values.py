@@ -11,7 +11,6 @@ from mdcluster.devnames import array_name_of
 from mdcluster.errors import MdclusterError
 
 USAGE_EXIT: Final = 2
-"""mdadm's exit code for a usage error."""
 
 NAME_MAX: Final = 32
 _UNITS: Final = {"": 2, "K": 2, "M": 2 << 10, "G": 2 << 20, "T": 2 << 30, "s": 1}
@@ -164,7 +163,7 @@ def bitmap(text: str) -> str:
 
 NO_HOMEHOST_VALUES: Final = ("any", "<none>", "<ignore>", "")
 NODES_MAX: Final = 32
-"""The most bitmap slots on a member, one per node (`metadata.layout.RING_AND_SLOT_COUNTS`)."""
+"""The most nodes that an array has room for. This equals `metadata.layout.MAX_NODES`."""
 
 
 def superblock_name(name: str, homehost: str | None, array: str) -> str:
@@ -220,8 +219,8 @@ def is_short_md_name(text: str) -> bool:
 
 
 def array_name(text: str) -> str:
-    """Return the array's identifier: NAME for `/dev/md/NAME`, N for `/dev/mdN`, or a UUID.
-    Resolve other paths, such as udev's links, first. New names also need `check_new_name`."""
+    """Return NAME for `/dev/md/NAME` or a link to it, N for `/dev/mdN`, or a canonical UUID.
+    This does not validate the name of a new array; `check_new_name` does."""
     path = os.path.realpath(text) if "/" in text and not text.startswith("/dev/md/") else text
     name = (
         text.removeprefix("md").removeprefix("_") if is_short_md_name(text) else array_name_of(path)

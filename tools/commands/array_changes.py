@@ -11,7 +11,7 @@ from mdcluster.tools.output import array_path
 
 
 def change_activation(runner: ChangeRunner, step: Step) -> None:
-    """Change where an array is active. Its /dev path may change, so the message is built last."""
+    """Change which nodes run an array. Build the message last, as the /dev path may change."""
     reply = runner.send_step(step)
     explained = step.action == "deactivate" and reply.text and not runner.dry_run
     runner.report_step(step, reply, reply.text if explained else done_text(step))
@@ -45,7 +45,7 @@ def split(runner: ChangeRunner) -> None:
 
 
 def resolve_fork(runner: ChangeRunner, step: Step) -> None:
-    """Choose which half of a diverged mirror to keep. Try without `force` to learn what is lost."""
+    """Keep one half of a split-brain mirror. The first try omits `force`, to learn what is lost."""
     keep, loss = runner.command.options["keep"], ""
     path = values.absolute(keep)
     try:

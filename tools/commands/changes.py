@@ -87,7 +87,7 @@ class ChangeRunner:
     def report_done(
         self, verb: Verb, reply: Reply, text: str, *actions: str, **subject: str
     ) -> None:
-        """Record a successful change and print `text`. `subject` goes into the JSON result.
+        """Print the success message `text`, and record a JSON result with the fields `subject`.
         A dry run prints "Would ..." instead, with the phrases in `actions` if any are given."""
         result: dict[str, object] = {"action": verb, **subject}
         result |= {"state": reply.state, "text": reply.text}
@@ -146,7 +146,7 @@ class ChangeRunner:
 
 def request(runner: ChangeRunner, step: Step, **fields: object) -> None:
     """Send a simple action's request to the daemon, and print its success message."""
-    text = done_text(step)  # The change may remove the device that the message names.
+    text = done_text(step)  # Build this first: the request may remove the /dev path in the text.
     runner.report_step(step, runner.send_step(step, **fields), text)
 
 

@@ -57,7 +57,7 @@ def fence_drill(runner: ChangeRunner, step: Step) -> None:
     if status.writer == node and not runner.dry_run:
         runner.client.call(Verb.FENCE_DRILL, args, dry_run=True)
         runner.send(Verb.TRANSFER, NodeArgs(new_proposal_id(), status.node))
-        # The witness's votes count again only after it has acknowledged the new writer.
+        # Wait for the witness, whose votes count again only once it acknowledges the new writer.
         deadline_s = time.monotonic() + _WITNESS_WAIT_S
         while queries.status(runner.client).quorum.alive < status.quorum.alive:
             if time.monotonic() > deadline_s:

@@ -30,15 +30,13 @@ SKEW_MAX_MS = 5000
 
 
 class NodeCheckup(NamedTuple):
-    """One node's self-check. `clock_offset_ms` is how far its clock is ahead of this host's."""
-
-    checkup: Checkup
-    clock_offset_ms: int = 0
+    checkup: Checkup  # the result of the node's self-check
+    clock_offset_ms: int = 0  # how far the node's clock is ahead of this host's
 
 
 class Diagnosis(NamedTuple):
     verdict: str
-    examined: tuple[str, ...]
+    examined: tuple[str, ...]  # the nodes that returned a self-check
     findings: tuple[Finding, ...]
 
     @property

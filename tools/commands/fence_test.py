@@ -24,7 +24,7 @@ _SKIP_DAEMON_CODES = (Code.PERMISSION_DENIED, Code.NEEDS_UPGRADE, Code.BAD_REQUE
 
 class PowerTestResult(NamedTuple):
     node: str
-    power: str
+    power: str  # the power state that the fence agent reports
     problem: str = ""
 
 

@@ -86,9 +86,7 @@ def run(command: Command, path: str, output: Output) -> int:
 
 def local_device(array: ArrayDetail) -> str:
     """Return the array's NBD URI or block device on this host, or "" if it does not run here.
-
-    `array.running` is unreliable here: a rebooted node stays listed until the cluster notices.
-    """
+    This ignores `array.running`, which lists a rebooted node until the cluster notices."""
     if array.nbd_uri:
         return array.nbd_uri
     for name in kernel_names(array.name):

@@ -22,7 +22,7 @@ EXIT_WAIT_ERROR = 2
 
 
 def detail(command: Command, client: Client, output: Output) -> int:
-    """Run `--detail` on each array. As in mdadm, the exit codes are ORed."""
+    """Run `--detail` on each array. As in mdadm, return the bitwise OR of their exit codes."""
     from mdcluster.tools.render import detail as printer  # noqa: PLC0415
 
     code, found = 0, []
@@ -157,8 +157,8 @@ def wait_for_sync(name: str, client: Client, output: Output) -> bool:
 
 
 def wait_clean(command: Command, client: Client, output: Output) -> int:
-    """Run `--wait-clean`, which need not wait because bitmaps, not superblocks, track writes in
-    flight. Return 2 for an unknown array."""
+    """Run `--wait-clean`, and return 2 for an unknown array. There is nothing to wait for, because
+    a cluster array tracks writes in flight in its bitmaps, not in its superblocks."""
     arrays = queries.arrays(client)
     known = {word for array in arrays for word in (array.name, array.uuid)}
     names = [step.device for step in command.steps if step.device] or [a.name for a in arrays]

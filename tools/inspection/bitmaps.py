@@ -29,11 +29,9 @@ EXTENTS_MAX: Final = 1024
 
 @dataclass(frozen=True, slots=True)
 class SlotBits:
-    """The content of one bitmap slot. `stable` means that two consecutive reads were equal."""
-
     index: int
     bits: bytes
-    stable: bool = True
+    stable: bool = True  # Two consecutive reads of the slot were equal.
 
 
 def bitmaps(found: ScanResult) -> Report:
@@ -46,10 +44,10 @@ def bitmaps(found: ScanResult) -> Report:
 def describe_possible_mismatch(
     array: ArrayMembers, judged: ArrayVerdicts, problems: list[MetadataError]
 ) -> str:
-    """Describe how many chunks may differ although the commits say "in sync", or return "".
+    """Describe how many chunks may differ between in-sync members, or return "" if none can.
 
-    If all hosts crash at once, only their bitmaps show the crash, and these look like the bitmaps
-    of running hosts. Without redundancy, the bits only mark chunks that a failed member lacks.
+    If all hosts crash at once, no commit records the crash, so only dirty bitmap bits reveal it.
+    An array without redundancy gives "", as its bits only mark chunks that a failed member lacks.
     """
     top, owners = array.freshest.superblock, _slot_owners(array, judged)
     if owners is None or top is None or not top.has_guard_bit:

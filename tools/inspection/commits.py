@@ -35,13 +35,12 @@ _IGNORED_FIELDS: Final = frozenset({"utime"})
 
 @dataclass(frozen=True, slots=True)
 class RingCommit:
-    """A commit read from a commit ring. `entry` is None if this program cannot decode it.
-    `problem` says why the decoded array state is invalid, or is "" if it is valid."""
+    """A commit read from a commit ring."""
 
     where: DeviceLocation
     record: RingRecord
-    entry: Entry | None
-    problem: str = ""
+    entry: Entry | None  # None if this program cannot decode the record
+    problem: str = ""  # why the decoded array state is invalid, or ""
 
     @property
     def array(self) -> ArrayState | None:
@@ -120,7 +119,7 @@ def check_conflicts(commits: Sequence[RingCommit]) -> Iterator[MetadataError]:
 
 
 def _comparable_state(commit: RingCommit) -> object:
-    """Return the state to compare. The entry's other fields may be trimmed to fit on disk."""
+    """Return only the entry's state, as its other fields may be trimmed to fit in the ring."""
     return commit.record.payload if commit.entry is None else commit.entry.state
 
 

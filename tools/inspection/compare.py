@@ -22,7 +22,7 @@ _PER_MEMBER_FIELDS: Final = frozenset(
 
 
 def compare(found: ScanResult) -> Report:
-    """Report each array's differences and current members. Mixing arrays counts as a problem."""
+    """Report how members differ and which are current. Members of two arrays are a problem."""
     report = Report(problems=problems_of(found))
     for array in found.arrays:
         judged, differing = judge_members(array), differences(array)

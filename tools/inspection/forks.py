@@ -17,7 +17,8 @@ FORK_ADVICE: Final = (
 
 
 def forks_in_array(members: Sequence[ScannedDevice]) -> dict[str, ForkedError]:
-    """Return an error per path in a split brain. Pass one array's members, with commit rings."""
+    """Map the path of each member in a split brain to an error.
+    `members` must belong to one array, and their commit rings must have been read."""
     commits = [(device, commit) for device in members if (commit := last_commit(device))]
     if not commits:
         return {}

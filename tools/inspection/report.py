@@ -21,12 +21,10 @@ class Section:
 
 @dataclass(slots=True)
 class Report:
-    """A result: `sections` for text, `json_items` for JSON, `problems` for the exit code."""
-
-    sections: list[Section] = field(default_factory=list)
+    sections: list[Section] = field(default_factory=list)  # the text output
     json_items: list[dict[str, object]] = field(default_factory=list)
-    problems: list[MetadataError] = field(default_factory=list)
-    witnesses: list[dict[str, object]] = field(default_factory=list)
+    problems: list[MetadataError] = field(default_factory=list)  # These decide the exit code.
+    witnesses: list[dict[str, object]] = field(default_factory=list)  # JSON for quorum disks
 
 
 def array_title(array: ArrayMembers) -> str:

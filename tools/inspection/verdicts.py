@@ -25,10 +25,10 @@ _MIRROR_LEVELS: Final = frozenset({1, 10})
 
 
 class Verdict(NamedTuple):
-    """Whether and why one member's data is current. `wins` means that md would read from it."""
+    """Whether and why one member's data is current."""
 
-    wins: bool
-    word: str
+    wins: bool  # md would read from this member.
+    word: str  # the verdict in one word, such as "behind" or "faulty"
     why: str
 
     @property
@@ -38,22 +38,19 @@ class Verdict(NamedTuple):
 
 
 class AbsentMember(NamedTuple):
-    """A member missing from the command line. `device` is None if only its role is known."""
+    """A member that the metadata lists but the command line did not name."""
 
-    device: str | None
+    device: str | None  # its UUID, or None if only its role is known
     role: int
     state: str
 
 
 @dataclass(frozen=True, slots=True)
 class ArrayVerdicts:
-    """A `Verdict` for each member's path. `rule` explains how they were reached. `newest` is the
-    commit used, or None if event counts were used. `absent` members may hold newer metadata."""
-
-    rule: str
-    newest: commits.RingCommit | None
-    verdicts: dict[str, Verdict]
-    absent: tuple[AbsentMember, ...]
+    rule: str  # a sentence that explains how the verdicts were reached
+    newest: commits.RingCommit | None  # the deciding commit; None if event counts decided
+    verdicts: dict[str, Verdict]  # by member path
+    absent: tuple[AbsentMember, ...]  # These members may hold newer metadata.
     problems: tuple[errors.MetadataError, ...]
 
 
@@ -176,7 +173,7 @@ def _judge_in_sync(
 def _outdated_errors(
     members: Iterable[ScannedDevice], verdicts: dict[str, Verdict]
 ) -> Iterator[errors.MetadataError]:
-    """Report outdated members. Do not advise a re-add while an in-sync member is damaged."""
+    """Yield an error per outdated member. Advise a re-add unless an in-sync member is damaged."""
     damaged = any(verdict.word == "damaged" for verdict in verdicts.values())
     advice = (
         "keep it until the damaged member is repaired" if damaged else "re-add it to recover it"

@@ -160,7 +160,7 @@ def _member_findings(device: ScannedDevice) -> Findings:
     findings.add("area", checks.check_area_matches(one, header, device.path))
     findings.add("area", checks.check_node_table(header, device.path))
     findings.add("rings", commits.check_states(commits.commits_of(device)))
-    if not findings.count("rings"):  # A damaged commit ring already explains a missing commit.
+    if not findings.count("rings"):  # Skip this for a damaged ring, which may have lost commits.
         findings.add("rings", commits.check_superblock_ahead(device))
     findings.add("superblock", commits.check_superblock_behind(device))
     findings.add("bitmaps", _slot_problems(device))

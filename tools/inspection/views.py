@@ -24,12 +24,10 @@ from mdcluster.tools.mdadm.examine import ExaminedMember, examine_member
 
 def superblocks(found: ScanResult) -> Report:
     """Report each member's superblock in mdadm's format, and the header of its cluster area.
-
-    As in `--examine`, a wrong checksum or a truncated device does not hide the superblock.
-    """
+    As in `--examine`, a wrong checksum or a truncated device does not hide the superblock."""
     report = Report(problems=list(found.problems))
     for array in found.arrays:
-        if not _has_guard_bit(array):  # In a cluster array, only commits show what is outdated.
+        if not _has_guard_bit(array):  # Event counts reveal outdated members only in plain arrays.
             report.problems += array.outdated_errors
     for device in found.all_devices:
         one, header = examine_member(device), device.header

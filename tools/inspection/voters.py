@@ -1,8 +1,7 @@
-"""`mdcinspect quorum-disk` for array members: the voters, their newest commits, and nonces.
+"""The report of `mdcinspect quorum-disk` when it is given array members, not a quorum disk.
 
-Members cast no votes and store no votes or leases. `quorum_disk.py` handles real quorum disks.
-The header of the cluster area lists the voters and the incarnation in which each ran the array.
-Each voter has its own commit ring. A nonce identifies a new device until it has a superblock.
+It shows the voters from the cluster area's header, each voter's newest commit, and any nonces.
+Members store no votes or leases. `quorum_disk.py` reports on real quorum disks.
 """
 
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES, Nonce, decode_nonce, nonce_is_damaged

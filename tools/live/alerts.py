@@ -39,25 +39,20 @@ _CRITICAL: Final = (
 )
 _WARNING: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember")
 _INTENDED_WAIT_CAUSES: Final = ("paused", "readonly")
-"""An administrator has requested these states, so waiting for them raises no `Waiting` alert."""
+"""Causes of waits that an administrator has requested. They raise no `Waiting` alert."""
 _CAUSES_WITH_ALERT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
 """The causes of waits that have their own alert: NodeLost, NoWriter, Forked or SlowMember."""
 _ALERT_AT_ONCE_CAUSES: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
-"""An array blocked only by these causes raises an alert at once, as no failover explains them."""
+"""Causes that a failover cannot produce, so the `Blocked` alert for them is sent without delay."""
 _SPARE_STATES: Final = (MemberStateName.SPARE, MemberStateName.RECOVERING)
 
 
 class Alert(NamedTuple):
-    """One alert. `device` is the array's device or the cluster's name, `member` is a member or a
-    node, and `extra` is free text. A `local` alert is sent by this node even if it is not the
-    writer, because other nodes may not see the problem.
-    """
-
-    event: str
-    device: str
-    member: str = ""
-    extra: str = ""
-    local: bool = False
+    event: str  # the alert's name, such as "DegradedArray"
+    device: str  # the array's device, or the cluster's name
+    member: str = ""  # a member's path or a node's name
+    extra: str = ""  # free text
+    local: bool = False  # Even a non-writer sends this, as other nodes may not see the problem.
 
     @property
     def severity(self) -> str:
@@ -78,15 +73,11 @@ class ClusterPoll(NamedTuple):
 
 
 class MonitorOptions(NamedTuple):
-    """The monitor's options. `names` lists the arrays to watch, by name or UUID, and `scan` selects
-    all arrays and the cluster itself. `spares` holds the expected spare counts from mdadm.conf.
-    """
-
-    names: frozenset[str] = frozenset()
-    scan: bool = False
-    increment_percent: int = 20
-    spares: Mapping[str, int] = {}
-    test: bool = False
+    names: frozenset[str] = frozenset()  # the arrays to watch, by name or UUID
+    scan: bool = False  # `--scan`: watch all arrays and the cluster itself
+    increment_percent: int = 20  # the progress between two RebuildNN alerts
+    spares: Mapping[str, int] = {}  # expected spare counts, from mdadm.conf
+    test: bool = False  # `--test`: send a TestMessage alert for each array
 
     def watches(self, array: MdstatArray) -> bool:
         return self.scan or bool({array.name, array.uuid} & self.names)
@@ -106,7 +97,7 @@ class AlertDetector:
         self._daemon_lost_reported = False
         self._blocked_since_ms: dict[str, int] = {}
         self._blocked_reported: set[str] = set()
-        self._problem_since_ms: dict[tuple[str, str], int] = {}  # first seen, by (device, cause)
+        self._problem_since_ms: dict[tuple[str, str], int] = {}
         self._problems_reported: set[tuple[str, str]] = set()
 
     @property
@@ -168,7 +159,7 @@ class AlertDetector:
                 device = array_path(wait.subject) if wait.subject in arrays else name
                 yield Alert("Waiting", device, extra=wait.reason)
         self._waits_reported = frozenset(long)
-        if status.writer:  # Without a writer, a newly started daemon would report all nodes lost.
+        if status.writer:  # Node alerts need a writer, or a new daemon would report all as lost.
             before, self._last_with_writer = self._last_with_writer, status
             yield from self._node_alerts(before or status, status)
 
@@ -221,7 +212,7 @@ class AlertDetector:
     def _health_alerts(
         self, poll: ClusterPoll, arrays: list[MdstatArray], now_ms: int, *, first: bool
     ) -> Iterator[Alert]:
-        """Yield Unhealthy for each problem without an alert of its own, and Healthy afterwards."""
+        """Yield an Unhealthy alert for problems that no other alert covers, then Healthy later."""
         status, problems = poll.status, dict[tuple[str, str], str]()
         reasons = {(wait.subject, wait.cause): wait.reason for wait in reversed(status.problems)}
         for array in arrays:
@@ -307,8 +298,8 @@ def _causes_without_alert(array: MdstatArray) -> list[str]:
 def _new_waits(
     before: ClusterPoll | None, poll: ClusterPoll, arrays: list[MdstatArray], cause: str, event: str
 ) -> Iterator[Alert]:
-    """Yield `event` for each new wait with this cause. Every node sends its own split-brain alerts,
-    as the writer may see only one half."""
+    """Yield an alert named `event` for each new wait with this cause. A split-brain alert is sent
+    by every node, because the writer may see only one half of the array."""
     told = {wait.key for wait in before.status.waiting} if before is not None else set()
     names = {array.name for array in arrays}
     for wait in poll.status.waiting:

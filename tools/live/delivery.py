@@ -16,7 +16,6 @@ from mdcluster.tools.output import NAME, Output, one_line
 
 SENDMAIL: Final = ("/usr/sbin/sendmail", "-t")
 PROGRAM_TIMEOUT_S: Final = 60.0
-"""The alert program or sendmail is killed after this many seconds."""
 _PRIORITY: Final = {
     "critical": syslog.LOG_CRIT,
     "warning": syslog.LOG_WARNING,

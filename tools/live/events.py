@@ -13,7 +13,6 @@ from mdcluster.tools.live.stream import STREAM_BEGUN, STREAM_LOST, STREAM_RESUME
 from mdcluster.tools.output import Output, discard_stdout
 
 STDOUT_CHECK_INTERVAL_S = 1.0
-"""Interval between checks that stdout still has a reader."""
 
 
 def run(command: Command, path: str, output: Output) -> int:

@@ -7,11 +7,9 @@ from mdcluster.control.member_io import MemberIoData
 
 
 class Latency(NamedTuple):
-    """One node's I/O statistics for one member. `latency_ms` is the mean, or None without I/O."""
-
     member: str
     node: str
-    latency_ms: float | None
+    latency_ms: float | None  # the node's mean for this member, or None without I/O
     errors: int
 
     def __str__(self) -> str:

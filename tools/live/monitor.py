@@ -138,7 +138,7 @@ class _Monitor:
 
 
 def _exit_now(command: Command) -> NoReturn:
-    """Exit without raising SystemExit, which is lost if the signal arrives inside `__del__`."""
+    """Exit on SIGTERM. Python would discard a SystemExit that is raised inside a `__del__`."""
     _remove_pid_file(command)
     os._exit(0)
 

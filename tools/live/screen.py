@@ -21,9 +21,7 @@ _CONTROL_CHARS: Final = 6
 
 class Screen:
     """A context manager that takes over the terminal and always restores it on exit.
-
-    Key presses are read from `keys`, which is ignored unless it is a terminal.
-    """
+    Key presses are read from `keys`, which is ignored unless it is a terminal."""
 
     def __init__(self, out: TextIO, keys: TextIO) -> None:
         self._console = Console(file=out, highlight=False, markup=False, emoji=False)
@@ -96,7 +94,7 @@ class Screen:
             self._out.flush()
 
     def _render(self, line: Text, columns: int) -> str:
-        """Render a line, and clear to the end of the row unless that would erase its last cell."""
+        """Render `line`, with a clear-to-end-of-row code unless the line fills the whole row."""
         with self._console.capture() as capture:
             self._console.print(line, end="", no_wrap=True, overflow="ignore", crop=False)
         return capture.get() + ("\x1b[K" if line.cell_len < columns else "")

@@ -52,7 +52,7 @@ class EventSubscription:
             self._client.subscribe(kinds)
         self._subscribed = False
         self._last_heard_s = now_s()
-        self._lost_since_s: float | None = None  # None unless the connection has been lost
+        self._lost_since_s: float | None = None
         self._lost_reason = ""
         self._backoff_s = RETRY_MIN_S
         self._retry_at_s = 0.0
@@ -67,10 +67,8 @@ class EventSubscription:
     def wait_for_events(
         self, timeout_s: float, others: Sequence[HasFileno] = ()
     ) -> tuple[list[EventLine], list[HasFileno]]:
-        """Wait until events arrive, one of `others` is readable, or `timeout_s` has passed.
-
-        Return the events, including the `STREAM_*` markers, and the readable `others`.
-        """
+        """Wait until events arrive, one of the files in `others` is readable, or `timeout_s` has
+        passed. Return the events, including the `STREAM_*` markers, and the readable files."""
         if not self._connected and self._now_s() >= self._retry_at_s:
             self._reconnect()
         if not self._connected:

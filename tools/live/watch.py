@@ -31,7 +31,7 @@ from mdcluster.tools.output import Output, discard_stdout
 from mdcluster.tools.render.history import latest
 
 MIN_POLL_S: Final = 0.5
-"""After an event, the next poll comes this long after the previous poll."""
+"""The shortest interval between polls. It applies when an event triggers the poll."""
 BUSY_POLL_S: Final = 1.0
 """Poll interval during a sync or a wait. After failed polls, it doubles up to `IDLE_POLL_S`."""
 IDLE_POLL_S: Final = 5.0
@@ -156,7 +156,7 @@ class _Watch:
 
     def _serving_node_counts(self) -> dict[str, int]:
         counts = {x.name: x.serving for x in self._arrays if x.serving is not None}
-        if len(counts) < len(self._arrays):  # Older daemons lack `serving`, so use `running`.
+        if len(counts) < len(self._arrays):  # Older daemons omit the `serving` count.
             briefs = self._client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
             return {brief.name: brief.running for brief in briefs} | counts
         return counts
@@ -219,7 +219,7 @@ def change_key(state: WatchState) -> object:
 
 
 def _mask_numbers(wait: WaitInfo) -> WaitInfo:
-    """Blank out the wait's age and all digits, so that a ticking counter is not a change."""
+    """Blank out the wait's age and all digits, so that counting up does not trigger new output."""
     reason, ends = (re.sub(r"\d+", "#", text) for text in (wait.reason, wait.ends))
     return wait._replace(since_ms=0, reason=reason, ends=ends)
 

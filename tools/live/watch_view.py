@@ -61,27 +61,19 @@ LineGroup = list[Text]
 
 
 class WatchState(NamedTuple):
-    """The data to display. `status` is None until the daemon has answered.
-
-    `node_counts` maps an array's name to the number of nodes that run it. `events` is sorted newest
-    first. `problem` says why the last poll failed, or is "". `now_s` is Unix time.
-    """
-
-    status: ClusterStatus | None
+    status: ClusterStatus | None  # None until the daemon has answered
     arrays: tuple[MdstatArray, ...]
-    node_counts: Mapping[str, int]
-    events: tuple[EventLine, ...]
-    problem: str
-    now_s: float
+    node_counts: Mapping[str, int]  # by array name, how many nodes run the array
+    events: tuple[EventLine, ...]  # newest first
+    problem: str  # why the last poll failed, or ""
+    now_s: float  # Unix time
     latencies: tuple[Latency, ...] = ()
 
 
 class ScreenSection(NamedTuple):
-    """A titled part of the display. Sections get spare screen lines in proportion to `weight`."""
-
     title: Text
     blocks: list[LineGroup]
-    weight: int
+    weight: int  # the section's share of the spare screen lines
 
 
 def layout_screen(state: WatchState, width: int, height: int) -> list[Text]:
@@ -127,7 +119,7 @@ def allocate_lines(wants: Sequence[tuple[int, int, int]], room: int) -> list[int
 
 
 def fit_blocks(blocks: Sequence[LineGroup], room: int) -> list[Text]:
-    """Fit groups of lines into `room` lines, ending with "N more". Only the first group is cut."""
+    """Return as many whole blocks as fit in `room` lines, then "N more". Cut a long first block."""
     if sum(map(len, blocks)) <= room:
         return [line for block in blocks for line in block]
     lines: list[Text] = []

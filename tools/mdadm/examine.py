@@ -23,12 +23,9 @@ from mdcluster.tools.render.detail import quoted
 
 
 class ExaminedMember(NamedTuple):
-    """A device and the superblock to print. `stored_checksum`, the checksum on disk, is set only
-    if the checksum is wrong or the device is shorter than its superblock says."""
-
     member: scan.ScannedDevice
     superblock: Superblock
-    stored_checksum: int | None = None
+    stored_checksum: int | None = None  # set only if it is wrong or the device is truncated
 
 
 def run(command: Command, output: Output) -> int:
@@ -49,7 +46,7 @@ def run(command: Command, output: Output) -> int:
         found = [replace(m, problems=(*m.problems, *forks.get(m.path, ()))) for m in members]
         return _report(found, command, output)
     code = 0
-    # An ARRAY line covers several members, so `--brief` passes all devices or none to real mdadm.
+    # With `--brief` all devices form one batch, because an ARRAY line covers several members.
     for batch in [members] if command.brief else [[device] for device in members]:
         theirs = [device for device in batch if _needs_mdadm(device, command)]
         paths = [device.path for device in batch]

@@ -32,23 +32,19 @@ NODES_MAX: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class BitmapSummary:
-    """Summary of one bitmap. `events` is None for mdcluster's slots, which have no event count."""
-
     slot: int
     node: str
-    events: int | None
+    events: int | None  # None for mdcluster's slots, which have no event count
     events_cleared: int | None
-    state: int
-    bits: int
-    dirty: int
+    state: int  # md's bitmap state flags; 0 means OK
+    bits: int  # the total number of bits
+    dirty: int  # the number of set bits
 
 
 @dataclass(frozen=True, slots=True)
 class DeviceBitmaps:
-    """All bitmaps on one device. `md_header` is md's bitmap header, or None on a cluster member."""
-
     device: str
-    md_header: plain_md.BitmapHeader | None
+    md_header: plain_md.BitmapHeader | None  # None on a cluster member
     uuid: UUID
     cluster_name: str | None
     chunk_bytes: int
@@ -81,7 +77,7 @@ def _read(path: str) -> DeviceBitmaps | str:
     scanned_device = scan.read_member(path)
     one = scanned_device.superblock
     if one is not None and one.has_guard_bit and scanned_device.header is not None:
-        commit = last_commit(scanned_device)  # Bitmap slots exist even with `--bitmap=none`.
+        commit = last_commit(scanned_device)  # Only the commit tells whether bitmaps are in use.
         if commit and isinstance(commit.state, ArrayState) and not commit.state.writes_bitmap:
             return f"{path} doesn't have bitmap"
         return _read_cluster_slots(scanned_device)
@@ -120,7 +116,7 @@ def _read_cluster_slots(scanned_device: scan.ScannedDevice) -> DeviceBitmaps:
 def _read_native_bitmap(
     device: DeviceReader, offset: int, one: Superblock | None
 ) -> DeviceBitmaps | str:
-    """Read md's own bitmap at byte `offset`. A bitmap file has no superblock, so `one` is None."""
+    """Read md's own bitmap at byte `offset`. `one` is the superblock, or None for a bitmap file."""
     length = BITMAP_HEADER_BYTES
     if offset < 0 or offset + length > device.size_bytes:
         return f"{device.path} doesn't have bitmap"

@@ -46,13 +46,11 @@ def _short_name(device: str) -> str:
 
 
 class MonitorConf(NamedTuple):
-    """Monitor settings, "" or 0 if unset. `spares` maps an array name or UUID to a spare count."""
-
     mail: str = ""
     mail_from: str = ""
     program: str = ""
-    delay_s: int = 0
-    spares: Mapping[str, int] = {}
+    delay_s: int = 0  # MONITORDELAY, the poll interval; 0 if unset
+    spares: Mapping[str, int] = {}  # expected spare counts, by array name or UUID
 
 
 def read_arrays(path: str | None) -> list[ArrayLine]:

@@ -126,7 +126,7 @@ def _has_other_metadata(path: str) -> bool:
 
 
 def is_for_mdadm(command: Command) -> bool:
-    """Return whether mdadm should run the command. Raise UsageError for a local/cluster mix."""
+    """Return whether mdadm should run the command. Refuse a mix of local and cluster arrays."""
     if command.action in _ALWAYS_MDADM_ACTIONS:
         return True
     if command.mode is Mode.INCREMENTAL:
@@ -209,7 +209,7 @@ def _is_local_incremental(command: Command) -> bool:
     """Return whether mdadm may run `--incremental`. For a cluster member the command must fail,
     so that udev's rules leave the device to the daemon."""
     if command.has("scan"):
-        return not _cluster_kernel_arrays()  # mdadm would start arrays that we are assembling.
+        return not _cluster_kernel_arrays()  # mdadm's scan could start half-built cluster arrays.
     for word in command.devices:
         gone = command.has("fail") or command.has("remove")
         if gone and _is_used_by_cluster(os.path.basename(word)):
@@ -247,7 +247,7 @@ def _kernel_name(path: str) -> str:
 
 
 def _refuse_name_in_use(word: str) -> None:
-    """Refuse to reuse a local array's name, or the user would write to the wrong array.
+    """Refuse to create an array with a local array's name, as writes would go to the wrong one.
     An array in state "clear" does not count: merely opening an md device node creates one."""
     kernel = _local_array_name(word)
     if kernel and _attribute(kernel, "md/array_state") != "clear":

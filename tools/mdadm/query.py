@@ -140,8 +140,8 @@ def _holding_array(number: str | None) -> str | None:
 def _member_activity(
     path: str, superblock: Superblock | None, number: str | None, command: Command
 ) -> tuple[str, str | None]:
-    """Return mdadm's word for the member's activity, and the path of the array that uses it.
-    If the daemon is down, a cluster member unused here is "undetected": other nodes may use it."""
+    """Return the member's state for `--query`, such as "active", and the path of its array.
+    Without a daemon, a cluster member unused here is "undetected", as other nodes may use it."""
     if superblock is not None and superblock.has_guard_bit:
         with suppress(MdclusterError):
             array = _detail(str(superblock.set_uuid), command)

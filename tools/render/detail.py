@@ -1,8 +1,7 @@
 """Output of `mdcadm --detail`, including `--brief` and `--export`, in mdadm 4.2's format.
 
 The format follows Detail.c (Detail), super1.c (detail_super1, brief_detail_super1), util.c (enough,
-human_size) and lib.c (print_quoted). mdcadm adds rows such as "Running On" and "Waiting". mdadm
-prints "Cluster Name" only for md-cluster arrays.
+human_size) and lib.c (print_quoted). mdcadm adds rows such as "Running On" and "Waiting".
 """
 
 from __future__ import annotations
@@ -192,7 +191,7 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     if array.nbd_uri:
         yield _row("NBD Address", printable(array.nbd_uri))
     for member in array.members:
-        if member.ordering:  # Omit the member's path: scripts grep for it to find the device table.
+        if member.ordering:  # This row has no path, as scripts grep for paths in the device table.
             text = f"{member.write_cache}, {'FUA' if member.fua else 'no FUA'}"
             text += f", ordering: {member.ordering}"
             yield _row(f"Member {member.number} Cache", printable(text))

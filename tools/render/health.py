@@ -53,5 +53,5 @@ def _problems_from_waits(status: ClusterStatus) -> Iterator[tuple[int, str]]:
         if wait.cause in ("md_hangs", "path", "state_directory", "vote", "ungated"):
             code = UNUSABLE if wait.cause in ("md_hangs", "path") else DEGRADED
             yield code, f"{wait.subject}: {wait.reason}"
-        elif wait.cause == "lease" and status.io_lease_ms_left is None:  # a spectator's read lease
+        elif wait.cause == "lease" and status.io_lease_ms_left is None:  # This node is a spectator.
             yield UNUSABLE, f"{wait.subject}: {wait.reason}"

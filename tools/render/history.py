@@ -13,14 +13,12 @@ from mdcluster.control.verbs import HistoryArgs, Verb
 from mdcluster.tools.output import one_line
 
 PAGES_MAX: Final = 64
-"""Most requests for one `--history`. Each returns a page of events, and fewer always suffice."""
+"""A safety limit on the pages of events that `--history` requests. A full history needs fewer."""
 ENTRY_NUMBER_MAX: Final = 1 << 53
 
 
 class History(NamedTuple):
-    """The retained events. `dropped` counts older entries that the daemon has discarded."""
-
-    dropped: int
+    dropped: int  # the number of older entries that the daemon has discarded
     entries: tuple[HistoryEntry, ...]
 
 

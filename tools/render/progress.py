@@ -19,8 +19,6 @@ REFRESH_HZ = 2
 
 
 class ProgressDisplay(Protocol):
-    """A display of sync progress. `close` restores the terminal."""
-
     def show(self, sync: SyncInfo | None, text: str) -> None: ...
 
     def close(self) -> None: ...
@@ -90,7 +88,7 @@ def make_progress(device: str, output: Output) -> ProgressDisplay:
 
 
 def _reason(sync: SyncInfo | None, text: str) -> str:
-    """Return why the sync operation is paused, or "" while it runs, when delays are only brief."""
+    """Return `text`, which says why the sync operation is delayed, or "" if it is running."""
     return "" if sync is not None and sync.state == "running" else text
 
 

@@ -112,7 +112,7 @@ def _tls_options(command: Command) -> list[str]:
 
 @contextmanager
 def _lock(run_dir: Path, array: ArrayDetail) -> Iterator[None]:
-    """Allow one `--serve` per array on this node, as a second would deactivate the array."""
+    """Allow one `--serve` per array on this node. A second would deactivate the first's array."""
     fd = os.open(run_dir / f"serve-{array.uuid}.lock", os.O_RDONLY | os.O_CREAT, 0o600)
     try:
         try:

@@ -11,7 +11,7 @@ from urllib.parse import parse_qs, urlsplit
 
 
 class PinnedDevice:
-    """An array's device, valid until the array stops. A child process needs `fds` to open it."""
+    """An array's device, valid until the array stops. A child must inherit `fds` to open it."""
 
     def __init__(self, device: str) -> None:
         """`device` is a block device or an NBD URI. Raise OSError if the URI's socket is gone."""

@@ -31,7 +31,7 @@ from mdcluster.write_gate import boottime_ms
 POLL_S = 0.5
 LEASE_RENEW_MIN_S = 0.1
 RETRY_S = 1.5
-"""Pause after an error. It exceeds QEMU's first reconnect delay, so that QEMU switches nodes."""
+"""How long the port stays closed after an error: long enough for QEMU to try another node."""
 DEACTIVATE_TIMEOUT_S = 60
 LEASE_GRACE_MS = 5000
 """How long a connection survives without an I/O lease. This is enough for an election."""
@@ -48,7 +48,7 @@ def check_servable(array: ArrayDetail, status: ClusterStatus) -> None:
 
 
 class Export:
-    """Serves one array over NBD. While it cannot, its port is closed so clients try other nodes."""
+    """Serves one array over NBD. Its port is closed while it cannot, so clients try other nodes."""
 
     def __init__(
         self,
@@ -152,7 +152,7 @@ class Export:
                     return
                 relay.lease_until_ms = self._lease_until_ms
             except ControlError:
-                if embedded:  # Only a kernel array keeps working while its daemon restarts.
+                if embedded:  # Unlike a kernel array, an embedded array stops with its daemon.
                     raise
             left_ms = self._lease_until_ms - boottime_ms()
             if left_ms < -LEASE_GRACE_MS:
@@ -174,7 +174,7 @@ class Export:
         try:
             activate(degraded=waited)
         except RefusedError:
-            # Start the `degraded_wait_ms` timer only if a degraded start would succeed.
+            # This dry run raises unless a degraded start would work, and so skips the timer below.
             activate(degraded=True, dry_run=True)
             self._degraded_since_ms = since_ms or boottime_ms()
             raise
@@ -186,7 +186,7 @@ class Export:
         self._activated = False
 
     def _report_waiting(self, reply: Reply) -> None:
-        if reply.text and boottime_ms() > self._lease_until_ms:  # Ignore waits within one lease.
+        if reply.text and boottime_ms() > self._lease_until_ms:  # Brief waits are not reported.
             self._report("waiting", reply.text)
 
     def _renew_lease(self) -> ClusterStatus:

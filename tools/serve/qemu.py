@@ -17,8 +17,8 @@ PROGRAM = "qemu-nbd"
 START_TIMEOUT_S = 60.0
 EXIT_TIMEOUT_S = 1.0
 RECONNECT_DELAY_S = 86_400
-"""How long qemu-nbd delays requests after the embedded driver's daemon dies. This is in effect
-until qemu-nbd is killed, because the NBD client would not retry an I/O error."""
+"""How long qemu-nbd holds requests after it loses an embedded array. One day means until qemu-nbd
+is killed. Failing the requests instead would give the client I/O errors, which it never retries."""
 PR_SET_PDEATHSIG = 1
 
 
@@ -70,7 +70,7 @@ def server(
                 stdin=subprocess.DEVNULL,
                 stderr=subprocess.PIPE if capture else None,
                 errors="replace",
-                start_new_session=True,  # Ctrl-C would make qemu-nbd send errors to the client.
+                start_new_session=True,  # This shields qemu-nbd from Ctrl-C, which would fail I/O.
                 pass_fds=fds,
                 preexec_fn=_kill_with_parent(),  # noqa: PLW1509 - no relay thread is running
             )

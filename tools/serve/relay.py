@@ -1,7 +1,7 @@
 """The TCP listener of `--serve`, and a relay that forwards bytes only under the I/O lease.
 
-qemu-nbd never gets the client's socket, because it cannot be killed while md suspends its write and
-would keep the connection open. The relay also stops passing data if this process hangs.
+qemu-nbd never gets the client's socket: while md suspends a write, qemu-nbd cannot be killed and
+would keep that connection open. The relay also stops passing data if `mdcadm` itself hangs.
 """
 
 import socket

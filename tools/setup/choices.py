@@ -18,12 +18,10 @@ _KERNEL_NAME: Final = re.compile(r"/dev/(sd|vd|xvd|nvme|dm-|loop)[^/]*")
 
 
 class SharedDisk(NamedTuple):
-    """A disk that all hosts see. `unusable_reason` is '' if the disk can become a member."""
-
     path: str
     size_bytes: int
-    reservable: bool
-    unusable_reason: str = ""
+    reservable: bool  # All hosts can use persistent reservations on the disk.
+    unusable_reason: str = ""  # '' if the disk can become a member
 
 
 def pick_address(host: str, own: Sequence[str], resolved: Sequence[str], peers: list[str]) -> str:

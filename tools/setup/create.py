@@ -73,7 +73,7 @@ def _steps(
         run_on_all(stale, lambda host: host.write(ConfigFile.CLUSTERIPS, whole))
 
     def write_settings() -> None:
-        for host in hosts:  # Keep this order: a rerun of `--setup` prefers the first host's file.
+        for host in hosts:  # Write the first host first, as a rerun of `--setup` uses its file.
             if files.values_of(host.files[ConfigFile.SETTINGS]) != files.values_of(text):
                 steps.write_settings(host, text)
 

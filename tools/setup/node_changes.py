@@ -76,7 +76,7 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
 
 def _check_new_host(new: HostSession, others: Nodes, text: str, *, force: bool) -> None:
     present = files.nodes_of(new.files[ConfigFile.CLUSTERIPS])
-    if _is_in_cluster(new, others):  # The host was partly added, or removed earlier.
+    if _is_in_cluster(new, others):  # Accept a host that was partly added, or removed earlier.
         return
     if new.survey.has_state:
         raise SetupError(

@@ -19,13 +19,13 @@ TomlTable = dict[str, Any]
 
 @dataclass
 class HostSpec:
-    """A parsed `[USER@]HOST[,OPTION...]`. `line_options` go into /etc/clusterips unchanged."""
+    """A host argument of the form `[USER@]HOST[,OPTION...]`."""
 
-    target: str
+    target: str  # the ssh destination, `[USER@]HOST`
     name: str = ""
     addresses: list[str] = field(default_factory=list)
-    line_options: list[str] = field(default_factory=list)
-    fence: TomlTable = field(default_factory=dict)
+    line_options: list[str] = field(default_factory=list)  # for /etc/clusterips
+    fence: TomlTable = field(default_factory=dict)  # the host's fence agent options
 
 
 def parse_hosts(words: Sequence[str]) -> list[HostSpec]:

@@ -28,12 +28,9 @@ class SetupStep(NamedTuple):
 
 @dataclass
 class SetupPlan:
-    """The steps of a set-up command. `sections` is the summary that is printed before the steps,
-    and `doctor_host` is the host that runs `mdcadm --doctor` at the end."""
-
-    doctor_host: HostSession
+    doctor_host: HostSession  # the host that runs `mdcadm --doctor` at the end
     steps: list[SetupStep] = field(default_factory=list)
-    sections: dict[str, list[str]] = field(default_factory=dict)
+    sections: dict[str, list[str]] = field(default_factory=dict)  # summary lines, by title
 
 
 def step_on_all(text: str, hosts: Sequence[HostSession], op: Op, **args: object) -> SetupStep:
@@ -106,7 +103,8 @@ def write_settings(host: HostSession, text: str) -> None:
 
 
 def reload_all(hosts: Sequence[HostSession]) -> None:
-    """Reload each daemon, the writer last, so all know the new nodes before the voters change."""
+    """Reload the daemons. The writer goes last, so that every daemon knows the new nodes before
+    the writer changes the set of voters."""
     status = hosts[0].status()
     writer = status.writer if status else ""
     for group in (False, True):
